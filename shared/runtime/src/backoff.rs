@@ -59,7 +59,7 @@ impl Backoff {
     }
 }
 
-/// The delay before retry `attempt` (0 is the first), with `random` in 0..1 choosing the jitter. Pure.
+/// Returns the delay before retry `attempt`, counted from 0. `random` is between 0 and 1, and chooses the jitter.
 pub fn delay(base: Duration, cap: Duration, attempt: u32, random: f64) -> Duration {
     let step = base.saturating_mul(1_u32.checked_shl(attempt).unwrap_or(u32::MAX)).min(cap);
     step.div_f64(2.0) + step.div_f64(2.0).mul_f64(random.clamp(0.0, 1.0))

@@ -7,7 +7,7 @@ pub const HEADER: &str = "ursa-clock";
 /// The largest difference that is not reported, in milliseconds. Kuma's certificates allow no more.
 const TOLERANCE: u64 = 10_000;
 
-/// This machine's clock, in milliseconds since 1970.
+/// Returns this machine's clock, in milliseconds since 1970.
 pub fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
@@ -18,18 +18,19 @@ pub fn now_ms() -> u64 {
 pub struct ClockError(i64);
 
 impl ClockError {
-    /// Returns `None` if the difference is harmless.
+    /// Creates a clock error. Returns `None` if the difference is within the tolerance.
     pub fn new(ahead_ms: i64) -> Option<Self> {
         (ahead_ms.unsigned_abs() > TOLERANCE).then_some(Self(ahead_ms))
     }
 
-    /// Compares a peer's clock, which it read after `sent` and before `received` by this machine's. The delay is never taken for an error.
+    /// Compares a peer's clock with ours. The peer read its clock between `sent` and `received`, which are times of our clock. Network delay never
+    /// counts as a clock error.
     pub fn of_peer(theirs: u64, sent: u64, received: u64) -> Option<Self> {
         let nearest = theirs.max(sent).min(received);
         Self::new(theirs.checked_signed_diff(nearest)?)
     }
 
-    /// The error of the other clock of the pair.
+    /// Returns the same difference as the other machine sees it.
     pub fn reversed(self) -> Self {
         Self(self.0.saturating_neg())
     }

@@ -17,7 +17,7 @@ mod value;
 
 use source::{Layer, Source};
 
-/// Variables with this prefix are configuration; `__` goes one level down: `URSA_RAFT__HEARTBEAT_INTERVAL=150ms`.
+/// Prefix of the environment variables that hold configuration. `__` separates nested keys, as in `URSA_RAFT__HEARTBEAT_INTERVAL=150ms`.
 pub const ENV_PREFIX: &str = "URSA_";
 /// Maximum size of a configuration file. A real one has a few kilobytes.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
@@ -53,10 +53,10 @@ where
     load_from(file, variables, &overrides, problems)
 }
 
-/// As [`load`], with the given variables (name, value) in place of the process's own.
+/// Like [`load`], but reads the given variables (name, value) instead of the process's environment.
 ///
 /// # Errors
-/// As [`load`].
+/// Fails as [`load`] does.
 pub fn load_with_env<C>(file: Option<&Path>, env: impl IntoIterator<Item = (String, String)>, overrides: impl Serialize) -> Result<C, Error>
 where
     C: Serialize + DeserializeOwned + Default,
@@ -141,15 +141,17 @@ impl Problems {
         Self::default()
     }
 
-    /// Notes `problem` unless `ok`.
+    /// Records `problem` if `ok` is false.
     pub fn check(&mut self, ok: bool, problem: impl FnOnce() -> String) {
         if !ok {
             self.0.push(problem());
         }
     }
 
+    /// Returns `Ok` if no problem was recorded.
+    ///
     /// # Errors
-    /// [`Error::Invalid`] with all problems, if there are any.
+    /// [`Error::Invalid`] with all recorded problems.
     pub fn into_result(self) -> Result<(), Error> {
         if self.0.is_empty() {
             Ok(())

@@ -1,5 +1,5 @@
-//! Raises the limit on open files and connections. systemd and shells set a soft limit of 1,024 for the sake of programs that use select(2), and let
-//! a program raise it. Source: <https://0pointer.net/blog/file-descriptor-limits.html>.
+//! Raises the limit on open files and connections. systemd and shells set a soft limit of 1,024 because of programs that use select(2). A program may
+//! raise that limit. Source: <https://0pointer.net/blog/file-descriptor-limits.html>.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 

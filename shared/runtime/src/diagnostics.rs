@@ -38,7 +38,7 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// Parts that are not ready: name to number of guards.
+    /// The number of guards of each part that is not ready, by the part's name.
     parts: BTreeMap<String, usize>,
     stopping: bool,
     /// systemd has been notified that the process is ready.
@@ -171,7 +171,7 @@ struct Since {
     since: u64,
 }
 
-/// Answer of `/stages`. If `oldest` is above `since + 1`, entries were lost to this reader.
+/// Response of `/stages`. If `oldest` is above `since + 1`, the reader has missed entries.
 #[derive(Serialize)]
 struct StagesAnswer {
     oldest: u64,

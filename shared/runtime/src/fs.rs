@@ -13,7 +13,7 @@ pub const PUBLIC: u32 = 0o644;
 /// Replaces the content of `path` with `bytes`, atomically and durably. The file has `mode` before the first byte is written. Blocks on the disk.
 ///
 /// # Errors
-/// Any of the steps failed; `path` then still is what it was.
+/// Writing, renaming or syncing fails. `path` is unchanged unless only the final sync of the directory failed.
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let (dir, aside) = aside(path)?;
     let written = write_new(&aside, bytes, mode).and_then(|()| std::fs::rename(&aside, path));
@@ -38,10 +38,10 @@ pub fn create_dir(dir: &Path, mode: u32) -> io::Result<()> {
     }
 }
 
-/// Reads a small file whole.
+/// Reads a whole small file.
 ///
 /// # Errors
-/// It cannot be read, or is longer than `limit` bytes.
+/// The file cannot be read, or is longer than `limit` bytes.
 pub fn read_bounded(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     use std::io::Read;
     let mut bytes = Vec::new();

@@ -39,7 +39,7 @@ fn every_from(start: Instant, period: Duration, cancel: &CancellationToken) -> T
 }
 
 impl Ticker {
-    /// Waits for the next tick: `true` at a tick, `false` as soon as the token is cancelled (and ever after). Cancel-safe.
+    /// Waits for the next tick and returns `true`. Returns `false` at once if the token is cancelled. Cancel-safe.
     pub async fn tick(&mut self) -> bool {
         tokio::select! {
             biased;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Far enough to mean never, near enough that adding it to an instant cannot overflow.
+/// A duration that stands for "never". Adding it to an instant cannot overflow.
 const NEVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// The error of [`within`]: the timeout expired before the work was done.

@@ -53,5 +53,5 @@ pub use config::Secret;
 pub use diagnostics::{Readiness, ReadinessGuard, SharedRegistry};
 pub use stages::{StageEntry, Stages};
 pub use tasks::{ExitStatus, OnExit, StopReason, Tasks};
-/// The token every task gets; cancelled when the task should end.
+/// The cancellation token that every task gets. It is cancelled when the task should end.
 pub use tokio_util::sync::CancellationToken;

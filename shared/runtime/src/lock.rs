@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// File in the folder that is locked.
+/// Name of the lock file in the data folder.
 const FILE: &str = "lock";
 
 /// Why the folder cannot be used.

@@ -116,7 +116,7 @@ impl Connector {
             return Ok(None);
         }
         let matcher = |proxy: &str, exceptions: &str| Matcher::builder().https(proxy.to_owned()).no(exceptions.to_owned()).build();
-        // The matcher ignores an invalid proxy, so ask it about the exceptions and about the proxy separately.
+        // The matcher silently ignores an invalid proxy. So check the exceptions first, with a dummy proxy, and then the proxy itself.
         if matcher("http://any", &exceptions.join(",")).intercept(server).is_none() {
             return Ok(None);
         }

@@ -1,4 +1,5 @@
-//! Timeouts that expire only when a connection moves no bytes. On a slow link, a large message takes longer than any fixed limit, and delays small ones.
+//! Timeouts that expire only when a connection moves no bytes. On a slow link, a large message takes longer than any fixed limit, and delays the
+//! small messages behind it.
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::lease::{self, Expired};
 
-/// Bytes that may wait in the kernel before they are sent (`TCP_NOTSENT_LOWAT`). With so few, a write succeeds only when the link has moved bytes.
+/// Maximum number of unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). It is small, so that a successful write shows that the link is moving bytes.
 const UNSENT: u32 = 64 << 10;
 /// Smallest read or write that counts as progress. Pings and requests without data are smaller.
 const BULK_BYTES: usize = 1024;
@@ -28,10 +29,10 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Runs `call` until no bytes have moved for `limit`.
+    /// Runs `call`, and gives up when no bytes have moved for `limit`.
     ///
     /// # Errors
-    /// The call has not ended by then.
+    /// The connection stalled before the call ended.
     pub async fn unless_stalled<F: Future>(&self, limit: Duration, call: F) -> Result<F::Output, Expired> {
         let (mut call, mut wait) = (pin!(call), limit);
         loop {
@@ -65,9 +66,9 @@ pub struct MeteredStream {
 }
 
 impl MeteredStream {
-    /// Wraps a connection, and shortens its queue in the kernel.
+    /// Wraps a connection, and limits its queue of unsent bytes in the kernel.
     pub fn new(stream: TcpStream, progress: Progress) -> Self {
-        // Some sandboxes lack the option. A large message then seems to stop early, when the kernel has taken it.
+        // Some sandboxes lack this option. Progress then seems to stop as soon as the kernel has buffered a large message.
         if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT) {
             tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
         }

@@ -37,9 +37,9 @@ mod tests;
 use connection::{Connection, Server};
 
 /// Maximum number of concurrent TLS handshakes. If thousands of peers reconnect together and are all served at once, all handshakes finish at the
-/// same late time, and most peers time out and start again. So handshakes take turns, in order of arrival.
+/// same late time, and most peers time out and start again. So handshakes wait for a slot, in order of arrival.
 const HANDSHAKES_AT_ONCE: usize = 128;
-/// Maximum time for which a handshake keeps its turn. A slower one continues without a turn, so that it delays no other peer.
+/// Maximum time for which a handshake holds its slot. A slower handshake continues without a slot, so that it delays no other peer.
 const TURN: Duration = Duration::from_millis(250);
 
 /// Limits of one listener. The defaults suit a control plane's public ports.
@@ -56,7 +56,7 @@ pub struct Limits {
     /// Maximum number of concurrent HTTP/2 streams per connection. Default 256.
     pub max_concurrent_streams: u32,
     /// Maximum number of open connections. Further ones are closed at accept. Default 131,072, which is enough for 20,000 sidecars. Each has up to
-    /// six: for configuration, names, metrics settings, questions, traffic reports and rate limits.
+    /// six: for configuration, names, metrics settings, admin queries, traffic reports and rate limits.
     pub max_connections: usize,
     /// Maximum size of the request headers. Default 64 KiB.
     pub max_header_bytes: u32,
@@ -68,7 +68,7 @@ pub struct Limits {
     /// HTTP/2: an unanswered ping ends the connection after this long. Default 15 s.
     #[serde(with = "humantime_serde")]
     pub keepalive_timeout: Duration,
-    /// After cancellation: how long running requests may take to end. Default 5 s.
+    /// Time that running requests get to finish after the cancellation. Default 5 s.
     #[serde(with = "humantime_serde")]
     pub drain_timeout: Duration,
     /// Metrics of this listener. Get registered ones from [`Listeners::metrics`].
@@ -151,7 +151,7 @@ pub struct ConnectionInfo {
     pub addr: SocketAddr,
     /// Local address that was connected to.
     pub local: Option<SocketAddr>,
-    /// Facts from the handshake; `None` in plaintext.
+    /// Details of the TLS handshake. `None` for a plaintext connection.
     pub tls: Option<Arc<PeerTls>>,
 }
 
@@ -163,7 +163,7 @@ pub struct Ending(pub CancellationToken);
 /// Facts about the peer from the TLS handshake.
 #[derive(Clone, Debug, Default)]
 pub struct PeerTls {
-    /// SNI.
+    /// The server name that the client requested (SNI).
     pub server_name: Option<String>,
     /// Negotiated protocol, e.g. `h2`.
     pub alpn: Option<String>,
@@ -281,7 +281,7 @@ async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, app: Router, lim
     tasks.idle().await;
 }
 
-/// The next connection; `None` when cancelled. An error (too many open files, mostly) is retried with a growing delay.
+/// Accepts the next connection. Returns `None` if cancelled. Retries errors, such as too many open files, with a growing delay.
 pub async fn accept(listener: &TcpListener, cancel: &CancellationToken) -> Option<(TcpStream, SocketAddr)> {
     let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
     loop {

@@ -1,4 +1,4 @@
-//! Records when a revision reached which stage, in a ring of limited size. From this, the latency of a change can be measured across processes.
+//! Records when a revision reached which stage, in a ring buffer. From this, the latency of a change can be measured across processes.
 //!
 //! Served at `GET /stages?since=` of the diagnostics port. Recording is quick and never grows the ring. The oldest entry is dropped first, and
 //! readers can detect that.
@@ -33,7 +33,7 @@ pub struct StageEntry {
     pub history: Arc<str>,
     /// The **global** revision.
     pub revision: u64,
-    /// One of the constants of this module.
+    /// Name of the stage: one of the constants such as `RECEIVED` or `ACKED`.
     pub stage: &'static str,
     /// The zone or the proxy id that the stage concerns. Empty if the stage has no subject.
     pub subject: Arc<str>,
@@ -93,8 +93,8 @@ impl Stages {
         });
     }
 
-    /// Sequence number of the oldest entry kept (of the next one, if there is none), and all entries with a number above `seq`.
-    /// Entries were lost to the reader if the oldest is above `seq + 1`.
+    /// Returns the sequence number of the oldest kept entry, and all entries after `seq`. If the ring is empty, the number is that of the next entry.
+    /// A number above `seq + 1` means that the reader has missed entries.
     pub fn since(&self, seq: u64) -> (u64, Vec<StageEntry>) {
         self.since_at_most(seq, usize::MAX)
     }
@@ -109,7 +109,7 @@ impl Stages {
 }
 
 impl Default for Stages {
-    /// Room for 16,384 entries, about 2.5 MB.
+    /// Creates a ring for 16,384 entries, which take about 2.5 MB.
     fn default() -> Self {
         Self::new(16_384)
     }

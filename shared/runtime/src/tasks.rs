@@ -49,9 +49,9 @@ pub enum OnExit {
 /// Why the process stops. The first reason wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// SIGTERM or SIGINT, by name.
+    /// The process received SIGTERM or SIGINT. Contains the signal's name.
     Signal(&'static str),
-    /// [`Tasks::shutdown`], or the root token was cancelled.
+    /// [`Tasks::shutdown`] was called, or the root token was cancelled.
     Requested,
     /// A task with [`OnExit::Shutdown`] ended.
     Ended { task: String },
@@ -85,7 +85,7 @@ pub struct ExitStatus {
 }
 
 impl ExitStatus {
-    /// 0: asked to stop and all tasks ended; 1: a task ended, failed or panicked; 2: tasks were left behind.
+    /// Returns the exit code: 0 after a clean shutdown, 1 if a task ended, failed or panicked, and 2 if tasks outlasted the grace period.
     pub fn code(&self) -> i32 {
         match self.reason {
             StopReason::Signal(_) | StopReason::Requested if self.still_running.is_empty() => EXIT_OK,
@@ -103,7 +103,7 @@ impl ExitStatus {
 /// State shared by all scopes of one process.
 struct Root {
     stop: Mutex<Option<StopReason>>,
-    /// Cancelled when the process should stop; every scope's token is below it.
+    /// Cancelled when the process should stop. The token of every scope is derived from this one.
     cancel: CancellationToken,
     panics: Counter,
     next_id: AtomicU64,
@@ -137,7 +137,7 @@ impl fmt::Debug for Tasks {
 }
 
 impl Tasks {
-    /// The owner of all tasks of a process (or of one test).
+    /// Creates the owner of all tasks of a process or of a test.
     pub fn new() -> Self {
         let cancel = CancellationToken::new();
         Self {
@@ -151,8 +151,7 @@ impl Tasks {
         }
     }
 
-    /// A group below this one: it is cancelled with its parent, can be cancelled and awaited alone ([`Tasks::shutdown`]),
-    /// and its parent waits for its tasks too.
+    /// Creates a child group. It is cancelled with its parent, and the parent waits for its tasks too. [`Tasks::shutdown`] on the child ends only the child.
     pub fn child(&self) -> Self {
         Self {
             root: self.root.clone(),
@@ -160,7 +159,7 @@ impl Tasks {
         }
     }
 
-    /// Cancelled when the tasks of this group should end. Cancelling it ends the group (for the root: the process).
+    /// Returns the token that is cancelled when this group's tasks should end. Cancelling it ends the group, or the process for the root group.
     pub fn cancel_token(&self) -> CancellationToken {
         self.scope.cancel.clone()
     }
@@ -175,7 +174,7 @@ impl Tasks {
         self.start(name.into(), on_exit, future.map(|()| Ended::Plain).boxed());
     }
 
-    /// As [`Tasks::spawn`] for a task that can fail. An error is logged here with its chain; after the cancellation, at DEBUG only.
+    /// Like [`Tasks::spawn`], for a task that can fail. An error is logged with its causes. After the cancellation it is logged only at DEBUG level.
     pub fn spawn_fallible<F, Fut, E>(&self, name: impl Into<Cow<'static, str>>, on_exit: OnExit, f: F)
     where
         F: FnOnce(CancellationToken) -> Fut,
@@ -190,7 +189,7 @@ impl Tasks {
         self.start(name.into(), on_exit, future.boxed());
     }
 
-    /// Runs `f` on a thread of its own, for work that blocks for long (a disk loop). The thread is waited for like a task.
+    /// Runs `f` on a thread of its own, for work that blocks for a long time, such as a loop that writes to disk. The thread is waited for like a task.
     ///
     /// # Errors
     /// The operating system refuses another thread.
@@ -201,7 +200,7 @@ impl Tasks {
         let registration = self.register_task(name.into());
         let owner = self.clone();
         let token = self.scope.cancel.child_token();
-        let label: String = registration.name.chars().take(15).collect(); // Linux shows 15 bytes
+        let label: String = registration.name.chars().take(15).collect(); // Linux limits thread names to 15 bytes
         std::thread::Builder::new().name(label).spawn(move || {
             let ended = match std::panic::catch_unwind(AssertUnwindSafe(|| f(token))) {
                 Ok(()) => Ended::Plain,
@@ -217,7 +216,7 @@ impl Tasks {
         self.root.panics.get()
     }
 
-    /// Names of the tasks of this group (and of groups below it) that run now; sorted.
+    /// Returns the sorted names of the running tasks in this group and its child groups.
     pub fn running(&self) -> Vec<String> {
         let mut names: Vec<String> = self.scope.running.lock().values().map(ToString::to_string).collect();
         names.sort();
@@ -397,7 +396,7 @@ struct Registration {
 }
 
 impl Drop for Registration {
-    // Runs before the tokens are dropped, so that the name is gone for callers that have waited for the group.
+    // This runs before the tokens are dropped, so a caller that has waited for the group no longer sees the task's name.
     fn drop(&mut self) {
         let mut scope = Some(&self.scope);
         while let Some(current) = scope {

@@ -14,11 +14,12 @@ const DEFAULT_LEVEL: &str = "info,openraft=warn,openraft::core::heartbeat=error,
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// A level, or directives such as `info,ursa_sync=debug`. `RUST_LOG` overrides it. The default is `info`, without two kinds of openraft messages.
-    /// One is logged for every message or election that an unreachable node does not answer (hundreds a second; the store logs the outage once). The
-    /// other is about a late leadership transfer (the caller gets that error).
+    /// A level, or directives such as `info,ursa_sync=debug`. `RUST_LOG` overrides it. The default is `info`, with two kinds of openraft messages turned off.
+    ///
+    /// The first kind reports each message or election that an unreachable node does not answer, hundreds per second. The store logs such an outage
+    /// once. The second kind reports a late leadership transfer, and the caller gets that error anyway.
     pub level: String,
-    /// Default `text`.
+    /// Format of the log lines. Default `text`.
     pub format: Format,
 }
 
@@ -43,8 +44,10 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Validates the settings.
+    ///
     /// # Errors
-    /// What is wrong with `level`.
+    /// `level` is neither a level nor a list of directives.
     pub fn check(&self) -> Result<(), String> {
         match self.level.parse::<EnvFilter>() {
             Ok(_) => Ok(()),

@@ -1,7 +1,7 @@
-//! Suppresses repeated log messages: each text passes once per period, with the number of times that it was suppressed. Meant for messages
-//! that a peer could cause as often as it likes.
+//! Suppresses repeated log messages: each text passes once per period, with the number of times that it was suppressed. Meant for messages that a
+//! peer could cause as often as it likes.
 //!
-//! At most `capacity` texts are remembered. When there are more new ones within one period, these are suppressed too.
+//! At most `capacity` texts are remembered. Once that many are remembered, new texts are suppressed until old ones expire.
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Suppresses repeated texts. Clones share one memory.
+/// Suppresses repeated texts. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Throttle(Arc<Inner>);
 
@@ -34,7 +34,7 @@ impl Default for Throttle {
 }
 
 impl Throttle {
-    /// Each text at most once per `period`; at most `capacity` texts are remembered.
+    /// Creates a throttle that lets each text pass once per `period`, and remembers at most `capacity` texts.
     pub fn new(period: Duration, capacity: usize) -> Self {
         Self(Arc::new(Inner {
             period,

@@ -1,7 +1,7 @@
 //! TLS for a program's own servers and for their clients. A server uses either a private CA and a certificate that it creates at its first start, or
 //! the operator's files.
 //!
-//! TLS 1.3, unless a stock peer needs 1.2. The only crypto provider is aws-lc-rs. Keys have mode 0600 and are never logged. A running server uses a
+//! TLS 1.3, unless a peer supports only 1.2. The only crypto provider is aws-lc-rs. Keys have mode 0600 and are never logged. A running server uses a
 //! renewed certificate without a restart. The identities of workloads are in ursa-pki.
 use std::fmt;
 use std::net::IpAddr;
@@ -65,7 +65,7 @@ pub enum Versions {
     /// TLS 1.3 alone.
     #[default]
     Tls13,
-    /// Also 1.2, for stock Envoy bootstraps whose client maximum is 1.2.
+    /// TLS 1.2 and 1.3, for Envoys with an unmodified bootstrap, which allows clients at most TLS 1.2.
     Tls12AndTls13,
 }
 
@@ -184,7 +184,7 @@ impl ServerTls {
         self.server_config_for(alpn, Versions::Tls13)
     }
 
-    /// As [`Self::server_config`] for the given versions.
+    /// Like [`Self::server_config`], but for the given TLS versions.
     pub fn server_config_for(&self, alpn: &[&str], versions: Versions) -> Arc<ServerConfig> {
         let builder = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(versions.list())
@@ -211,7 +211,7 @@ impl ServerTls {
         });
     }
 
-    /// Loads the files again. `true` if the certificate has changed.
+    /// Reloads the files. Returns whether the certificate has changed.
     fn refresh(&self, now: OffsetDateTime) -> Result<bool, Error> {
         let loaded = files::load(&self.origin, now)?;
         let mut current = self.current.0.write();
@@ -227,7 +227,7 @@ impl ServerTls {
         &self.ca_pem
     }
 
-    /// PEM of the server's chain, leaf first, as loaded at start (a renewal has another leaf).
+    /// Returns the PEM of the server's chain, leaf first, as loaded at start. It is not updated when the certificate is renewed.
     pub fn server_chain_pem(&self) -> &str {
         &self.chain_pem
     }

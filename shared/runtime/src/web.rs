@@ -57,7 +57,7 @@ impl Web {
     /// Sends JSON, and returns the answer whatever its status is.
     ///
     /// # Errors
-    /// No answer came.
+    /// No complete response arrived.
     pub async fn post(&self, address: &str, mut headers: HeaderMap, json: String) -> Result<(StatusCode, Bytes), Error> {
         headers.insert(header::CONTENT_TYPE, JSON);
         self.exchange(Method::POST, address, headers, json.into()).await
@@ -66,7 +66,7 @@ impl Web {
     /// Sends a form that is URL-encoded already, and returns the answer whatever its status is.
     ///
     /// # Errors
-    /// No answer came.
+    /// No complete response arrived.
     pub async fn post_form(&self, address: &str, form: String) -> Result<(StatusCode, Bytes), Error> {
         let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, FORM)]);
         self.exchange(Method::POST, address, headers, form.into()).await

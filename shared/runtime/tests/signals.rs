@@ -1,4 +1,4 @@
-//! Real signals, in a process of its own.
+//! Tests with real signals. They need a process of their own.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 use std::time::Duration;

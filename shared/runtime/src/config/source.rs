@@ -10,7 +10,7 @@ use crate::document;
 
 /// Separates the levels of a key in a variable's name.
 const LEVEL: &str = "__";
-/// Deeper keys are not part of any configuration.
+/// Maximum nesting depth of a key. No configuration has deeper keys.
 const MAX_DEPTH: usize = 16;
 
 /// Where the values of a layer come from.
@@ -35,7 +35,7 @@ impl Layer {
         Self { source, values }
     }
 
-    /// A layer of what `values` serializes to; `()` gives an empty one.
+    /// Creates a layer by serializing `values`. `()` gives an empty layer.
     pub(super) fn of(source: Source, values: &impl Serialize) -> Result<Self, String> {
         match serde_json::to_value(values) {
             Ok(Value::Object(values)) => Ok(Self::new(source, values)),
@@ -67,7 +67,7 @@ impl Layer {
     }
 }
 
-/// Removes keys that are not given: `None`, and groups that contain nothing else.
+/// Removes the keys whose value is null, and the groups that contain only such keys.
 fn drop_unset(values: &mut Map<String, Value>) {
     values.retain(|_, value| match value {
         Value::Object(inner) if !inner.is_empty() => {

@@ -186,7 +186,7 @@ fn a_value_is_taken_for_what_is_meant() {
     assert_eq!(loaded("", &env, Flags::default()).unwrap(), meant);
     let several = loaded("", &[("URSA_ADDRESSES", "[::1]:5685, b:5685")], Flags::default()).unwrap();
     assert_eq!(several.addresses, ["[::1]:5685", "b:5685"]);
-    // A section in which every key is commented out.
+    // Every key of the section `raft` is commented out.
     assert_eq!(
         loaded("raft:\n  # voters: 3\nname:\n", &[], Flags::default()).unwrap(),
         Sample::default()

@@ -21,13 +21,13 @@ pub(super) struct Problem {
 
 #[derive(Debug)]
 pub(super) enum What {
-    /// There is no such key; these are the known ones.
+    /// The key is unknown. Contains the known keys.
     Unknown(&'static [&'static str]),
     /// The value is wrong, for this reason.
     Wrong(String),
 }
 
-/// Reads `value`.
+/// Deserializes `value` into a `T`, and returns the first problem if that fails.
 pub(super) fn read<T: DeserializeOwned>(value: Value) -> Result<T, Problem> {
     T::deserialize(Reader(value))
 }

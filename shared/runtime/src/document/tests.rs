@@ -173,7 +173,7 @@ fn hostile_yaml_is_refused() {
 }
 
 proptest::proptest! {
-    /// Any input leads to a value or a short reason, within the limits.
+    /// Any input gives either a value within the limits or a short error message.
     #[test]
     fn any_text_is_a_value_or_a_reason(text in "[\\[\\]{}&*a-c0-9:,!|>'\"#?\\- \\n\\t%@`<$]{0,200}") {
         for parsed in [from_yaml(&text), from_json(&text)] {

@@ -55,7 +55,7 @@ fn without_pasted_marks(text: &str, value: Value) -> Result<Value, String> {
     }
 }
 
-/// Names the first mark that comes with a copy from a web page or a chat: a Markdown fence, or a no-break space where YAML needs a space.
+/// Describes the first artifact of copying from a web page or a chat: a Markdown fence, or a no-break space where YAML needs a space.
 fn pasted_mark(text: &str) -> Option<String> {
     text.lines().zip(1..).find_map(|(line, number)| {
         let rest = line.trim_start_matches([' ', '-']);

@@ -62,7 +62,7 @@ pub(super) struct Connection {
     pub(super) _slot: OwnedSemaphorePermit,
 }
 
-/// Keeps the gauge of open connections right, however the connection ends.
+/// Decrements the gauge of open connections when dropped, however the connection ends.
 struct Open(prometheus_client::metrics::gauge::Gauge);
 
 impl Drop for Open {
@@ -72,9 +72,9 @@ impl Drop for Open {
 }
 
 impl Server {
-    /// Waits for a turn, then performs the TLS handshake.
+    /// Waits for a handshake slot, then performs the TLS handshake.
     async fn handshake(&self, acceptor: &TlsAcceptor, stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
-        // A peer gets a turn only after it has sent something.
+        // Give the peer a slot only after it has sent something.
         stream.readable().await?;
         let turn = self.turns.acquire().await;
         let mut accepting = std::pin::pin!(acceptor.accept(stream));

@@ -3,7 +3,7 @@
 //! Otherwise clients may miss the answer: if it arrives before the upload has ended, the HTTP/2 stream is reset afterwards (RFC 9113, 8.1), and curl
 //! 7.88 reports the reset instead of the answer. On HTTP/1.1, closing a connection with unread bytes can have the same effect.
 //!
-//! Bounded in bytes and time. Never done while the handler still reads, since a gRPC stream continues after its answer has begun.
+//! Discarding is limited in bytes and time. It never happens while the handler still reads, since a gRPC stream continues after its answer has begun.
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use crate::lease::within;
 use crate::tasks::{OnExit, Tasks};
 
-/// Maximum number of bytes that are discarded before the response is sent. This covers the mistaken request of an ordinary client.
+/// Maximum number of bytes that are discarded before the response is sent. This is enough for a rejected request of ordinary size.
 const BEFORE_ANSWER: usize = 1024 * 1024;
 /// Maximum time by which discarding delays the response.
 const BEFORE_ANSWER_TIME: Duration = Duration::from_secs(1);

@@ -431,7 +431,7 @@ impl Frames {
         (head[3], head[4], length)
     }
 
-    /// Records the frames of the stream, until the reply to a ping that is sent after the stream's answer.
+    /// Records the stream's frames. After the response it sends a ping, and stops at the ping's reply.
     async fn until_settled(&mut self) -> Vec<u8> {
         let mut seen = Vec::new();
         loop {

@@ -1,6 +1,6 @@
-//! A strict parser of `/metrics` responses, for tests. The tests of the programs include this file too.
-//! Source: the OpenMetrics specification 1.0, "Text format": families are not interleaved and are described once, samples have the suffixes
-//! of their type, the end is marked.
+//! A strict parser of `/metrics` responses, for tests. The tests of the programs include this file too. It checks that families are not interleaved
+//! and are described once, that samples have the suffixes of their type, and that the end is marked. Source: the OpenMetrics specification 1.0, "Text
+//! format".
 
 use std::collections::BTreeSet;
 

@@ -16,7 +16,7 @@ const SCHEME: &str = "bearer ";
 const DOTS: usize = 2;
 /// Prefix of every JWT: `{"` in base64url.
 const JWT: &str = "eyJ";
-/// An RSA signature is as long as its key: 1024 bits at least, in steps of 256.
+/// Minimum length and length step of an RSA signature, in bytes. A signature is as long as its key: at least 1024 bits, in steps of 256 bits.
 const RSA_BYTES: (usize, usize) = (128, 32);
 
 /// Why a text is not a usable token.
@@ -79,7 +79,7 @@ pub fn jwt(text: &str) -> Result<String, NotToken> {
     check(&token).map(|()| token)
 }
 
-/// Whether this is one whole JWT.
+/// Checks that the text is exactly one complete JWT.
 fn check(text: &str) -> Result<(), NotToken> {
     let object = |part: &str| {
         let bytes = URL_SAFE_NO_PAD.decode(part).ok()?;

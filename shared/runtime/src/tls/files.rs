@@ -55,7 +55,7 @@ fn load_folder(dir: &Path, sans: &[String], now: OffsetDateTime) -> Result<Loade
     let (ca_cert, ca_key) = (dir.join("ca.crt"), dir.join("ca.key"));
     let (cert, key) = (dir.join("server.crt"), dir.join("server.key"));
     if !ca_cert.exists() {
-        // A key without a certificate is left by a crash between the two writes.
+        // Create the CA even if its key exists. A crash between the two writes leaves a key without a certificate.
         make_ca(&ca_cert, &ca_key, now)?;
     }
     let ca_pem = read_pem(&ca_cert)?;
@@ -101,7 +101,7 @@ fn why_renew(loaded: &Loaded, wanted: &[SanType], now: OffsetDateTime) -> Option
     signed.err().map(|reason| format!("is not signed by its CA ({reason})"))
 }
 
-/// A time for messages, as in RFC 3339.
+/// Formats a time in RFC 3339, for messages.
 fn moment(time: OffsetDateTime) -> String {
     time.format(&Rfc3339).unwrap_or_else(|_| time.to_string())
 }
@@ -157,7 +157,7 @@ fn make_server(ca_pem: &str, ca_key: &str, cert: &Path, key: &Path, sans: Vec<Sa
     write(cert, &made.pem(), PUBLIC)
 }
 
-/// 127 random bits: positive, not zero.
+/// Returns a random serial number that is positive and not zero.
 fn serial() -> [u8; 16] {
     let mut serial = rand::random::<u128>().to_be_bytes();
     serial[0] = serial[0] & 0x7f | 0x40;
@@ -176,7 +176,7 @@ fn parse_sans(sans: &[String]) -> Result<Vec<SanType>, Error> {
         .collect()
 }
 
-/// RFC 1123 host name, lower case.
+/// Whether `name` is a lower-case host name (RFC 1123). Underscores are allowed too.
 pub(super) fn is_dns_name(name: &str) -> bool {
     let label = |label: &str| {
         !label.is_empty()
@@ -222,7 +222,7 @@ fn parse((cert, chain_pem): (&Path, &str), (key, key_pem): (&Path, &str), ca_pem
 
 type Names = (Vec<String>, Vec<IpAddr>, OffsetDateTime);
 
-/// The names and the expiry of a certificate. `None`: it is not a certificate.
+/// Returns the names and the expiry time of a certificate, or `None` if it cannot be parsed.
 fn names(leaf: &CertificateDer<'_>) -> Option<Names> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let (mut dns, mut ips) = (Vec::new(), Vec::new());
@@ -249,7 +249,7 @@ fn last_pem(chain: &str) -> Option<String> {
 /// Reads a PEM file, and converts its text to the form that every PEM parser accepts. Blocks on the disk.
 ///
 /// # Errors
-/// It cannot be read, or is no text.
+/// The file cannot be read, or is not text.
 pub fn read_pem(path: &Path) -> Result<String, Error> {
     match crate::text::read(path, MAX_FILE_BYTES) {
         Ok(text) => Ok(pem::tidy(&text)),

@@ -12,11 +12,11 @@ const MAX_DEPTH: usize = 32;
 /// What the user must correct so that a TLS connection succeeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The trusted CA, or the server name that the client used.
+    /// The trusted CA is wrong, or the server name that the client used is wrong.
     Certificate,
-    /// The port: the server there speaks another protocol than the client.
+    /// The port is wrong: the server there speaks another protocol than the client.
     Protocol,
-    /// Something else.
+    /// The failure has another cause.
     Other,
 }
 
@@ -31,7 +31,7 @@ pub fn reason(error: &(dyn StdError + 'static)) -> String {
 pub fn cause(error: &(dyn StdError + 'static)) -> Cause {
     match handshake(error) {
         Some(Error::InvalidCertificate(_)) => Cause::Certificate,
-        // Only the peer port of a control plane requires a client certificate.
+        // A demand for a client certificate also means a wrong port, because only the peer port of a control plane requires one.
         Some(
             Error::InvalidMessage(_)
             | Error::NoApplicationProtocol
@@ -41,7 +41,7 @@ pub fn cause(error: &(dyn StdError + 'static)) -> Cause {
     }
 }
 
-/// The error of the TLS library among the causes.
+/// Finds the rustls error among the causes of `error`.
 fn handshake<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     let mut next = Some(error);
     for _ in 0..MAX_DEPTH {

@@ -124,7 +124,7 @@ mod tests {
 
     const DAY: Duration = Duration::from_secs(86_400);
 
-    /// A CA of that name, valid now; the name is also its server name.
+    /// Creates a CA that is valid now, with `name` as its server name.
     fn authority(name: &str) -> (rcgen::Certificate, Issuer<'static, KeyPair>) {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
