@@ -27,7 +27,7 @@ pub const MAX_RECIPIENTS: usize = 64;
 pub enum Error {
     #[error("{given:?} is not an age recipient ({reason}): one looks like age1..., `global-cp backup keys` makes one")]
     NoRecipient { given: String, reason: String },
-    /// The text is not an identity. It is not quoted, because it may be a mistyped key.
+    /// The text is not an identity. The message does not quote the text, because it may be a mistyped secret key.
     #[error("there is no age identity in it ({reason}): a line of it looks like AGE-SECRET-KEY-1...")]
     NoIdentity { reason: String },
     #[error("between 1 and {MAX_RECIPIENTS} recipients are needed, not {0}")]
@@ -37,7 +37,7 @@ pub enum Error {
     Format(String),
     #[error("it is encrypted to {0} other recipients: none of them belongs to the identities that were given")]
     NotForUs(usize),
-    /// One of the identities fits, but the rest of the file is invalid.
+    /// One of the identities matches a recipient, but the rest of the file is invalid.
     #[error("it was changed or damaged: {0}")]
     Damaged(&'static str),
     #[error("it ends too early: it was cut short, or its end was changed")]

@@ -38,7 +38,7 @@ pub const MAX_RENEW_JITTER: f64 = 0.1;
 /// Why a CA cannot be loaded or cannot issue a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The CA's certificate or key cannot be used: the operator must give another.
+    /// The CA's certificate or key is unusable. The operator must provide another.
     #[error("CA {part}: {reason}")]
     Material { part: &'static str, reason: String },
     /// The CA belongs to another trust domain.
@@ -47,7 +47,7 @@ pub enum Error {
     /// The id names a trust domain, not a workload.
     #[error("{id} has no path, so names no workload")]
     NoPath { id: SpiffeId },
-    /// The CA, or one above it, is not valid at the time of issuing.
+    /// The CA or one of its issuers is not valid at the time of issuing.
     #[error("the CA, with those above it, is valid from {} to {} only", text::moment(.not_before), text::moment(.not_after))]
     OutsideCaValidity {
         not_before: OffsetDateTime,
@@ -64,14 +64,14 @@ pub enum Error {
 /// Type of a key pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum KeyType {
-    /// ECDSA on P-256: small and quick; the default.
+    /// ECDSA on P-256. It is the default, because it is small and fast.
     #[default]
     EcP256,
     /// ECDSA on P-384.
     EcP384,
     /// Ed25519. Kuma lets operators choose it.
     Ed25519,
-    /// RSA 2048, as Kuma's own CAs.
+    /// RSA 2048, which Kuma uses for its own CAs.
     Rsa2048,
 }
 
@@ -86,12 +86,12 @@ impl KeyType {
     }
 }
 
-/// A CA as it is stored: two secrets.
+/// A CA's certificate and key. They are stored as two secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CaMaterial {
     /// The certificate.
     pub cert_pem: String,
-    /// Its private key, PKCS#8.
+    /// The CA's private key, in PKCS#8.
     pub key_pem: String,
 }
 
@@ -106,11 +106,11 @@ impl fmt::Debug for CaMaterial {
 /// A workload's certificate and key.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Svid {
-    /// The workload that it certifies.
+    /// SPIFFE id of the certified workload.
     pub spiffe_id: SpiffeId,
-    /// The leaf, its CA and those above it. The root is left out: verifiers have it in their trust bundle.
+    /// The leaf certificate, followed by its CA and that CA's issuers. The root is left out, because verifiers have it in their trust bundle.
     pub cert_chain_pem: String,
-    /// Its private key, PKCS#8.
+    /// The workload's private key, in PKCS#8.
     pub key_pem: String,
     /// Start of validity, in whole seconds.
     pub not_before: OffsetDateTime,
@@ -133,7 +133,7 @@ impl fmt::Debug for Svid {
 /// A CA with its private key, which issues workload certificates.
 pub struct CertificateAuthority {
     key: KeyPair,
-    /// Its subject, exactly as its own certificate encodes it: the issuer's name in the certificates that it signs.
+    /// The CA's subject, byte for byte as in its own certificate. It becomes the issuer name of the certificates that the CA signs.
     subject: Vec<u8>,
     key_id: Option<Vec<u8>>,
     /// The certification path: this CA, then its issuers, as far as they were given.
@@ -159,7 +159,7 @@ impl fmt::Debug for CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// A new self-signed CA for `domain`, ECDSA P-256, valid for [`CA_LIFE`] from `now` less [`BACKDATE`].
+    /// Generates a self-signed CA for `domain` with an ECDSA P-256 key. It is valid from `now` minus [`BACKDATE`] until `now` plus [`CA_LIFE`].
     ///
     /// # Errors
     /// The crypto library fails.
@@ -167,7 +167,7 @@ impl CertificateAuthority {
         Self::generate_with(domain, KeyType::default(), now)
     }
 
-    /// As [`Self::generate`] with another type of key.
+    /// Like [`Self::generate`], but with the given key type.
     ///
     /// # Errors
     /// The crypto library fails.
@@ -191,9 +191,9 @@ impl CertificateAuthority {
         })
     }
 
-    /// Loads a CA made here, by Kuma or by an operator. Key: ECDSA (P-256, P-384, P-521), RSA of 2048 bits or more, Ed25519, as
-    /// PKCS#8, PKCS#1 or SEC1. Of several certificates the one that belongs to the key is the CA, whatever their order; the others are
-    /// those above it.
+    /// Loads a CA that Ursa, Kuma or an operator created. The certificate that matches the key is the CA, and the others are its issuers, in any order.
+    ///
+    /// The key may be ECDSA (P-256, P-384, P-521), RSA of 2048 bits or more, or Ed25519. It may be encoded as PKCS#8, PKCS#1 or SEC1.
     ///
     /// # Errors
     /// [`Error::Material`] with the reason.
@@ -259,7 +259,7 @@ impl CertificateAuthority {
         self.way.first().is_some_and(TrustedCa::is_root)
     }
 
-    /// Whether a verifier with this bundle for its trust domain accepts the certificates that it issues.
+    /// Whether a verifier that trusts `bundle` accepts the certificates that this CA issues.
     pub fn is_trusted_by(&self, bundle: &Bundle) -> bool {
         let Some(own) = self.way.first() else { return false };
         let served = self.way.iter().filter(|ca| !ca.is_root());
@@ -268,12 +268,12 @@ impl CertificateAuthority {
         way.last().is_some_and(|top| top.is_root() && bundle.contains(top.fingerprint()))
     }
 
-    /// Identifies the CA together with everything that is sent with its certificates.
+    /// Returns a fingerprint of this CA's certificate and those of its issuers.
     pub fn fingerprint(&self) -> Fingerprint {
         Fingerprint::of_all(&self.way)
     }
 
-    /// The trust domain its certificate names, if it does.
+    /// Returns the trust domain in the CA's certificate, if there is one.
     pub fn trust_domain(&self) -> Option<&TrustDomain> {
         self.trust_domain.as_ref()
     }
@@ -331,7 +331,7 @@ impl CertificateAuthority {
         let pair = KeyPair::generate_for(KeyType::EcP256.algorithm())?;
         let serial = serial()?;
         let mut params = CertificateParams::default();
-        // No subject: then the SAN must be critical, and rcgen makes it so.
+        // Leave the subject empty. The SAN must then be critical, and rcgen marks it so.
         params.distinguished_name = DistinguishedName::new();
         params.subject_alt_names = vec![uri(id)?];
         params.is_ca = IsCa::ExplicitNoCa;
@@ -421,7 +421,7 @@ pub(crate) fn first_certificate(pem: &str) -> Result<CertificateDer<'static>, St
     Ok(first.der().to_vec().into())
 }
 
-/// The first private key in a text. openssl writes EC parameters before it.
+/// Parses the first private key in a PEM text. Skips other sections, such as the EC parameters that openssl writes before the key.
 pub(crate) fn key_pair(pem: impl AsRef<[u8]>) -> Result<KeyPair, String> {
     let sections = text::sections(pem.as_ref())?;
     let key = sections.into_iter().find(|section| text::is_private_key(section.tag()));
@@ -433,7 +433,7 @@ pub(crate) fn key_pair(pem: impl AsRef<[u8]>) -> Result<KeyPair, String> {
         "EC PRIVATE KEY" => PrivateSec1KeyDer::from(key.into_contents()).into(),
         _ => PrivatePkcs8KeyDer::from(key.into_contents()).into(),
     };
-    // The library's messages name its own functions.
+    // Replace the library's error, because it names internal functions.
     KeyPair::try_from(&der).map_err(|_| "it must be RSA with 2048 bits or more, ECDSA on P-256, P-384 or P-521, or Ed25519".to_owned())
 }
 
@@ -441,7 +441,7 @@ fn uri(id: &SpiffeId) -> Result<SanType, Error> {
     Ok(SanType::URI(id.as_str().try_into()?))
 }
 
-/// 16 random bytes, positive and without leading zero, so that every encoder writes the same.
+/// Returns a random serial number of 16 bytes. It is positive and has no leading zero, so that every encoder writes it the same way.
 pub(crate) fn serial() -> Result<SerialNumber, Error> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(|_| rcgen::Error::RingUnspecified)?;

@@ -1,8 +1,8 @@
-//! Certificates and tokens: CAs, SPIFFE X.509-SVIDs, trust bundles, RS256 tokens that are compatible with Kuma's, and the certificates of a
-//! cluster's nodes. Also files that are encrypted to recipients ([`age`]).
+//! Certificates and tokens: CAs, SPIFFE X.509-SVIDs, trust bundles, RS256 tokens that are compatible with Kuma's, and the certificates of a cluster's
+//! nodes. Also files that are encrypted to recipients ([`age`]).
 //!
-//! Apart from random numbers everything here is pure: no clock (time is a parameter), no disk, no network. Private keys never appear in
-//! Debug output. Keys and CAs are stored as secrets in the store; the servers' own TLS is in ursa-runtime.
+//! This crate uses random numbers, but no clock, disk or network. The time is always a parameter. Private keys never appear in Debug output. Keys and
+//! CAs are stored as secrets in the store; the servers' own TLS is in ursa-runtime.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")

@@ -1,4 +1,5 @@
-//! The CA of a cluster and the certificates of its nodes. They secure the traffic between nodes and, unless others are configured, their servers.
+//! The CA of a cluster and the certificates of its nodes. They secure the traffic between nodes. They also secure the nodes' servers, unless other
+//! certificates are configured.
 //!
 //! A node's certificate has exactly one URI SAN, `ursa://<cluster>/node/<id>`, and never outlives its CA. A certificate of another cluster is not
 //! accepted, even if both CAs have the same name. Files and commands are in global-cp, the handshake is in ursa-store.
@@ -35,7 +36,7 @@ const MAX_DNS_NAME: usize = 253;
 
 const SCHEME: &str = "ursa://";
 
-/// Why there is no certificate, or why one is not a node's.
+/// Why a node certificate cannot be issued or is not valid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// A cluster's name is not usable.
@@ -47,10 +48,10 @@ pub enum Error {
     /// An address is neither IP nor DNS name.
     #[error("{0:?} is neither an IP address nor a DNS name (without port)")]
     Address(String),
-    /// A node without an address.
+    /// The node has no address.
     #[error("a node needs at least one address")]
     NoAddress,
-    /// A URI is not a node's.
+    /// The URI does not identify a node.
     #[error("{0:?} does not name a node: ursa://<cluster>/node/<id> does")]
     Uri(String),
     /// The CA's files cannot be used.
@@ -113,16 +114,16 @@ impl fmt::Display for ClusterName {
 pub struct NodeIdentity {
     /// The cluster.
     pub cluster: ClusterName,
-    /// 1 or greater.
+    /// The node's id, 1 or greater.
     pub id: u64,
 }
 
-/// `ursa://<cluster>/node/<id>`.
+/// Returns the URI that identifies a node: `ursa://<cluster>/node/<id>`.
 pub fn node_uri(cluster: &ClusterName, id: u64) -> String {
     format!("{SCHEME}{cluster}/node/{id}")
 }
 
-/// Reads what [`node_uri`] wrote; there is no other spelling.
+/// Parses a URI in exactly the form that [`node_uri`] writes.
 ///
 /// # Errors
 /// [`Error::Uri`].
@@ -140,10 +141,10 @@ pub fn parse_node_uri(uri: &str) -> Result<NodeIdentity, Error> {
     Ok(NodeIdentity { cluster, id: number })
 }
 
-/// The node that a certificate names. Its signature is checked in the handshake.
+/// Returns the node that a certificate names. It does not check the signature, which the TLS handshake does.
 ///
 /// # Errors
-/// [`Error::Certificate`]: unreadable, or not exactly one `ursa://` URI.
+/// [`Error::Certificate`] if the certificate is unreadable, or does not have exactly one `ursa://` URI.
 pub fn identity_of(certificate: &CertificateDer<'_>) -> Result<NodeIdentity, Error> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|error| Error::Certificate(error.to_string()))?;
     let uris = uris(&parsed).map_err(Error::Certificate)?;
@@ -157,7 +158,7 @@ pub fn identity_of(certificate: &CertificateDer<'_>) -> Result<NodeIdentity, Err
 /// Returns when a certificate expires, in seconds since 1970.
 ///
 /// # Errors
-/// [`Error::Certificate`]: unreadable.
+/// [`Error::Certificate`] if the certificate is unreadable.
 pub fn end_of(certificate: &CertificateDer<'_>) -> Result<i64, Error> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|error| Error::Certificate(error.to_string()))?;
     Ok(parsed.validity().not_after.timestamp())
@@ -178,11 +179,11 @@ fn uris(certificate: &X509Certificate<'_>) -> Result<Vec<String>, String> {
 /// Certificate and key of one node.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NodeCertificate {
-    /// The node that it certifies.
+    /// The certified node.
     pub identity: NodeIdentity,
-    /// The leaf alone: the CA has a file of its own.
+    /// The node's certificate, without the CA. The CA is stored in a separate file.
     pub cert_pem: String,
-    /// Its private key, PKCS#8.
+    /// The node's private key, in PKCS#8.
     pub key_pem: String,
     /// End of validity, whole seconds.
     pub not_after: OffsetDateTime,
@@ -215,7 +216,7 @@ impl fmt::Debug for ClusterCa {
 }
 
 impl ClusterCa {
-    /// A new self-signed CA, ECDSA P-256, valid for [`CA_LIFE`].
+    /// Generates a self-signed CA with an ECDSA P-256 key, valid for [`CA_LIFE`].
     ///
     /// # Errors
     /// The crypto library fails.
@@ -239,7 +240,7 @@ impl ClusterCa {
         })
     }
 
-    /// Loads what [`Self::generate`] made.
+    /// Loads a CA that [`Self::generate`] created.
     ///
     /// # Errors
     /// [`Error::Ca`] with the reason.
@@ -261,7 +262,7 @@ impl ClusterCa {
         Self::from_parts(&der, pair, Some(cluster)).map_err(of("certificate"))
     }
 
-    /// If `name` is `None`, the CA's certificate must name the cluster.
+    /// Builds the CA from its certificate and key. If `name` is `None`, the certificate must name the cluster.
     fn from_parts(der: &CertificateDer<'_>, pair: KeyPair, name: Option<ClusterName>) -> Result<Self, String> {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|error| error.to_string())?;
         if !parsed.is_ca() {
@@ -284,7 +285,7 @@ impl ClusterCa {
         })
     }
 
-    /// The cluster that it belongs to.
+    /// Returns the name of the CA's cluster.
     pub fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
@@ -356,7 +357,7 @@ fn address_san(address: &str) -> Result<SanType, Error> {
         let inner = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
         !label.is_empty() && label.len() <= 63 && label.bytes().all(inner) && !label.starts_with('-') && !label.ends_with('-')
     };
-    // A last label of digits is a mistyped IPv4 address.
+    // Reject a name whose last label is all digits, because it is a mistyped IPv4 address.
     let digits = address
         .rsplit('.')
         .next()

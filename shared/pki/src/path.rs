@@ -30,7 +30,7 @@ pub(crate) fn signed(issuer: &TrustedCa, issued: &TrustedCa) -> bool {
 pub(crate) fn up(from: &TrustedCa, among: &[TrustedCa]) -> Vec<TrustedCa> {
     let mut among: Vec<&TrustedCa> = among.iter().filter(|ca| ca.is_ca()).collect();
     among.sort_by_key(|ca| std::cmp::Reverse(ca.validity().1));
-    // Breadth-first search; each entry has the index of the certificate that it signed.
+    // Search breadth-first. Each entry holds a CA and the index of the certificate that this CA signed.
     let mut found: Vec<(&TrustedCa, Option<usize>)> = vec![(from, None)];
     let mut at = 0;
     while let Some((ca, _)) = found.get(at).copied()

@@ -15,10 +15,10 @@ use crate::{ca::key_pair, text};
 /// A certificate with its key, in PEM that Envoy reads.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ServerCertificate {
-    /// The key's certificate, then the others as they were given.
+    /// The server's certificate, followed by the other certificates in their original order.
     pub chain_pem: String,
     pub key_pem: String,
-    /// When the key's certificate expires.
+    /// When the server's certificate expires.
     pub not_after: OffsetDateTime,
 }
 
@@ -35,7 +35,7 @@ impl ServerCertificate {
     /// Reads certificates and a key from one text, in any order.
     ///
     /// # Errors
-    /// Why the text cannot be used.
+    /// A message that says why the text cannot be used.
     pub fn parse(pem: &[u8]) -> Result<Self, String> {
         let sections = text::sections(pem)?;
         let mut chain = Vec::new();
@@ -52,7 +52,7 @@ impl ServerCertificate {
             return Err("its key is Ed25519, which Envoy does not take: use RSA or ECDSA".into());
         }
         let is_own = |(_, parsed): &(_, X509Certificate<'_>)| *parsed.public_key().subject_public_key.data == *key.der_bytes();
-        // A renewal that keeps the key may be appended to the old certificate.
+        // Several certificates may match the key, if a renewal was appended to the file. Use the one that expires last.
         let (own, chain): (Vec<_>, Vec<_>) = chain.into_iter().partition(is_own);
         let own = own.into_iter().max_by_key(|(_, parsed)| parsed.validity().not_after);
         let own = own.ok_or("no certificate in it belongs to its key")?;
@@ -124,7 +124,7 @@ fn other_format(file: &[u8], is_pkcs7: bool) -> &'static str {
     }
 }
 
-/// A CA without a host name is refused, so that nobody gets the key of a mesh's CA by naming its Secret at a gateway.
+/// Checks that the certificate names a host. This rejects a mesh's CA, so that nobody can obtain its key by using its Secret at a gateway.
 fn check_names(certificate: &X509Certificate<'_>) -> Result<(), String> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let mut names = names.iter().flat_map(|names| &names.value.general_names);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// SPIFFE-ID standard, 2.3: the longest id that implementations must support; longer ones are refused.
+/// Maximum length of a SPIFFE id. It is the length that all implementations must support. Source: SPIFFE-ID standard, 2.3.
 pub const MAX_ID_BYTES: usize = 2048;
 /// Maximum length of a trust domain. Source: SPIFFE-ID standard, 2.3.
 pub const MAX_TRUST_DOMAIN_BYTES: usize = 255;
@@ -51,7 +51,7 @@ impl TrustDomain {
         &self.0
     }
 
-    /// The id of the domain itself, `spiffe://<name>`: what its CA's certificate carries.
+    /// Returns the SPIFFE id of the trust domain itself, `spiffe://<name>`. The certificate of the domain's CA carries this id.
     pub fn id(&self) -> SpiffeId {
         SpiffeId {
             text: format!("{SCHEME}{self}").into(),
@@ -78,7 +78,7 @@ impl FromStr for TrustDomain {
     }
 }
 
-/// A SPIFFE id. Without a path it names the trust domain, with one a workload.
+/// A SPIFFE id. It names a workload if it has a path, and otherwise the trust domain.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpiffeId {
     text: Arc<str>,
@@ -86,10 +86,10 @@ pub struct SpiffeId {
 }
 
 impl SpiffeId {
-    /// The id of `path` in `domain`; `path` is empty or begins with a slash.
+    /// Creates the id of `path` in `domain`. `path` must be empty or begin with a slash.
     ///
     /// # Errors
-    /// What is wrong with the path.
+    /// The path is invalid, or the id is too long.
     pub fn new(domain: &TrustDomain, path: &str) -> Result<Self, Error> {
         check_path(path)?;
         let text = format!("{SCHEME}{domain}{path}");

@@ -1,5 +1,4 @@
-//! Reads and writes PEM, with limits. Nothing is skipped: whatever is framed as PEM is either understood or an error, and an error never quotes the
-//! content.
+//! Reads and writes PEM, with limits. A damaged PEM section is an error, and is never skipped. Errors never quote the content.
 use std::borrow::Cow;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -19,7 +18,7 @@ pub(crate) fn sections(text: &[u8]) -> Result<Vec<Pem>, String> {
         return Err(format!("larger than {MAX_PEM_BYTES} bytes"));
     }
     let text = plain(text);
-    // The library's error may quote the section, which may be a key.
+    // Replace the library's error, because it may quote a section that holds a key.
     let sections = pem::parse_many(&*text).map_err(|_| "a PEM section in it is damaged".to_owned())?;
     let framed = text.windows(BEGIN.len()).filter(|window| *window == BEGIN).count();
     if framed == sections.len() {
@@ -33,8 +32,8 @@ const BEGIN: &[u8] = b"-----BEGIN ";
 /// [`BEGIN`] in base64.
 const BEGIN_IN_BASE64: &[u8] = b"LS0tLS1CRUdJTi";
 
-/// Converts other forms to plain PEM: UTF-16, which tools on Windows write; and PEM on one line, as for an environment variable, either
-/// with `\n` for line ends or wholly in base64.
+/// Converts other encodings to plain PEM. Handles UTF-16, which Windows tools write, and PEM on one line, as in an environment variable. That line
+/// either has `\n` for line ends, or is encoded in base64 as a whole.
 fn plain(text: &[u8]) -> Cow<'_, [u8]> {
     let text = match text {
         [0xff, 0xfe, rest @ ..] => Cow::Owned(from_utf16(rest, u16::from_le_bytes)),
@@ -48,7 +47,7 @@ fn plain(text: &[u8]) -> Cow<'_, [u8]> {
         text
     };
     if text.windows(2).any(|pair| pair == br"\n") {
-        // Base64 and labels have no backslash.
+        // Replacing is safe, because base64 and PEM labels contain no backslash.
         Cow::Owned(String::from_utf8_lossy(&text).replace("\\r", "").replace("\\n", "\n").into_bytes())
     } else {
         text

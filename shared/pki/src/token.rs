@@ -124,12 +124,12 @@ struct Payload<'a, C> {
     registered: Registered,
 }
 
-/// A new token and its facts for the audit log.
+/// A new token, with the details for the audit log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Issued {
-    /// The token: a secret.
+    /// The token. It is a secret.
     pub token: String,
-    /// Its id, by which it can be revoked.
+    /// The token's id, by which it can be revoked.
     pub jti: String,
     /// When the token expires.
     pub expires_at: OffsetDateTime,
@@ -144,11 +144,10 @@ impl fmt::Debug for Issued {
     }
 }
 
-/// Signs a token for `claims` with the key whose id is `key_id`. It is valid from `now` less [`BACKDATE`] to `now` plus `valid_for`, in
-/// whole seconds.
+/// Signs a token for `claims` with the key whose id is `key_id`. It is valid from `now` less [`BACKDATE`] to `now` plus `valid_for`, in whole seconds.
 ///
 /// # Errors
-/// `valid_for` is below a second or beyond any date; the token would be too long; signing fails.
+/// `valid_for` is below a second or too large, the token would be too long, or signing fails.
 pub fn issue<C: Claims>(
     key: &SigningKey,
     key_id: &str,
@@ -200,7 +199,7 @@ pub struct Validated<C> {
 /// Checks `token` and reads its claims.
 ///
 /// # Errors
-/// The first thing that is wrong with it, in this order: form, algorithm, key, signature, time, revocation, kind.
+/// Returns the first failed check. The order of checks is: format, algorithm, key, signature, time, revocation, kind.
 pub fn validate<C: Claims>(token: &str, keys: &KeySet, revoked: &Revocations, now: OffsetDateTime) -> Result<Validated<C>, Error> {
     if token.len() > MAX_TOKEN_BYTES {
         return Err(Error::TooLong);
@@ -329,7 +328,7 @@ fn verify(token: &str, key: &VerifyingKey) -> Result<Map<String, Value>, Error> 
     })
 }
 
-/// Claims by lower-cased name: Go's JSON decoder, with which Kuma reads them, ignores the case of names.
+/// A token's claims, by lower-case name. Kuma reads claims with Go's JSON decoder, which ignores the case of names.
 pub struct Folded(BTreeMap<String, Value>);
 
 impl Folded {
@@ -347,7 +346,7 @@ impl Folded {
         self.0.contains_key(name)
     }
 
-    /// A text; `null` counts as absent, as in Go.
+    /// Reads a string claim. `null` counts as absent, as in Go.
     fn text(&self, name: &str) -> Result<Option<&str>, Error> {
         match self.0.get(name) {
             None | Some(Value::Null) => Ok(None),
@@ -356,7 +355,7 @@ impl Folded {
         }
     }
 
-    /// Anything serde can read; absent and `null` are the default.
+    /// Reads a claim of any type. A missing or `null` claim gives the default value.
     fn value<T: serde::de::DeserializeOwned + Default>(&self, name: &str) -> Result<T, Error> {
         match self.0.get(name) {
             None | Some(Value::Null) => Ok(T::default()),
@@ -364,7 +363,7 @@ impl Folded {
         }
     }
 
-    /// RFC 7519 NumericDate: seconds since 1970, possibly with a fraction (cut off).
+    /// Reads a time claim, which is in seconds since 1970 (RFC 7519, NumericDate). A fraction is dropped.
     fn time(&self, name: &str) -> Result<Option<OffsetDateTime>, Error> {
         const WRONG: Error = Error::Malformed("a time is not a number of seconds");
         let seconds = match self.0.get(name) {
@@ -423,7 +422,7 @@ impl Revocations {
         Self::default()
     }
 
-    /// Reads Kuma's form: ids separated by commas, white space around them ignored.
+    /// Parses a list in Kuma's format: ids separated by commas. White space around the ids is ignored.
     pub fn parse(list: &str) -> Self {
         Self(
             list.split(',')

@@ -26,16 +26,16 @@ pub enum Error {
     /// Private keys must not be in a bundle, which everyone can read.
     #[error("section {index} is a private key")]
     PrivateKey { index: usize },
-    /// No certificate at all.
+    /// The text contains no certificate.
     #[error("no certificate in it")]
     Empty,
-    /// Broken PEM, or too large.
+    /// The text is damaged PEM, or is too large.
     #[error("not PEM: {reason}")]
     Pem { reason: String },
-    /// A section that is no X.509 certificate.
+    /// A section is not an X.509 certificate.
     #[error("section {index}: {reason}")]
     Certificate { index: usize, reason: String },
-    /// More than [`MAX_CERTIFICATES`].
+    /// The bundle would have more than [`MAX_CERTIFICATES`] certificates.
     #[error("more than {MAX_CERTIFICATES} certificates")]
     TooMany,
     /// The bundle has only intermediate CAs. See [`TrustedCa::is_root`].
@@ -43,7 +43,7 @@ pub enum Error {
     NoRoot,
 }
 
-/// Whether these texts together establish trust. Each must be a bundle, and one must have a root.
+/// Checks that each text is a valid bundle, and that at least one of them has a root CA.
 ///
 /// # Errors
 /// See [`Error`].
@@ -55,7 +55,7 @@ pub fn check<'a>(pems: impl IntoIterator<Item = &'a str>) -> Result<(), Error> {
     if has_root { Ok(()) } else { Err(Error::NoRoot) }
 }
 
-/// SHA-256 of a certificate's DER; names the certificate.
+/// The SHA-256 of a certificate's DER, which identifies the certificate.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint(pub [u8; 32]);
 
@@ -64,7 +64,7 @@ impl Fingerprint {
         Self(Sha256::digest(der).into())
     }
 
-    /// Names a set of certificates, in whatever order: SHA-256 over their sorted fingerprints.
+    /// Identifies a set of certificates, regardless of their order. It is the SHA-256 of their sorted fingerprints.
     pub(crate) fn of_all(certificates: &[TrustedCa]) -> Self {
         let mut fingerprints: Vec<_> = certificates.iter().map(|ca| ca.fingerprint).collect();
         fingerprints.sort();
@@ -86,7 +86,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// One CA certificate. Verifiers check whether it is still valid.
+/// A CA certificate in a trust bundle. It may have expired, which verifiers check.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TrustedCa {
     der: Arc<[u8]>,
@@ -135,19 +135,21 @@ impl TrustedCa {
         self.fingerprint
     }
 
-    /// Whether it may sign other certificates. Kuma does not check that, but proxies do.
+    /// Whether the certificate may sign other certificates. Kuma does not check that, but proxies do.
     pub fn is_ca(&self) -> bool {
         self.is_ca
     }
 
-    /// Whether the certificate is self-signed. Envoy accepts a chain only if it ends in a self-signed certificate of the bundle: its SPIFFE
-    /// validator (`source/extensions/transport_sockets/tls/cert_validator/spiffe/spiffe_validator.cc`) gives BoringSSL the trust domain's
-    /// certificates as the store and does not allow partial chains, so that with an intermediate CA alone no certificate is accepted.
+    /// Whether the certificate is self-signed. Envoy accepts a chain only if it ends in a self-signed certificate of the bundle, so an intermediate
+    /// CA alone verifies nothing.
+    ///
+    /// Envoy's SPIFFE validator gives BoringSSL the trust domain's certificates as its store, and does not allow partial chains. Source:
+    /// `source/extensions/transport_sockets/tls/cert_validator/spiffe/spiffe_validator.cc`.
     pub fn is_root(&self) -> bool {
         self.is_root
     }
 
-    /// The largest number of CAs between it and a workload's certificate, if it has such a limit.
+    /// Returns the path length constraint, if there is one: the maximum number of CAs between this CA and a workload's certificate.
     pub(crate) fn most_below(&self) -> Option<u32> {
         self.most_below
     }
@@ -158,7 +160,7 @@ impl TrustedCa {
     }
 }
 
-/// Whether it was issued to itself under its own key. A CA that signs its next key also has one name in both places, but two key ids.
+/// Whether the certificate is self-signed. Equal subject and issuer names are not enough: when a CA signs its next key, only the key ids differ.
 fn is_self_signed(certificate: &X509Certificate<'_>) -> bool {
     let (mut own, mut signer) = (None, None);
     for extension in certificate.iter_extensions() {
@@ -207,7 +209,7 @@ impl Bundle {
     /// Adds the certificates of `other` that are missing here. Returns whether there were any.
     ///
     /// # Errors
-    /// [`Error::TooMany`]; the bundle then holds as many as it may.
+    /// [`Error::TooMany`]. The certificates that fit have been added.
     pub fn merge(&mut self, other: &Self) -> Result<bool, Error> {
         let mut added = false;
         for ca in &other.0 {
@@ -252,7 +254,7 @@ impl Bundle {
         Fingerprint::of_all(&self.0)
     }
 
-    /// All certificates as PEM, one after the other: what Envoy's SPIFFE validator takes as `trust_bundle`.
+    /// Returns all certificates as one PEM text, for the `trust_bundle` of Envoy's SPIFFE validator.
     pub fn to_pem(&self) -> String {
         self.0.iter().map(TrustedCa::to_pem).collect()
     }

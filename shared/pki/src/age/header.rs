@@ -39,7 +39,7 @@ pub(super) fn cipher(key: &[u8; 32]) -> Result<LessSafeKey, Error> {
     ))
 }
 
-/// Derives the key that wraps a file key. Each is used once, so its nonce is zero.
+/// Derives the key that wraps a file key. Each derived key is used once, so the nonce can be zero.
 fn wrapping(shared: &[u8; 32], share: &[u8; 32], recipient: &Recipient) -> Result<LessSafeKey, Error> {
     cipher(&derive(shared, &[&share[..], &recipient.0[..]].concat(), WRAP)?)
 }
@@ -48,7 +48,7 @@ fn sum_key(key: &FileKey) -> Result<hmac::Key, Error> {
     Ok(hmac::Key::new(hmac::HMAC_SHA256, &derive(key, &[], b"header")?))
 }
 
-/// A new file key, and the header that holds it.
+/// Generates a file key. Returns it with the header that wraps it for each recipient.
 pub(super) fn write(recipients: &[Recipient]) -> Result<(FileKey, Vec<u8>), Error> {
     if recipients.is_empty() || recipients.len() > MAX_RECIPIENTS {
         return Err(Error::Recipients(recipients.len()));

@@ -1,4 +1,4 @@
-//! Keys as text: `age1...` is public and encrypts, `AGE-SECRET-KEY-1...` is secret and decrypts.
+//! The text form of age keys. The public key `age1...` encrypts, and the secret key `AGE-SECRET-KEY-1...` decrypts.
 use std::fmt;
 use std::str::FromStr;
 
@@ -112,12 +112,12 @@ impl Identity {
         Ok(read)
     }
 
-    /// The recipient for which this identity decrypts.
+    /// Returns the public key that belongs to this identity.
     pub fn recipient(&self) -> Recipient {
         self.recipient
     }
 
-    /// The secret, as the line of a file.
+    /// Returns the secret key as a line of an identity file.
     pub fn secret_text(&self) -> String {
         encode(&self.seed, SECRET).unwrap_or_default().to_ascii_uppercase()
     }

@@ -1,4 +1,4 @@
-//! The content of a file: chunks of 64 KiB, each sealed under its number. The last chunk is marked as the last.
+//! The content of an age file: chunks of 64 KiB, each encrypted with its number in the nonce. The nonce also marks the last chunk.
 use std::io::{self, BufRead, Read, Write};
 
 use aws_lc_rs::aead::{Aad, LessSafeKey, Nonce};
@@ -24,7 +24,7 @@ impl Sealing {
     fn nonce(&self, last: bool) -> Nonce {
         let mut nonce = [0; 12];
         let (number, mark) = nonce.split_at_mut(11);
-        // Eleven bytes, big-endian: the upper three stay zero.
+        // The chunk number takes eleven bytes, big-endian. The upper three bytes stay zero.
         if let Some(low) = number.get_mut(3..) {
             low.copy_from_slice(&self.number.to_be_bytes());
         }

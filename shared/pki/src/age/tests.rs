@@ -80,7 +80,7 @@ fn whole_parts_that_are_missing_are_missed() {
     let head = file.len() - 3 * part;
     let cut = opened(&one, &file[..head + 2 * part]);
     assert!(matches!(cut, Err(Error::Io(error)) if error.kind() == io::ErrorKind::UnexpectedEof));
-    // The second chunk removed, the first two exchanged, bytes appended.
+    // Damage the file in three ways: remove the second chunk, swap the first two, or append bytes.
     let out = [&file[..head + part], &file[head + 2 * part..]].concat();
     let swapped = [
         &file[..head],
@@ -157,7 +157,7 @@ fn files_of_another_program_are_opened() {
     for (file, expected) in [
         (&include_bytes!("tests/short.age")[..], b"hello".to_vec()),
         (&include_bytes!("tests/empty.age")[..], Vec::new()),
-        // The parts are numbered.
+        // This file has two chunks, so it tests the chunk numbers.
         (&include_bytes!("tests/two-parts.age")[..], pattern(66_000)),
     ] {
         let mut content = Vec::new();

@@ -28,7 +28,7 @@ impl SigningKey for Unsigned<'_> {
     }
 }
 
-/// The certificate `draft` as issued by `name` (DER), signed with `key`. The draft must name the algorithm of that key.
+/// Sets the issuer of `draft` to `name` (DER), and signs the result with `key`. The draft must name the algorithm of that key.
 pub(super) fn reissue(draft: &[u8], name: &[u8], key: &KeyPair) -> Result<Vec<u8>, Error> {
     let (before, after, algorithm) = around_issuer(draft).ok_or(Error::CouldNotParseCertificate)?;
     let content = wrap(SEQUENCE, &[before, name, after]);
@@ -36,13 +36,13 @@ pub(super) fn reissue(draft: &[u8], name: &[u8], key: &KeyPair) -> Result<Vec<u8
     Ok(wrap(SEQUENCE, &[&content, algorithm, &wrap(BIT_STRING, &[&[0], &signature])]))
 }
 
-/// The parts of the signed data before and after the issuer's name, and the signature algorithm that follows it.
+/// Splits a certificate into the signed data before the issuer's name, the signed data after that name, and the signature algorithm.
 fn around_issuer(certificate: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let (_, certificate, _) = element(certificate)?;
     let (_, content, rest) = element(certificate)?;
     let (algorithm, _, _) = element(rest)?;
     let mut rest = content;
-    // Version, serial number and signature algorithm.
+    // Skip the version, the serial number and the signature algorithm.
     for _ in 0..3 {
         (_, _, rest) = element(rest)?;
     }
@@ -51,7 +51,7 @@ fn around_issuer(certificate: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     Some((before, after, algorithm))
 }
 
-/// The first element: whole, its content, and what follows it.
+/// Splits off the first DER element. Returns the whole element, its content, and the bytes that follow it.
 fn element(der: &[u8]) -> Option<(&[u8], &[u8], &[u8])> {
     let first = usize::from(*der.get(1)?);
     let (start, length) = match first.checked_sub(0x80) {

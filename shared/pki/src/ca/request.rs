@@ -8,10 +8,10 @@ use crate::spiffe::TrustDomain;
 /// Longest common name. Source: RFC 5280, `ub-common-name`.
 const MAX_COMMON_NAME: usize = 64;
 
-/// The public part of a request.
+/// A certificate signing request, without its private key.
 #[derive(Clone, Debug)]
 pub struct SigningRequest {
-    /// PKCS#10. It has only names: Vault and cert-manager take the constraints and usages of a CA from their own parameters.
+    /// The request in PKCS#10. It contains only names, because Vault and cert-manager take the constraints and usages of a CA from their own parameters.
     pub csr_pem: String,
     /// The subject in the request.
     pub common_name: String,
@@ -20,7 +20,7 @@ pub struct SigningRequest {
 }
 
 impl SigningRequest {
-    /// A request for a CA of this trust domain, and its new P-256 key as PKCS#8.
+    /// Creates a signing request for a CA of this trust domain. Also returns the new P-256 key in PKCS#8.
     ///
     /// # Errors
     /// The crypto library fails.

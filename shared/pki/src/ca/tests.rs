@@ -1,4 +1,4 @@
-//! Checks issued certificates with rustls, for whether they are accepted, and with x509-parser, for their content.
+//! Tests issued certificates. rustls checks that they are accepted, and x509-parser checks their content.
 use super::*;
 use proptest::prelude::*;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
@@ -48,7 +48,7 @@ pub(crate) struct Company {
     pub(crate) root: String,
     pub(crate) issuing: String,
     pub(crate) mesh: CaMaterial,
-    /// The root's name and next key, signed with the present one.
+    /// A rollover certificate: it has the root's name and next key, and is signed with the root's current key.
     pub(crate) rollover: String,
 }
 

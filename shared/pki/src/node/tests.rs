@@ -1,4 +1,4 @@
-//! Checks issued certificates with rustls, for whether they are accepted, and with x509-parser, for their content.
+//! Tests issued certificates. rustls checks that they are accepted, and x509-parser checks their content.
 use super::*;
 use proptest::prelude::*;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};

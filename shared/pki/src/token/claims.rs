@@ -26,14 +26,14 @@ pub trait Claims: Serialize + Sized {
 pub struct DataplaneClaims {
     /// Name of the Dataplane.
     pub name: String,
-    /// Its mesh.
+    /// Mesh of the Dataplane.
     pub mesh: String,
     /// Labels that the Dataplane must have, with the values allowed for each.
     pub tags: BTreeMap<String, Vec<String>>,
     /// Type of proxy: empty or `dataplane`; `ingress` and `egress` in Kuma 2.14.
     #[serde(rename = "Type")]
     pub proxy_type: String,
-    /// Value of its label `kuma.io/workload`.
+    /// Required value of the Dataplane's label `kuma.io/workload`.
     pub workload: String,
 }
 
@@ -43,7 +43,7 @@ pub struct DataplaneClaims {
 pub struct ZoneClaims {
     /// Name of the zone.
     pub zone: String,
-    /// What it may be used for: `cp`, `ingress`, `egress`.
+    /// The allowed uses of the token: `cp`, `ingress` or `egress`.
     pub scope: Vec<String>,
 }
 

@@ -1,5 +1,5 @@
 //! RSA keys of tokens, in every form in which Kuma and operators store them: PEM (PKCS#1, PKCS#8, SPKI) or raw PKCS#1. They are written as Kuma does:
-//! PKCS#1 PEM with the labels `RSA PRIVATE KEY` and `RSA PUBLIC KEY`, the only ones that it reads (`pkg/util/rsa/pem.go`).
+//! PKCS#1 PEM with the labels `RSA PRIVATE KEY` and `RSA PUBLIC KEY`, the only labels that Kuma reads (`pkg/util/rsa/pem.go`).
 //!
 //! Keys have 2048 to 8192 bits. A private key is never shown.
 use std::fmt;
@@ -27,18 +27,18 @@ const MAX_KEY_BYTES: usize = 64 * 1024;
 /// Why a key cannot be used for tokens.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    /// Neither PEM nor DER, or of another label than expected.
+    /// The key is neither PEM nor DER, or its PEM label is unexpected.
     #[error("not an RSA {expected} key: {reason}")]
     Form { expected: &'static str, reason: String },
-    /// Too short or too long.
+    /// The key is too short or too long. Contains its size in bits.
     #[error("RSA key has {0} bits; 2048 to 8192 are accepted")]
     Size(usize),
-    /// The crypto library cannot make one.
+    /// The crypto library failed to generate a key.
     #[error("cannot generate an RSA key")]
     Generate,
 }
 
-/// Signs tokens.
+/// An RSA private key that signs tokens.
 #[derive(Clone)]
 pub struct SigningKey {
     pkcs1: Arc<[u8]>,
@@ -62,7 +62,7 @@ impl SigningKey {
         Self::from_pkcs8(pkcs8.as_ref())
     }
 
-    /// Reads what a signing-key secret holds: PEM (PKCS#1 or PKCS#8), or raw PKCS#1.
+    /// Parses the content of a signing-key secret: PEM (PKCS#1 or PKCS#8), or raw PKCS#1.
     ///
     /// # Errors
     /// The input is not an RSA private key, or its size is not accepted.
@@ -97,12 +97,12 @@ impl SigningKey {
         text::encode(PRIVATE_PKCS1, &self.pkcs1)
     }
 
-    /// The public half as Kuma stores it: PKCS#1.
+    /// Returns the public key as Kuma stores it: PKCS#1 in PEM.
     pub fn public_pem(&self) -> String {
         self.public.to_pem()
     }
 
-    /// The public half.
+    /// Returns the public key.
     pub fn verifying_key(&self) -> VerifyingKey {
         self.public.clone()
     }
@@ -112,7 +112,7 @@ impl SigningKey {
     }
 }
 
-/// Checks the signature of tokens.
+/// An RSA public key that verifies the signature of tokens.
 #[derive(Clone, PartialEq, Eq)]
 pub struct VerifyingKey {
     pkcs1: Arc<[u8]>,
@@ -144,7 +144,7 @@ impl VerifyingKey {
         }
     }
 
-    /// The public half of a private key as PKCS#1: RFC 8017, appendix A.1.
+    /// Extracts the public key from a PKCS#1 private key. Source: RFC 8017, appendix A.1.
     fn of_private(der: &[u8]) -> Result<Self, KeyError> {
         let parsed = parse_der(der).ok().and_then(|(_, key)| {
             let items = key.as_sequence().ok()?;
@@ -185,7 +185,7 @@ fn der_value(tag: u8, content: &[u8]) -> Vec<u8> {
         .map_or(&length[length.len() - 1..], |at| &length[at..]);
     let mut out = vec![tag];
     if content.len() >= 0x80 {
-        // Eight bytes at most.
+        // The length has at most eight bytes, so its size fits in a `u8`.
         out.push(0x80 | u8::try_from(significant.len()).unwrap_or_default());
     }
     out.extend_from_slice(significant);
@@ -193,13 +193,13 @@ fn der_value(tag: u8, content: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Label and content of the one PEM section; `None` if it is no PEM.
+/// Returns the label and content of the only PEM section, or `None` if the input is not PEM.
 fn one_section(bytes: &[u8], expected: &'static str) -> Result<Option<(String, Vec<u8>)>, KeyError> {
     if bytes.len() > MAX_KEY_BYTES {
         return Err(form(expected, format!("larger than {MAX_KEY_BYTES} bytes")));
     }
     let mut sections = text::sections(bytes).map_err(|reason| form(expected, reason)).or_else(|error| {
-        // DER is binary: a failure of the PEM reader means nothing then.
+        // Binary input may be DER, so ignore the PEM parser's error for it.
         if std::str::from_utf8(bytes).is_err() {
             Ok(Vec::new())
         } else {

@@ -65,7 +65,7 @@ pub fn issuer(token: &str) -> Option<String> {
 /// Verifies that `issuer` made the token for `audience`. Returns its claims and its expiry.
 ///
 /// # Errors
-/// The first thing that is wrong with it.
+/// Returns the first failed check.
 pub fn verify(
     token: &str,
     keys: &Keys,

@@ -9,9 +9,9 @@ pub const ZONE_KEY_PREFIX: &str = "zone-token-signing-key";
 /// Longest id of a token in a list of revocations. The ids of Ursa and Kuma are UUIDs of 36 characters.
 const MAX_ID_BYTES: usize = 256;
 
-/// The secrets that belong to the tokens of one kind: Secrets of the mesh for data planes, GlobalSecrets otherwise.
+/// The secrets that belong to one kind of token. They are Secrets of the mesh for data planes, and GlobalSecrets otherwise.
 ///
-/// Keys are called `<prefix>-<number>` (the number is the key id, the highest signs) or `<prefix>` alone (id 0).
+/// A key's secret is named `<prefix>-<number>`, where the number is the key id, or just `<prefix>` for id 0. The key with the highest id signs new tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Family {
     kind: Kind,
@@ -22,26 +22,26 @@ pub struct Family {
 /// The purpose of a secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose<'a> {
-    /// Signs tokens.
+    /// The secret holds a key that signs tokens.
     Key {
         /// Number of the key; the key with the highest one signs new tokens.
         serial: u64,
-        /// As in the header of a token.
+        /// The key id, as it appears in a token's header.
         id: &'a str,
     },
-    /// Lists the ids of tokens that are not accepted any more.
+    /// The secret lists the ids of revoked tokens.
     Revocations,
-    /// Its name resembles that of a key, but the number is missing or invalid. It is ignored.
+    /// The secret's name looks like that of a key, but its number is missing or invalid. The secret is ignored.
     Misnamed,
 }
 
 /// Why the content of a secret is not acceptable. The message does not quote the content.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ContentError {
-    /// Not a key that could sign.
+    /// The content is not a usable signing key.
     #[error("must be an RSA private key that signs tokens, PEM (PKCS#1 or PKCS#8): {0}")]
     Key(KeyError),
-    /// Not a list of token ids.
+    /// The content is not a list of token ids.
     #[error("must be the ids (jti) of tokens, separated by commas: {0}")]
     Revocations(&'static str),
 }
@@ -52,7 +52,7 @@ pub enum NoKey {
     /// No key is stored; `name` is the name that the first one would have.
     #[error("no secret {name:?} or one with a higher number is there")]
     Missing { name: String },
-    /// The newest key is stored but cannot be used. An older one is not taken instead: its rotation may have had a reason.
+    /// The newest key is unusable. There is no fallback to an older key, because that key may have been replaced for a reason.
     #[error("the secret {name:?} cannot be used")]
     Unusable { name: String, source: KeyError },
 }
@@ -69,7 +69,7 @@ pub struct Known {
 }
 
 impl Family {
-    /// Tokens of users of the REST API.
+    /// Returns the family of secrets for the tokens of REST API users.
     pub fn user() -> Self {
         Self {
             kind: Kind::User,
@@ -78,7 +78,7 @@ impl Family {
         }
     }
 
-    /// Tokens of zones.
+    /// Returns the family of secrets for zone tokens.
     pub fn zone() -> Self {
         Self {
             kind: Kind::Zone,
@@ -87,7 +87,7 @@ impl Family {
         }
     }
 
-    /// Tokens of the data planes of a mesh.
+    /// Returns the family of secrets for the dataplane tokens of a mesh.
     pub fn dataplane(mesh: &str) -> Self {
         Self {
             kind: Kind::Dataplane,
@@ -96,8 +96,8 @@ impl Family {
         }
     }
 
-    /// The family that a GlobalSecret called `name` belongs to, if it belongs to one. Revocations of data planes count here too:
-    /// Kuma looks for them among the GlobalSecrets, whatever its documentation says.
+    /// Returns the family of the GlobalSecret `name`, if it has one. This includes the revocations of dataplane tokens: Kuma reads them from
+    /// GlobalSecrets, although its documentation says otherwise.
     pub fn of_global(name: &str) -> Option<Self> {
         [Self::user(), Self::zone()]
             .into_iter()
@@ -155,7 +155,7 @@ impl Family {
     /// Checks that `content` is valid for a secret called `name`. Secrets of other names may hold anything.
     ///
     /// # Errors
-    /// It is no private key, or no list of ids.
+    /// The content is not a private key, or not a list of ids.
     pub fn check(&self, name: &str, content: &[u8]) -> Result<(), ContentError> {
         match self.purpose(name) {
             Some(Purpose::Key { .. }) => SigningKey::parse(content).map(drop).map_err(ContentError::Key),
@@ -164,7 +164,7 @@ impl Family {
         }
     }
 
-    /// Reads keys and revocations. Secrets that do not belong to the family are skipped; lists of revocations are united.
+    /// Reads keys and revocations. Secrets that do not belong to the family are skipped; lists of revocations are merged.
     pub fn read<'a, B: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (&'a str, B)>) -> Known {
         let mut known = Known::default();
         for (name, content) in secrets {
@@ -183,7 +183,7 @@ impl Family {
         known
     }
 
-    /// Id and content of the newest key: the one that signs.
+    /// Returns the id and content of the newest key, which signs new tokens.
     pub fn newest<'a, B>(&self, secrets: impl IntoIterator<Item = (&'a str, B)>) -> Option<(&'a str, B)> {
         secrets
             .into_iter()
@@ -198,7 +198,7 @@ impl Family {
     /// Returns the signing key and its id. Checking the key takes a millisecond, so do not call this on an async thread.
     ///
     /// # Errors
-    /// There is none, or the newest is broken.
+    /// There is no key, or the newest key is unusable.
     pub fn signing_key<'a, B: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (&'a str, B)>) -> Result<(String, SigningKey), NoKey> {
         let (id, content) = self.newest(secrets).ok_or_else(|| NoKey::Missing { name: self.key_name(1) })?;
         match SigningKey::parse(content.as_ref()) {

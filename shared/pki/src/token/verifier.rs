@@ -28,8 +28,10 @@ impl<C: Claims + Clone> Verifier<C> {
         &self.known
     }
 
+    /// Validates a token, and caches the result if it is accepted.
+    ///
     /// # Errors
-    /// As [`validate`].
+    /// Fails as [`validate`] does.
     pub fn validate(&self, token: &str, now: OffsetDateTime) -> Result<Validated<C>, Error> {
         let digest: [u8; 32] = Sha256::digest(token).into();
         if let Some(valid) = self.accepted.lock().get(&digest).filter(|valid| now < valid.expires_at) {
@@ -50,7 +52,7 @@ impl<C: Claims + Clone> Verifier<C> {
 pub struct Version {
     /// The id of the store's history.
     pub history: u128,
-    /// For each secret, the revision of its last change. A new or changed secret has a revision that none had before.
+    /// For each secret, the revision of its last change. A new or changed secret always gets a new revision.
     pub revisions: Vec<u64>,
 }
 
