@@ -1,4 +1,4 @@
-//! `dataplane transparent-proxy`: flags, and what is printed.
+//! The command `dataplane transparent-proxy`: its flags and its output.
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -317,7 +317,7 @@ impl Command {
 fn keep(settings: &Path) -> Result<(), Failure> {
     let host = Host::default();
     host.keep(|| {
-        // Read again each time: another `install --persist` may have written it.
+        // Read the file each time, because another `install --persist` may have changed it.
         let config: Config = ursa_runtime::config::load_with_env(Some(settings), [], json!({}))?;
         host.install(&config, None).map(drop).map_err(Failure::from)
     })
@@ -368,7 +368,7 @@ impl InstallArgs {
         Ok(())
     }
 
-    /// The flags that were given, by the names of the settings.
+    /// Returns the given flags as configuration overrides.
     fn overrides(&self) -> Value {
         fn given<T: serde::Serialize>(values: &[T]) -> Value {
             if values.is_empty() { Value::Null } else { json!(values) }

@@ -15,7 +15,7 @@ use crate::values::{Exclusion, Interface, Network, Ports, Span, User, exclusions
 /// Kuma's user of the sidecar, by id and by name.
 const PROXY_ID: u32 = 5678;
 const PROXY_NAME: &str = "kuma-dp";
-/// systemd's resolver. Its own queries must not come back to it.
+/// The user that systemd-resolved runs as. Its queries are not redirected, because they would loop back to it.
 const SYSTEM_RESOLVER: &str = "systemd-resolve";
 /// Port 22 is never captured, whoever listens there.
 const SSH: u16 = 22;
@@ -24,32 +24,32 @@ const SSH: u16 = 22;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// The user, by name or id, that the sidecar runs as. Unset: id 5678, or the user kuma-dp.
+    /// The user, by name or id, that the sidecar runs as. Default: id 5678, or the user kuma-dp.
     pub kuma_dp_user: Option<User>,
     /// The sidecar's port for outbound connections. Default 15001.
     pub redirect_outbound_port: u16,
-    /// Capture inbound connections? Default true.
+    /// Whether inbound connections are redirected. Default true.
     pub redirect_inbound: bool,
     /// The sidecar's port for inbound connections. Default 15006.
     pub redirect_inbound_port: u16,
-    /// Where the application listens: only these inbound ports are captured.
+    /// The ports that the application listens on. Only these inbound ports are redirected.
     pub inbound_ports: Vec<Ports>,
-    /// Capture every outbound connection, and without `inbound_ports` every inbound one, as in a Pod. Default false.
+    /// Redirect all outbound connections, as in a Pod. If `inbound_ports` is empty, also redirect all inbound connections. Default false.
     pub capture_all: bool,
-    /// Capture the ports of the SSH server too. In a Pod that locks nobody out. Default false.
+    /// Redirect the ports of the SSH server too. This is safe in a Pod, where it locks nobody out. Default false.
     pub redirect_ssh: bool,
-    /// Inbound ports that are left alone.
+    /// Inbound ports that are not redirected.
     pub exclude_inbound_ports: Vec<Ports>,
-    /// Ports of outbound connections that are left alone.
+    /// Destination ports of outbound connections that are not redirected.
     pub exclude_outbound_ports: Vec<Ports>,
-    /// Callers that are left alone.
+    /// Source networks whose connections are not redirected.
     pub exclude_inbound_ips: Vec<Network>,
-    /// Destinations that are left alone.
+    /// Destination networks whose connections are not redirected.
     pub exclude_outbound_ips: Vec<Network>,
     /// Ports that some users call without the sidecar: `PROTOCOL:PORTS:USER`.
     #[serde(deserialize_with = "exclusions")]
     pub exclude_outbound_ports_for_uids: Vec<Exclusion>,
-    /// Network interfaces that are left alone.
+    /// Network interfaces whose traffic is not redirected.
     pub exclude_interfaces: Vec<Interface>,
     /// Redirect DNS queries to the nameservers of resolv.conf, while the resolver runs. Default false.
     pub redirect_dns: bool,
@@ -57,11 +57,11 @@ pub struct Config {
     pub redirect_all_dns_traffic: bool,
     /// The resolver's port. Default 15053.
     pub redirect_dns_port: u16,
-    /// Capture IPv6 too? Default `dualstack`.
+    /// The IP families to redirect. Default `dualstack`.
     pub ip_family_mode: IpFamilyMode,
     /// Ports of the SSH server that cannot be detected automatically.
     pub ssh_ports: BTreeSet<u16>,
-    /// Source address of calls to virtual IPs. Unset: the machine's own.
+    /// Source address of calls to virtual IPs. Default: the machine's own address.
     pub virtual_ip_source: Option<Ipv4Addr>,
     /// Further sidecars on this machine.
     pub other_sidecars: Vec<Sidecar>,
@@ -71,13 +71,13 @@ pub struct Config {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Sidecar {
-    /// Where its application listens.
+    /// The ports that this sidecar's application listens on.
     pub inbound_ports: Vec<Ports>,
-    /// Its port for inbound connections.
+    /// This sidecar's port for inbound connections.
     pub redirect_inbound_port: u16,
-    /// The users, by id, that its application runs as: their outbound connections go to it.
+    /// The user ids that this sidecar's application runs as. Their outbound connections go to this sidecar.
     pub users: Vec<u32>,
-    /// Its port for outbound connections.
+    /// This sidecar's port for outbound connections.
     pub redirect_outbound_port: u16,
 }
 
@@ -296,13 +296,13 @@ impl Config {
         Dns {
             port: self.redirect_dns_port,
             capture,
-            // In a Pod, the redirection of DNS cannot be turned on later, because the containers lack the capability.
+            // In a Pod, redirect DNS from the start. The containers lack the capability to turn it on later.
             at_once: machine.listens(Protocol::Udp, self.redirect_dns_port) || self.capture_all && !machine.has_systemd(),
         }
     }
 
-    /// Exempts systemd's resolver, which queries the nameservers for applications. Without systemd, as in a container, its id may be an
-    /// application's.
+    /// Returns the users that are exempt from redirection: systemd's resolver, which queries the nameservers for applications. Without systemd, as in
+    /// a container, nobody is exempt, because that user id may belong to an application.
     fn free_users(&self, machine: &Machine) -> BTreeSet<u32> {
         let resolver = machine.has_systemd().then(|| machine.local_user(SYSTEM_RESOLVER));
         resolver.flatten().into_iter().collect()

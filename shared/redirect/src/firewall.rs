@@ -1,8 +1,8 @@
 //! Finds the ports that this machine's firewall blocks. The firewall sees a redirected connection at the sidecar's port, after the redirection.
 //!
-//! Checks the input chains that drop or reject by default. If a rule accepts some callers at every port, such as a private network, that may be
-//! enough, so no port of that firewall counts as closed. firewalld is skipped: it accepts redirected traffic (`ct status dnat accept`), and its own
-//! tool knows more.
+//! Checks the input chains that drop or reject by default. If a rule accepts some callers at every port, such as a private network, no port of that
+//! firewall counts as closed. firewalld is skipped, because it accepts redirected traffic (`ct status dnat accept`) and is better checked with its
+//! own tool.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -23,7 +23,7 @@ pub struct Closed {
     pub port: u16,
     /// The table whose rules block the port.
     pub place: String,
-    /// A command that opens it until the firewall is loaded again.
+    /// A command that opens the port until the firewall's rules are reloaded.
     pub remedy: String,
 }
 
@@ -63,7 +63,7 @@ pub(crate) fn closed(tools: &Tools, machine: &Machine, direct: &BTreeSet<u16>, r
     let ruleset = tools.list(&["ruleset"]).ok().flatten().unwrap_or_default();
     let mut all = read_nftables(&ruleset);
     for (family, program) in [("ip", "iptables"), ("ip6", "ip6tables")] {
-        // The newer iptables writes tables of nftables, in which nft does not understand every rule.
+        // iptables-nft stores its rules in nftables, but nft cannot decode all of them. So read them with iptables' own tool.
         let place = format!("table {family} filter");
         let save = |variant: &str| Call::new(format!("{program}-{variant}-save"), &["-t", "filter"]).run();
         if all.contains_key(&place)
@@ -199,7 +199,7 @@ fn effect(rule: &[Value]) -> Option<Effect> {
         return rule.iter().all(counts).then_some(Effect::Block);
     }
     if let Some(map) = rule.iter().find_map(|part| part.get("vmap")) {
-        // The usual first rule decides about known connections alone: `ct state vmap { established : accept, invalid : drop }`.
+        // Ignore a verdict map that covers only existing connections, such as the usual `ct state vmap { established : accept, invalid : drop }`.
         let states = map
             .pointer("/data/set")
             .filter(|_| map.pointer("/key/ct/key") == Some(&Value::from("state")));
@@ -242,7 +242,7 @@ pub(crate) fn named_ports(rule: &[Value]) -> Vec<Ports> {
     right.map(ports).unwrap_or_default()
 }
 
-/// A port, a range, or a set of both.
+/// Parses the right side of an nftables match: a port, a range, or a set of ports and ranges.
 fn ports(right: &Value) -> Vec<Ports> {
     let number = |value: &Value| value.as_u64().and_then(|port| u16::try_from(port).ok());
     if let Some(items) = right.as_array().or_else(|| right.get("set")?.as_array()) {
@@ -318,7 +318,7 @@ mod tests {
         closed.iter().map(|closed| closed.port).collect()
     }
 
-    /// Port 5678 is a program's, 15006 a sidecar's.
+    /// Returns the closed ports for these nftables rules. A program listens on port 5678, and a sidecar on 15006.
     fn of_nftables(policy: &str, rules: &[Value]) -> Vec<Closed> {
         let mut ruleset = vec![
             json!({"chain": {"family": "inet", "table": "filter", "name": "input", "type": "filter", "hook": "input", "policy": policy}}),

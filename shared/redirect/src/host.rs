@@ -32,9 +32,9 @@ pub enum Error {
 /// The result of an `uninstall`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// Nothing is left.
+    /// The table and the routes were removed.
     Removed,
-    /// New connections are not redirected. This many old ones still run through the sidecar, for which the table stays.
+    /// New connections are not redirected, but the table stays for those that are still open through the sidecar. Contains their number.
     Draining(usize),
 }
 
@@ -60,7 +60,7 @@ impl Default for Host {
 }
 
 impl Host {
-    /// Returns the steps that [`Self::install`] would run. If `program` is set, they add a unit that runs it after each reboot.
+    /// Returns the steps that [`Self::install`] would run. If `program` is set, the steps add a systemd unit that runs it at each boot.
     ///
     /// # Errors
     /// The settings do not fit this machine.
@@ -95,7 +95,8 @@ impl Host {
     /// Installs these settings, replacing older ones. Open connections are not affected.
     ///
     /// # Errors
-    /// Nothing was changed.
+    /// The process lacks permission, the settings are invalid, or a step fails and the earlier steps are rolled back. If only storing the checksum
+    /// fails, the redirection stays installed.
     pub fn install(&self, config: &Config, program: Option<&Path>) -> Result<Settings, Error> {
         self.check_rights()?;
         let (settings, steps) = self.plan(config, program)?;
@@ -133,8 +134,8 @@ impl Host {
         Ok(objects.map(|objects| Table::read(&objects)))
     }
 
-    /// Adds routes for the virtual IPs. Without one, `connect()` fails before any rule applies. The routes use loopback, so no call leaves the
-    /// machine, even when the table is missing. Without a source, calls come from the machine's own address, also after that has changed.
+    /// Returns the steps that add routes for the virtual IPs. Without a route, `connect()` fails before any rule applies. The routes use loopback, so
+    /// no call leaves the machine, even when the table is missing. If `source` is `None`, calls come from the machine's current address.
     fn add_routes(&self, settings: &Settings, source: Option<Ipv4Addr>) -> Vec<Step> {
         let routed = self.machine.routed();
         let source = source.map(|source| source.to_string());

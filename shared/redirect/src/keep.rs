@@ -1,8 +1,8 @@
 //! Restores the redirection when somebody removes it.
 //!
-//! `nft flush ruleset` removes the tables of everybody. Debian's `nftables.service` runs it whenever it starts, stops and reloads, and so do other
-//! tools. Until the table is back, callers reach the application without their identity being checked. So this waits for the kernel's events, by
-//! `nft monitor`, and does not depend on which tool it was.
+//! `nft flush ruleset` removes all tables. Debian's `nftables.service` runs it whenever it starts, stops or reloads, and so do other tools. Until the
+//! table is back, callers reach the application without an identity check. So this module follows the kernel's events with `nft monitor`, which works
+//! whichever tool removed the table.
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
@@ -11,11 +11,11 @@ use std::time::Duration;
 use crate::host::{Error, Host};
 use crate::tools;
 
-/// A table that is made and deleted at once, to learn whether the events arrive.
+/// An nft script that creates and deletes a table, to test whether `nft monitor` reports events.
 const PROBE: &str = "add table inet ursa_watch\ndelete table inet ursa_watch\n";
 /// Timeout for an event. `nft monitor` starts within milliseconds, but does not report when it is listening.
 const ANSWER: Duration = Duration::from_millis(500);
-/// Capacity of the event queue. When it is full the reader blocks, and the kernel reports lost events, which is an event too.
+/// Capacity of the event queue. When it is full, the reader blocks and the kernel may drop events. The report of that loss triggers a check too.
 const EVENTS: usize = 64;
 
 impl Host {
@@ -35,7 +35,7 @@ impl Host {
             }
         }
         loop {
-            // One change may be many events.
+            // Empty the queue first, because one change may cause many events.
             while events.try_recv().is_ok() {}
             if self.table().map_err(Error::from)?.is_none() {
                 match install() {
@@ -54,7 +54,7 @@ impl Host {
     /// Returns a channel with one message for each table that is created or deleted.
     fn removals(&self) -> Result<Receiver<()>, Error> {
         let mut monitor = Command::new(&self.tools.nft)
-            // Not `monitor destroy tables`: nft 1.1 takes `destroy` for a command there, and refuses it.
+            // Do not use `monitor destroy tables`. nft 1.1 parses `destroy` as a command there, and rejects it.
             .args(["monitor", "tables"])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -17,7 +17,7 @@ pub use sockets::Protocol;
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// The bit of CAP_NET_ADMIN in a set of capabilities (`linux/capability.h`).
 const NET_ADMIN: u32 = 12;
-/// Kuma's inbound passthrough comes from this address over IPv6, as from 127.0.0.6 over IPv4.
+/// The IPv6 source address of Kuma's inbound passthrough. For IPv4 it is 127.0.0.6.
 pub const PASSTHROUGH6: &str = "::6";
 
 /// Read access to a machine's state, through its files.
@@ -43,7 +43,8 @@ impl Machine {
         }
     }
 
-    /// Overrides the nameservers of resolv.conf. The agent of the CNI plugin needs this: it works in a Pod's network, but sees its own files.
+    /// Overrides the nameservers of resolv.conf. The agent of the CNI plugin needs this: it runs in a Pod's network namespace, but does not see the
+    /// Pod's files.
     #[must_use]
     pub fn with_nameservers(self, nameservers: Vec<IpAddr>) -> Self {
         Self { nameservers, ..self }
@@ -85,7 +86,7 @@ impl Machine {
         found.trim().parse().ok()
     }
 
-    /// The nameservers of resolv.conf; without any, the resolver library asks this machine.
+    /// Returns the nameservers of resolv.conf. If there are none, returns localhost, which the resolver library then uses.
     pub fn nameservers(&self) -> Vec<IpAddr> {
         if !self.nameservers.is_empty() {
             return self.nameservers.clone();
@@ -109,7 +110,7 @@ impl Machine {
         found
     }
 
-    /// Whether systemd runs this machine. In a container it does not.
+    /// Whether systemd manages this machine. It does not in a container.
     pub fn has_systemd(&self) -> bool {
         self.root.join("run/systemd/system").is_dir()
     }
@@ -165,14 +166,14 @@ impl Machine {
         VIRTUAL_IPS.into_iter().filter(is_routed).collect()
     }
 
-    /// Whether the older iptables has this table here. `family` is `ip` or `ip6`.
+    /// Whether iptables-legacy has this table on this machine. `family` is `ip` or `ip6`.
     pub(crate) fn has_legacy(&self, table: &str, family: &str) -> bool {
         self.read(format!("proc/net/{family}_tables_names"))
             .lines()
             .any(|name| name == table)
     }
 
-    /// The ports that an SSH server listens on, as far as this process may see them, or that it is configured for.
+    /// Returns the ports that an SSH server listens on or is configured for. Without root, only the configured ports are found.
     pub fn ssh_ports(&self) -> BTreeSet<u16> {
         ssh::ports(self)
     }

@@ -18,7 +18,7 @@ const MESHES: [(&str, &str); 4] = [
 ];
 /// The priority of our chains.
 const OURS: i64 = -110;
-/// The priority of chains of the older iptables.
+/// The priority of the NAT chains of iptables-legacy.
 const IPTABLES: i64 = -100;
 
 /// The NAT rules of other programs.
@@ -26,7 +26,7 @@ const IPTABLES: i64 = -100;
 struct Others {
     /// Names of chains.
     chains: BTreeSet<String>,
-    /// Redirected ports: where the rule is, the priority of the earliest chain there, the ports.
+    /// One entry for each redirecting rule: its location, the priority of the earliest chain there, and its ports.
     redirected: Vec<(String, i64, Vec<Ports>)>,
 }
 
@@ -34,7 +34,7 @@ struct Others {
 pub(crate) fn find(tools: &Tools, machine: &Machine, captured: &[Ports]) -> Vec<String> {
     let mut others = Others::default();
     others.read_nftables(&tools.list(&["ruleset"]).ok().flatten().unwrap_or_default());
-    // Only if the table exists, because listing it would create it.
+    // List a legacy table only if it exists, because listing it would create it.
     for (family, program) in [("ip", "iptables-legacy-save"), ("ip6", "ip6tables-legacy-save")] {
         if machine.has_legacy("nat", family) {
             others.read_iptables(&Call::new(program, &["-t", "nat"]).run().unwrap_or_default());
@@ -72,7 +72,7 @@ impl Others {
         sentences
     }
 
-    /// Reads the output of `nft -j list ruleset`, which includes the rules of the newer iptables.
+    /// Reads the output of `nft -j list ruleset`, which includes the rules of iptables-nft.
     fn read_nftables(&mut self, ruleset: &[Value]) {
         let text = |object: &Value, key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
         let place = |object: &Value| format!("table {} {}", text(object, "family"), text(object, "table"));
@@ -86,7 +86,7 @@ impl Others {
             let expressions = rule.get("expr").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
             let ports = named_ports(expressions);
             if place_of_rule != ours && !ports.is_empty() && expressions.iter().any(redirects) {
-                // The rule may be in a chain to which others jump.
+                // Use the earliest priority in the table, because any of its chains may jump to the chain with this rule.
                 let beside = chains.clone().filter(|chain| place(chain) == place_of_rule);
                 let priority = beside.filter_map(|chain| chain.get("prio")?.as_i64()).min().unwrap_or_default();
                 self.redirected.push((place_of_rule, priority, ports));
@@ -115,7 +115,7 @@ impl Others {
 
 /// Whether this part of a rule sends connections elsewhere.
 fn redirects(expression: &Value) -> bool {
-    // The newer iptables names its targets like this.
+    // iptables-nft stores its targets as `xt` expressions.
     let name = expression.pointer("/xt/name").and_then(Value::as_str);
     expression.get("dnat").is_some() || expression.get("redirect").is_some() || matches!(name, Some("DNAT" | "REDIRECT"))
 }

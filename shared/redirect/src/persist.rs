@@ -112,7 +112,7 @@ fn settings(config: &Config) -> String {
 
 /// Returns the unit's text. It runs after `nftables.service`, which flushes all rules on Debian. `keep` restores rules that are removed later.
 fn unit(program: &Path) -> String {
-    // A percent sign begins a specifier.
+    // Escape percent signs, because they begin a specifier in a systemd unit.
     let program = program.display().to_string().replace('%', "%%");
     let install = format!("\"{program}\" transparent-proxy install --config /{SETTINGS}");
     format!(

@@ -1,4 +1,4 @@
-//! The steps that change a machine. They are either done, all or none, or printed as a shell script that does the same.
+//! The steps that change a machine. They are either run, with a rollback if one fails, or printed as an equivalent shell script.
 use std::fmt::Write;
 use std::io::ErrorKind;
 use std::os::unix::fs::symlink;
@@ -43,7 +43,7 @@ enum Undo {
 }
 
 impl Undo {
-    /// Ignores failures: the caller reports the error of the failed step.
+    /// Undoes the step. Failures are ignored, because the caller reports the error that caused the rollback.
     fn run(self) {
         match self {
             Self::Run(call) => drop(call.run()),

@@ -1,6 +1,6 @@
-//! Builds the text that nft loads, from settings. Pure.
+//! Builds nft scripts from the settings. This module does no I/O.
 //!
-//! The rules are constant (`ursa.nft`); settings are elements of its sets and maps. Each text is one transaction: loaded whole or not at all, any
+//! The rules are constant (`ursa.nft`), and the settings become elements of its sets and maps. Each script is one transaction, and can be loaded any
 //! number of times.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{Display, Write};
@@ -10,7 +10,7 @@ use crate::values::{Addresses, Exclusion, Interface, Network, PROTOCOLS, Ports, 
 
 /// The table, in family `inet`.
 pub const TABLE: &str = "ursa";
-/// Ranges of virtual IPs, as Kuma's: MeshService, MeshExternalService, MeshMultiZoneService.
+/// Kuma's ranges of virtual IPs, for MeshService, MeshExternalService and MeshMultiZoneService, in this order.
 pub const VIRTUAL_IPS: [&str; 3] = ["241.0.0.0/8", "242.0.0.0/8", "243.0.0.0/8"];
 
 const RULES: &str = include_str!("ursa.nft");
@@ -49,15 +49,15 @@ pub struct Settings {
     pub dns: Dns,
     /// Ports of the SSH server, besides 22.
     pub ssh_ports: BTreeSet<u16>,
-    /// Users whose connections and queries are left alone.
+    /// Users whose connections and DNS queries are not redirected.
     pub free_users: BTreeSet<u32>,
     /// Outbound ports that are not redirected for some users.
     pub free_user_ports: Vec<Exclusion>,
-    /// Interfaces whose traffic is left alone.
+    /// Interfaces whose traffic is not redirected.
     pub free_interfaces: Vec<Interface>,
-    /// Destinations of outbound connections that are left alone.
+    /// Destinations of outbound connections that are not redirected.
     pub free_destinations: Vec<Network>,
-    /// Ports of outbound connections that are left alone.
+    /// Ports of outbound connections that are not redirected.
     pub free_outbound_ports: Vec<Ports>,
     /// Callers whose connections reach the application directly.
     pub free_sources: Vec<Network>,
@@ -177,14 +177,14 @@ fn concatenations(exclusions: &[Exclusion]) -> Vec<String> {
     elements
 }
 
-/// Redirects these DNS queries from now on, and no others. The table must be there.
+/// Returns the nft script that redirects exactly these DNS queries. The table must exist.
 pub fn dns_on(queries: &Queries) -> String {
     let mut text = dns_off();
     fill_dns(&mut text, queries);
     text
 }
 
-/// Redirects no DNS queries from now on. The table must be there.
+/// Returns the nft script that stops redirecting DNS queries. The table must exist.
 pub fn dns_off() -> String {
     format!("flush set inet {TABLE} dns4\nflush set inet {TABLE} dns6\n")
 }
@@ -205,12 +205,12 @@ pub fn off(sidecars: &BTreeSet<u16>, refuse: bool) -> String {
     text
 }
 
-/// Removes the table, if there is one.
+/// Returns the nft script that removes the table, if it exists.
 pub fn delete() -> String {
     format!("table inet {TABLE}\ndelete table inet {TABLE}\n")
 }
 
-/// Writes notes into the table.
+/// Returns the nft script that adds notes to the table.
 pub(crate) fn add_notes(notes: &[String]) -> String {
     let mut text = String::new();
     fill(&mut text, "notes", notes.iter().map(|note| format!("\"{note}\"")).collect());

@@ -17,7 +17,7 @@ use crate::values::{Network, Ports};
 pub enum State {
     /// Nothing is redirected.
     Absent,
-    /// No new connection is redirected; the sidecar still has old ones.
+    /// New connections are not redirected, but some are still open through the sidecar.
     Draining,
     /// The table is installed and unchanged.
     Installed,

@@ -8,7 +8,7 @@ use crate::ruleset::{Queries, note};
 /// Sets that the checksum ignores: those that `dns on` and `dns off` change, and the notes.
 const CHANGING: [&str; 3] = ["dns4", "dns6", "notes"];
 
-/// A table that was read.
+/// Ursa's nftables table, as read from the kernel.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
     /// Elements of sets, and of maps as `key : value`, in order.
@@ -32,7 +32,7 @@ impl Table {
                 "set" | "map" => {
                     let elements = object.get("elem").and_then(Value::as_array);
                     let mut elements: Vec<String> = elements.into_iter().flatten().map(text).collect();
-                    // The kernel lists them in an order of its own.
+                    // Sort the elements, because the kernel lists them in no fixed order.
                     elements.sort_by_key(|element| (element.len(), element.clone()));
                     if !CHANGING.contains(&name) {
                         sum.add(name);
@@ -132,7 +132,7 @@ fn text(value: &Value) -> String {
     }
 }
 
-/// FNV-1a. It notices accidents, not forgery: whoever may write the table may write the note as well.
+/// An FNV-1a checksum. It detects accidental changes, not forgery: anyone who can change the table can also change the stored checksum.
 struct Sum(u32);
 
 impl Sum {

@@ -43,9 +43,9 @@ pub enum Error {
 /// The programs that change the network.
 #[derive(Clone, Debug)]
 pub struct Tools {
-    /// nftables.
+    /// The `nft` program of nftables.
     pub nft: PathBuf,
-    /// iproute2.
+    /// The `ip` program of iproute2.
     pub ip: PathBuf,
 }
 
@@ -137,7 +137,7 @@ impl Call {
     fn spawn(&self, program: &Path) -> std::io::Result<Output> {
         let mut child = Command::new(program)
             .args(&self.arguments)
-            // Error messages are matched against English text.
+            // Use the C locale, because error messages are matched against English text.
             .env("LC_ALL", "C")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -174,7 +174,7 @@ impl Tools {
     /// Converts a failure of nft to a more specific error.
     pub(crate) fn explain(&self, error: Error) -> Error {
         let Error::Failed { command, stderr } = error else { return error };
-        // One line of many is enough: they repeat for each rule.
+        // Quote only the first line, because nft repeats the error for each rule.
         let first = stderr.lines().next().unwrap_or_default().to_owned();
         let is = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
         if is(&["syntax error", "unexpected", "unknown datatype", "Could not parse"]) {
@@ -196,7 +196,7 @@ impl Tools {
     /// Runs `nft -j list ...` and returns its objects, or `None` if there is no such table.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// nft fails, or its output cannot be parsed.
     pub(crate) fn list(&self, what: &[&str]) -> Result<Option<Vec<Value>>, Error> {
         let listed = Call::new(&self.nft, &[&["-j", "list"], what].concat()).run();
         let text = match listed {
@@ -213,7 +213,7 @@ impl Tools {
     /// Lists Ursa's table. Returns `None` if it is missing.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// nft fails, or its output cannot be parsed.
     pub(crate) fn table(&self) -> Result<Option<Vec<Value>>, Error> {
         self.list(&["table", "inet", TABLE])
     }

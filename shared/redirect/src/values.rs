@@ -1,6 +1,6 @@
 //! The values of flags and settings files: ranges of ports, networks, and ports that are not redirected for some users.
 //!
-//! Each is checked when it is read, so whatever has one of these types may be written into a ruleset.
+//! Each value is validated when it is parsed, so it is safe to write into a ruleset.
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -28,9 +28,9 @@ pub enum Invalid {
 /// An inclusive range of numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span<T> {
-    /// The lowest.
+    /// The lowest number in the range.
     pub first: T,
-    /// The highest, not below the first.
+    /// The highest number in the range. It is not below `first`.
     pub last: T,
 }
 
@@ -67,7 +67,7 @@ impl<T: Copy + Into<u128>> Span<T> {
 impl<T: FromStr + PartialOrd + Copy> Span<T> {
     fn parse(text: &str) -> Option<Self> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        // `parse` would take a sign too.
+        // Reject a plus sign, which `parse` would accept.
         let number = |text: &str| text.trim().parse().ok().filter(|_| !text.contains('+'));
         let (first, last) = (number(first)?, number(last)?);
         (first <= last).then_some(Self { first, last })
@@ -235,7 +235,7 @@ impl From<Network> for Addresses {
 impl FromStr for Addresses {
     type Err = Invalid;
 
-    /// A network, or the first and the last address.
+    /// Parses a network, or a range written as `first-last`.
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let Some((first, last)) = text.split_once('-') else {
             return Ok(text.parse::<Network>()?.into());

@@ -32,7 +32,7 @@ impl Socket {
         self.state
             == match protocol {
                 Protocol::Tcp => LISTEN,
-                // An unconnected UDP socket.
+                // The kernel lists an unconnected UDP socket with the state `CLOSE`.
                 Protocol::Udp => CLOSE,
             }
     }

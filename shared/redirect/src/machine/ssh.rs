@@ -1,7 +1,7 @@
 //! Finds the ports of the SSH server, which are never captured: whoever installs the redirection over SSH must not be locked out.
 //!
-//! Running servers are found by their listening sockets, for which root is needed. At boot none runs yet, and with socket activation systemd listens
-//! for them, so their configuration is read too.
+//! Running servers are found by their listening sockets, which requires root. Their configuration is read too, because no server runs at boot, and
+//! with socket activation systemd holds the socket.
 use std::collections::BTreeSet;
 use std::path::Path;
 

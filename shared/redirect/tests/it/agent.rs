@@ -50,7 +50,7 @@ pub const BEGIN: &str = "--- task";
 /// The addresses at which UDP queries are answered, each on the machine that has it.
 const ADDRESSES: [&str; 6] = ["127.0.0.1", "::1", "198.18.0.20", "198.18.0.21", "fd18::20", "198.18.1.2"];
 
-/// Answers over TCP and UDP, IPv4 and IPv6, with a name and the port; then repeats lines.
+/// Responds over TCP and UDP, on IPv4 and IPv6, with the server's name and port. Then it echoes each line.
 fn serve(name: &str, ports: &[&str]) -> ExitCode {
     for port in ports {
         let port: u16 = port.parse().unwrap();
@@ -64,7 +64,7 @@ fn serve(name: &str, ports: &[&str]) -> ExitCode {
                 std::thread::spawn(move || repeat(&stream, &answer));
             }
         });
-        // An answer must come from the address that was asked, so a socket for all addresses would not do.
+        // Bind each address separately, because a UDP response must come from the address that was queried.
         for udp in ADDRESSES.iter().filter_map(|address| UdpSocket::bind((*address, port)).ok()) {
             let greeting = greeting.clone();
             std::thread::spawn(move || {
@@ -153,7 +153,7 @@ fn query(socket: &UdpSocket) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&answer[..length]).trim().to_owned())
 }
 
-/// Asks once, and again from the same port for every line.
+/// Sends a UDP query, and repeats it from the same port for every line of standard input.
 fn ask_again(to: SocketAddr) -> ExitCode {
     let socket = socket_to(0, to).unwrap();
     let next = || println!("{}", query(&socket).unwrap_or_else(|error| format!("{:?}", error.kind())));

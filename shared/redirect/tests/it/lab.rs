@@ -18,7 +18,7 @@ pub const SIDECAR: u32 = 5678;
 /// The user of an application.
 pub const APP: u32 = 1000;
 
-/// Runs a program with another user id and source address: the standard library cannot choose the latter.
+/// A Python script that calls with a given user id and source address. Rust's standard library cannot choose the source address.
 const CALL_FROM: &str = "
 import os, socket, sys
 user, source, host, port = sys.argv[1:]
@@ -28,7 +28,7 @@ os.setuid(int(user))
 print(socket.create_connection((host, int(port)), 5, (source, 0)).makefile().readline())
 ";
 
-/// Names of sidecar and application at the machine, and where they listen.
+/// The test servers, each with its machine, name, user and ports.
 const SERVERS: [(&str, &str, u32, &str); 4] = [
     ("vm", "sidecar", SIDECAR, "15001 15006 15053 16001 16006"),
     ("vm", "app", 0, "22 80 2222 8080 8081 8082"),
@@ -128,10 +128,10 @@ impl Lab {
         self.dir.path()
     }
 
-    /// This program as an [`crate::agent`] with this task, on `machine` as `user`.
+    /// Returns a command that runs this program as an [`crate::agent`] with this task, on `machine` as `user`.
     fn agent(&self, machine: &str, user: u32, task: &[&str]) -> Command {
-        // The program may be in a folder that `user` cannot read; a file that is open can still be started. In the namespace of `ip netns exec`,
-        // resolv.conf can be replaced for this process alone.
+        // Start the program through an open file descriptor, because `user` may not be able to read its folder. `ip netns exec` has its own mount
+        // namespace, so resolv.conf is replaced for this process only.
         const START: &str = "mount --bind \"$0\" /etc/resolv.conf; exec 3<\"$1\"; user=$2; shift 2; \
             exec setpriv --reuid \"$user\" --clear-groups /proc/self/fd/3 \"$@\"";
         let mut command = self.on(machine);
@@ -205,7 +205,7 @@ impl Lab {
         printed(&output).trim().to_owned()
     }
 
-    /// As [`Self::call`], from another address of the machine.
+    /// Like [`Self::call`], but from the given source address.
     pub fn call_from(&self, machine: &str, user: u32, source: &str, to: (&str, u16)) -> String {
         let mut command = self.on(machine);
         let words = [&user.to_string(), source, to.0, &to.1.to_string()];
@@ -236,7 +236,7 @@ impl Lab {
         held
     }
 
-    /// `dataplane transparent-proxy ARGUMENTS` on the machine with the sidecar: whether it succeeded, and everything that it printed.
+    /// Runs `dataplane transparent-proxy ARGUMENTS` as `user` on the machine with the sidecar. Returns whether it succeeded, and all its output.
     pub fn redirect_as(&self, user: u32, arguments: &str) -> (bool, String) {
         let task: Vec<&str> = ["transparent-proxy"].into_iter().chain(arguments.split_whitespace()).collect();
         let output = self.agent("vm", user, &task).stderr(Stdio::piped()).output().unwrap();
@@ -251,14 +251,14 @@ impl Lab {
         text
     }
 
-    /// Begins `dataplane transparent-proxy ARGUMENTS` on the machine with the sidecar, which goes on until the end of the test.
+    /// Starts `dataplane transparent-proxy ARGUMENTS` on the machine with the sidecar. The command runs until the test ends.
     pub fn begin(&mut self, arguments: &str) {
         let task: Vec<&str> = ["transparent-proxy"].into_iter().chain(arguments.split_whitespace()).collect();
         let child = self.agent("vm", 0, &task).stdout(Stdio::null()).spawn().unwrap();
         self.servers.push(child);
     }
 
-    /// A file of this test.
+    /// Writes a file into the test's folder, and returns its path.
     pub fn file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.dir().join(name);
         std::fs::write(&path, text).unwrap();

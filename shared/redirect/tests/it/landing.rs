@@ -24,7 +24,7 @@ fn a_machine_captures_the_mesh_and_its_inbounds() {
     check(
         &lab,
         &[
-            // Outbound: virtual IPs, and nothing else.
+            // Outbound, only connections to virtual IPs are redirected.
             ("vm", APP, "tcp", "241.7.9.4:80", "sidecar:15001"),
             ("vm", 0, "tcp", "243.0.1.0:1234", "sidecar:15001"),
             ("vm", APP, "tcp", "198.18.0.20:80", "peer:80"),
@@ -33,14 +33,14 @@ fn a_machine_captures_the_mesh_and_its_inbounds() {
             // Connections within the machine.
             ("vm", APP, "tcp", "127.0.0.1:8080", "app:8080"),
             ("vm", APP, "tcp", "198.18.0.10:8080", "app:8080"),
-            // Inbound: the application's port, and nothing else.
+            // Inbound, only the application's port is redirected.
             ("peer", 0, "tcp", "198.18.0.10:8080", "sidecar:15006"),
             ("peer", 0, "tcp", "[fd18::10]:8080", "sidecar:15006"),
             ("peer", 0, "tcp", "198.18.0.10:8081", "app:8081"),
             ("peer", 0, "tcp", "198.18.0.10:22", "app:22"),
             // Connections that the machine only forwards.
             ("peer", 0, "tcp", "198.18.1.2:8080", "behind:8080"),
-            // The sidecar calls out, its application, and a service on its own machine.
+            // The sidecar calls another machine, its application, and a service on its own machine.
             ("vm", SIDECAR, "tcp", "198.18.0.20:8080", "peer:8080"),
             ("vm", SIDECAR, "tcp", "127.0.0.1:8080", "app:8080"),
             ("vm", SIDECAR, "tcp", "[::1]:8080", "app:8080"),
@@ -104,7 +104,7 @@ fn a_pod_captures_everything_but_what_is_excluded() {
             ("vm", APP, "udp", "198.18.0.21:53", "peer:53"),
             ("vm", 1002, "udp", "198.18.0.20:53", "peer:53"),
             ("vm", SIDECAR, "udp", "198.18.0.20:53", "peer:53"),
-            // Ports are used again at once, and connection tracking remembers them.
+            // Different users send from the same source port, which connection tracking still remembers.
             ("vm", APP, "udp from one port", "198.18.0.20:53", "sidecar:15053"),
             ("vm", SIDECAR, "udp from one port", "198.18.0.20:53", "peer:53"),
             ("vm", APP, "udp from one port", "198.18.0.20:53", "sidecar:15053"),
@@ -116,7 +116,7 @@ fn a_pod_captures_everything_but_what_is_excluded() {
             ("vm", APP, "tcp", "127.0.0.1:8080", "app:8080"),
             ("vm", APP, "tcp", "198.18.0.10:8080", "app:8080"),
             ("vm", APP, "tcp", "[::1]:8080", "app:8080"),
-            // Inbound: every port but the excluded and SSH.
+            // Inbound, all ports are redirected except the excluded ones and SSH.
             ("peer", 0, "tcp", "198.18.0.10:80", "sidecar:15006"),
             ("peer", 0, "tcp", "198.18.0.10:8080", "sidecar:15006"),
             ("peer", 0, "tcp", "198.18.0.10:8081", "app:8081"),

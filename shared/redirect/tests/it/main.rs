@@ -1,4 +1,4 @@
-//! Tests of the redirection on real kernels' rules, as root, in network namespaces of their own: nothing is changed on the machine, and no packet
+//! Tests of the redirection with a real kernel. They run as root in their own network namespaces, so they change nothing on the machine and no packet
 //! leaves it.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
