@@ -53,7 +53,7 @@ pub struct Alarm {
     /// Seconds since the last bad call, if the calls of all callers are good again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovering: Option<u64>,
-    /// The degraded edges, for the diagnosis.
+    /// The degraded edges, which the diagnosis examines.
     #[serde(skip)]
     pub edges: Vec<Edge>,
     /// The sum of the counts of `edges`.
@@ -101,13 +101,14 @@ impl Alarm {
             (Some(seconds), _) => format!("recovering, no bad call for {seconds} s"),
             (_, Some((now, usual))) if now > usual => format!("p95 {now} ms, usually {usual} ms"),
             (_, Some((_, usual))) => format!("{} took longer than the usual p95 of {usual} ms", percent(self.share)),
-            // The usual share is an estimate that is never zero.
+            // Say "almost none" for a tiny usual share, because it is an estimate that is never zero.
             _ if self.usual_share < 0.005 => format!("{}, usually almost none", percent(self.share)),
             _ => format!("{}, usually {}", percent(self.share), percent(self.usual_share)),
         }
     }
 
-    /// Says how the bad calls ended, as in `calls got status 500, or timed out`. `None` if that is not known. Omits reasons below a tenth.
+    /// Says how the bad calls ended, as in `calls got status 500, or timed out`. `None` if that is not known. Omits reasons that account for less
+    /// than a tenth of the bad calls.
     pub fn symptoms(&self) -> Option<String> {
         let is_own = |reason: Reason| self.what != Kind::Slow && reason.is_refusal() == (self.what == Kind::Refused);
         let least = self.counts.calls_with(is_own) / 10;
@@ -131,7 +132,8 @@ pub fn percent(share: f64) -> String {
     }
 }
 
-/// Whether an edge's 95th percentile is a quarter and 5 ms above the usual one. The detector also finds rises that nobody would notice.
+/// Whether an edge's 95th percentile is at least 25% and 5 ms above the usual one. This filters out small rises that the detector finds but nobody
+/// would notice.
 fn is_noticeably_slow(noticed: &Noticed) -> bool {
     let now = noticed.counts.latency.quantile(0.95).filter(|_| noticed.counts.timeouts == 0);
     now.zip(noticed.usual_p95)
@@ -170,8 +172,8 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
     alarms
 }
 
-/// Estimates when a change of an inbound, sent at time `at`, reached the calls of an edge. Open connections keep the old listener while it drains,
-/// so only half of the time until an outage counts against the change.
+/// Estimates when a change of an inbound, sent at time `at`, began to affect the calls of an edge. Open connections keep the old listener while it
+/// drains. So after a sudden outage, the estimate is halfway between `at` and the outage.
 fn in_effect(at: u64, health: Health) -> u64 {
     let outage = health.worse_since.filter(|_| health.is_sudden);
     outage.map_or(at, |(since, _)| at + since.saturating_sub(at) / 2)
@@ -186,7 +188,7 @@ fn changes(zones: &[&Findings], edges: &[&Noticed]) -> Vec<Change<usize>> {
             .or_default()
             .push(at);
     }
-    // Proxies that get the same revision may come from different earlier ones.
+    // Merge the changes by revision. Proxies that get the same revision may have had different earlier revisions.
     let mut changes = BTreeMap::new();
     let mut first = 0;
     for zone in zones {
@@ -239,7 +241,7 @@ fn causes(edges: &[&Noticed], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
     }
     let mut causes = vec![Vec::new(); edges.len()];
     for (mut left, changes) in services.into_values() {
-        // Trouble that began at another time has another cause.
+        // Repeat for the edges that are left, because trouble that began at another time has another cause.
         while let found = cause::find(&left, &changes, health)
             && !found.edges.is_empty()
         {
@@ -360,7 +362,7 @@ mod tests {
         }
     }
 
-    /// A zone whose `web` calls `payments` and `stock`, 100 times in each step. From `bad` on, half of the calls to `payments` fail.
+    /// Simulates a zone in which `web` calls `payments` and `stock` 100 times per step. From step `bad` on, half of the calls to `payments` fail.
     fn look(lookout: &mut Lookout, steps: std::ops::Range<u64>, bad: u64) {
         for step in steps {
             let counts = |failed| Counts {

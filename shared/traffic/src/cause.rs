@@ -165,7 +165,8 @@ fn fitting((good, bad): (u64, u64)) -> RangeInclusive<u64> {
     good.saturating_sub(EARLIER)..=bad.saturating_add(LATER)
 }
 
-/// Scores how well a change explains the trouble of `edges`, which have known start times. `when` covers the candidate times of all of them.
+/// Scores how well a change explains the trouble of `edges`, which have known start times. `when` is the period in which a change could have caused
+/// the trouble of any of these edges.
 fn judge<E: Eq + Hash>(
     change: &Change<E>,
     edges: &HashMap<&E, (u64, u64)>,

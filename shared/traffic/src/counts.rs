@@ -29,10 +29,10 @@ pub struct Counts {
     /// Completed HTTP requests, with any result. A retried request counts once. Envoy: `upstream_rq_completed`.
     #[serde(skip_serializing_if = "is_zero")]
     pub requests: u64,
-    /// Refused requests. Without outcomes: those with a status from 400 to 499, `upstream_rq_4xx`.
+    /// Refused requests. If the proxy does not count outcomes, these are the requests with a 4xx status (`upstream_rq_4xx`).
     #[serde(skip_serializing_if = "is_zero")]
     pub status_4xx: u64,
-    /// Failed requests. Without outcomes: those with a status from 500 to 599, `upstream_rq_5xx`.
+    /// Failed requests. If the proxy does not count outcomes, these are the requests with a 5xx status (`upstream_rq_5xx`).
     #[serde(skip_serializing_if = "is_zero")]
     pub status_5xx: u64,
     /// Requests that timed out. `upstream_rq_timeout`.
@@ -41,16 +41,16 @@ pub struct Counts {
     /// Requests that the service reset without a response. `upstream_rq_rx_reset`.
     #[serde(skip_serializing_if = "is_zero")]
     pub resets: u64,
-    /// Refused by the caller's own limits. `upstream_rq_pending_overflow`, `upstream_cx_overflow`.
+    /// Calls refused by the caller's own limits. `upstream_rq_pending_overflow`, `upstream_cx_overflow`.
     #[serde(skip_serializing_if = "is_zero")]
     pub overflows: u64,
     /// Connection attempts. `upstream_cx_total`.
     #[serde(skip_serializing_if = "is_zero")]
     pub connections: u64,
-    /// Connection attempts that failed, `upstream_cx_connect_fail`. With the outcomes of a TCP port: connections that failed in any way.
+    /// Failed connection attempts (`upstream_cx_connect_fail`). If the proxy counts the outcomes of a TCP port, all failed connections count.
     #[serde(skip_serializing_if = "is_zero")]
     pub connect_failures: u64,
-    /// There was no endpoint to connect to. `upstream_cx_none_healthy`.
+    /// Calls that had no endpoint to connect to. `upstream_cx_none_healthy`.
     #[serde(skip_serializing_if = "is_zero")]
     pub no_endpoint: u64,
     /// Bytes to the service. `upstream_cx_tx_bytes_total`.
@@ -65,20 +65,20 @@ pub struct Counts {
     /// Attempts by destination zone. Set only for a service of several zones.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, Tries>,
-    /// Calls whose proxy counts outcomes. For the other calls, only HTTP statuses and failed connection attempts are known.
+    /// Number of calls whose outcome the proxy counted. For the other calls, only HTTP statuses and failed connection attempts are known.
     #[serde(skip_serializing_if = "is_zero")]
     pub classified: u64,
     /// Failed and refused calls by their reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub reasons: BTreeMap<Reason, u64>,
-    /// Calls that count as good, but may have been cut short. There are three cases: the caller left during the answer; the service or a timeout
-    /// ended a TCP connection after an answer; or a TCP service that never answers sent nothing.
+    /// Calls that count as good, but may have been cut short. The caller may have disconnected during the response. The service or a timeout may have
+    /// closed a TCP connection after a response. Or a TCP service that never responds sent nothing.
     #[serde(skip_serializing_if = "is_zero")]
     pub inconclusive: u64,
     /// TLS handshakes that failed. `ssl.connection_error`, `ssl.fail_verify_error`, `ssl.fail_verify_san`.
     #[serde(skip_serializing_if = "is_zero")]
     pub tls_failures: u64,
-    /// Failures by the instance that got the call: its address, or its id if it is in another zone. The history does not keep them.
+    /// Number of failures for each instance, by its address, or by its id if it is in another zone. The history does not keep these numbers.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub instances: BTreeMap<String, u64>,
 }
@@ -222,7 +222,7 @@ impl Counts {
         self.failures().min(self.calls())
     }
 
-    /// Like [`Counts::failed`], and includes TCP connections that were opened in an earlier period. It can exceed [`Counts::calls`].
+    /// Like [`Counts::failed`], but includes TCP connections that were opened in an earlier period. It can exceed [`Counts::calls`].
     pub(crate) fn failures(&self) -> u64 {
         match self.requests {
             0 => self.connect_failures.saturating_add(self.no_endpoint),

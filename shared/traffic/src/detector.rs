@@ -23,7 +23,8 @@ const NOTICE: f64 = 25.0;
 const ALARM: f64 = 60.0;
 /// Minimum number of bad calls for a notice or an alarm.
 const MIN_BAD_CALLS: u32 = 5;
-/// An alarm needs this fraction of the raised share, so that a small increase never raises one, however long it lasts.
+/// An alarm requires the observed share of bad calls to reach this fraction of the raised share. So a small increase never causes an alarm, however
+/// long it lasts.
 const NEAR: f64 = 0.8;
 /// Maximum evidence per step, so that trouble shorter than 50 s raises neither notice nor alarm.
 const MAX_STEP_EVIDENCE: f64 = 5.0;
@@ -38,11 +39,11 @@ const LONGEST_STEP: u64 = 20;
 
 /// Length of one part of an edge's history, in seconds.
 const PART: u64 = 300;
-/// The first part is shorter, so that a new edge is tested after two minutes.
+/// Length of the first part of an edge's history, in seconds. It is shorter than the others, so that a new edge is tested after two minutes.
 const FIRST_PART: u64 = 120;
 /// Number of parts in the baseline: one hour.
 const PARTS: usize = 12;
-/// The baseline excludes the newest parts (ten minutes), in which trouble may have grown slowly.
+/// Number of newest history parts (ten minutes) that the baseline excludes, because trouble may have grown slowly in them.
 const TOO_NEW: usize = 2;
 /// Weight of the mesh's mean in an edge's baseline, in calls.
 const PRIOR: f64 = 100.0;
@@ -51,7 +52,7 @@ const USUAL: (f64, f64) = (0.0005, 0.5);
 /// Upper limit of the raised share, so that a single good call is never proof.
 const MAX_BAD_SHARE: f64 = 0.95;
 
-/// Evidence of recovery that ends trouble. It occurs by chance once in 150 steps.
+/// Evidence of recovery that is needed to end a trouble. Chance alone reaches it once in 150 steps.
 const RECOVERY_EVIDENCE: f64 = 5.0;
 /// How long the recovery must last, in seconds.
 const RECOVERY_SECONDS: u64 = 60;
@@ -60,23 +61,23 @@ const IDLE_SECONDS: u64 = 300;
 /// Trouble that lasts this many seconds becomes the new baseline.
 const ACCEPTED: u64 = 3600;
 
-/// The share of answers that are slow by definition.
+/// The share of calls that count as slow on a healthy edge: those above its 95th percentile.
 const SLOW: f64 = 0.05;
 /// Minimum number of responses for computing a 95th percentile.
 const MIN_RESPONSES: u64 = 100;
 
-/// Calls that an edge needs after a change, before its health says something about the change.
+/// Number of calls that an edge needs after a change before its health counts for or against that change.
 const SOME_CALLS: u64 = 10;
 
 /// The kind of trouble with an edge's calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Kind {
-    /// Got a server error or no complete answer.
+    /// The calls got a server error or no complete response.
     Failed,
-    /// Got status 400 to 499, or a gRPC status that blames the caller.
+    /// The calls got a 4xx status, or a gRPC status that blames the caller.
     Refused,
-    /// Took longer than 95 % of the edge's calls of the past hour.
+    /// The calls took longer than 95 % of the edge's calls in the past hour.
     Slow,
 }
 
@@ -92,7 +93,7 @@ pub enum Level {
 /// An edge's counts for about 10 s.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Step {
-    /// When it ended, in seconds since 1970.
+    /// End of the step, in seconds since 1970.
     pub at: u64,
     /// The length of the step.
     pub seconds: u64,
@@ -121,7 +122,7 @@ pub struct Trouble {
     pub level: Level,
     /// The start of the step with the first bad calls, in seconds since 1970.
     pub since: u64,
-    /// Share of bad calls in the second worst five minutes of the past hour, from 0 to 1.
+    /// The usual share of bad calls, from 0 to 1. It is that of the second worst five minutes in the past hour.
     pub usual: f64,
     /// Share of bad calls since the trouble began.
     pub share: f64,
@@ -138,17 +139,17 @@ pub struct Trouble {
 pub struct Health {
     /// The highest evidence among all kinds of trouble.
     pub evidence: f64,
-    /// The latest time since which the edge has had ten calls, in seconds since 1970.
+    /// The start of the period with the edge's last ten calls, in seconds since 1970. `None` if it had fewer calls.
     pub called_since: Option<u64>,
-    /// If the edge is degraded: the start of the step with the last good call, and of the step with the first bad call.
+    /// The start times of the step with the last good call and of the step with the first bad call. `None` unless the edge is degraded.
     pub worse_since: Option<(u64, u64)>,
-    /// The edge has an [`crate::outage`], whose start is known to a few seconds.
+    /// Whether the edge has an [`crate::outage`], whose start is known to a few seconds.
     #[serde(default)]
     pub is_sudden: bool,
 }
 
 impl Health {
-    /// Returns the health of an edge whose outage began at `since`, and has not grown after `worst_since`. A change near either time may be its cause.
+    /// Returns the health of an edge whose outage began at `since` and reached its full extent at `worst_since`. A change near either time may be the cause.
     pub fn of_outage(since: u64, worst_since: u64, now: u64) -> Self {
         Self {
             evidence: MAX_EVIDENCE,
@@ -159,7 +160,7 @@ impl Health {
     }
 }
 
-/// Tests one edge. The zone control plane keeps one per edge.
+/// Tests one edge for failed, refused and slow calls. The zone control plane keeps one per edge.
 #[derive(Clone, Debug)]
 pub struct Watch {
     tests: [Test; 3],
@@ -181,11 +182,11 @@ struct Tally {
 #[derive(Clone, Debug)]
 struct Test {
     kind: Kind,
-    /// Complete parts of the past, newest last.
+    /// The completed parts of the edge's history, newest last.
     past: VecDeque<Tally>,
     part: Tally,
     part_seconds: u64,
-    /// Unknown until the first part is complete.
+    /// The usual share of bad calls. `None` until the first part of the history is complete.
     usual: Option<f64>,
     /// The usual share when the evidence began. It is kept separately, because a short history continues to learn during trouble.
     usual_before: f64,
@@ -196,7 +197,7 @@ struct Test {
     since: u64,
     counted: Tally,
     level: Option<Level>,
-    /// Evidence of recovery, and when it began.
+    /// Evidence of recovery. `well_since` is when that evidence began.
     well: f64,
     well_since: u64,
     /// The share of bad calls before the recovery.
@@ -229,7 +230,7 @@ impl Watch {
         self.tests.iter().all(|test| test.usual.is_none())
     }
 
-    /// The 95th percentile of the edge's latency in the past hour, in milliseconds. While calls are slow, it is the one from before.
+    /// The 95th percentile of the edge's latency in the past hour, in milliseconds. While calls are slow, returns the value from before the slowdown.
     pub fn usual_p95(&self) -> Option<f64> {
         self.p95_before.or_else(|| self.latency.usual())
     }
@@ -250,7 +251,7 @@ impl Watch {
         }
     }
 
-    /// Forgets the current troubles and the newest calls, because an [`crate::outage`] has taken them over. They must not become the baseline.
+    /// Discards the current troubles and the newest calls, because an [`crate::outage`] now covers them. Those calls must not enter the baseline.
     pub(crate) fn forget_newest(&mut self) {
         for test in &mut self.tests {
             test.end();
@@ -273,7 +274,7 @@ impl Watch {
 
     fn step(&self, now: u64, seconds: u64, counts: &Counts) -> Step {
         let limit = self.latency.limit();
-        // Calls that timed out are in no histogram.
+        // Add the timeouts, because calls that timed out are not in the histogram.
         let slow = limit.map_or(0, |limit| counts.latency.slower(limit).saturating_add(counts.timeouts));
         let answered = limit.map_or(0, |_| counts.latency.calls().saturating_add(counts.timeouts));
         Step {
@@ -312,7 +313,7 @@ impl Watch {
         self.tests.iter().filter_map(Test::trouble)
     }
 
-    /// The state that [`crate::cause::find`] asks for.
+    /// Returns the edge's health, for [`crate::cause::find`].
     pub fn health(&self) -> Health {
         let enough = self.newest.iter().fold(0_u64, |sum, (_, calls)| sum.saturating_add(*calls)) >= SOME_CALLS;
         let worse = || self.tests.iter().filter(|test| test.level.is_some());
@@ -328,7 +329,7 @@ impl Watch {
 }
 
 impl Usual {
-    /// The mean over the history of these edges. Recompute it every few minutes.
+    /// Computes the mean shares of bad calls over the history of these edges. Recompute them every few minutes.
     pub fn of<'a>(watches: impl IntoIterator<Item = &'a Watch>) -> Self {
         let start = Self::default();
         let mut sums = [start.failed, start.refused, start.slow].map(|share| (share * PRIOR, PRIOR));
@@ -384,7 +385,7 @@ impl Tally {
 }
 
 impl Kind {
-    /// The calls of a step that are bad in this way, and the mesh's mean share of such calls.
+    /// Returns the step's tally for this kind of trouble, and the mesh's mean share of such bad calls.
     fn tally(self, step: &Step, usual: &Usual) -> (Tally, f64) {
         match self {
             Self::Failed => (Tally::new(step.failed, step.calls), usual.failed),
@@ -469,7 +470,7 @@ impl Test {
         self.level = self.level.max(level);
     }
 
-    /// Whether trouble is over. The sum of evidence alone would need many minutes to get back to zero.
+    /// Whether the trouble is over. This is a separate test, because the evidence of trouble would take many minutes to fall back to zero.
     fn is_well(&mut self, begin: u64, seconds: u64, step: Tally, usual: f64) -> bool {
         if self.well <= 0.0 {
             self.well_since = begin;

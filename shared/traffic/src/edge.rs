@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::outcome::PASSTHROUGH;
 use crate::report::OTHERS;
 
-/// The type of [`Callee::passthrough`].
+/// The resource type of the callee that [`Callee::passthrough`] returns.
 const PASSTHROUGH_KIND: &str = "MeshPassthrough";
 
 /// Calls of one workload in one zone to one port of a service.
@@ -64,7 +64,7 @@ impl Callee {
         }
     }
 
-    /// The placeholder for all addresses outside of the mesh that are no MeshExternalService.
+    /// The placeholder for all addresses outside of the mesh that do not belong to a MeshExternalService.
     pub fn passthrough() -> Self {
         Self {
             kind: PASSTHROUGH_KIND.to_owned(),

@@ -16,7 +16,7 @@ pub struct Findings {
     /// Number of edges that have calls but no baseline yet.
     #[serde(default)]
     pub new_edges: usize,
-    /// The other zones in which no ingress responds to this zone's control plane, each with its mesh.
+    /// Pairs of a mesh and another zone in which no ingress responds to this zone's control plane.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable_zones: Vec<(String, String)>,
 }
@@ -34,7 +34,7 @@ pub struct Noticed {
     pub usual_p95: Option<f64>,
     /// The counts of the last minute, or since the trouble began if that is later.
     pub counts: Counts,
-    /// The seconds that `counts` covers. `None`: a minute.
+    /// The period that `counts` covers, in seconds. `None` means one minute.
     #[serde(default)]
     pub seconds: Option<u64>,
 }
@@ -44,7 +44,7 @@ pub struct Noticed {
 pub struct Touched {
     #[serde(flatten)]
     pub revision: Revision,
-    /// The degraded edges that it touched: index in [`Findings::edges`], and time of the change.
+    /// The degraded edges that the change touched. Each entry is an index into [`Findings::edges`] and the time of the change.
     pub edges: Vec<(usize, u64)>,
     /// Counts of the touched edges that are not degraded.
     pub others: Others,

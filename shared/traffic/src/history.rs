@@ -82,7 +82,7 @@ impl Key {
     }
 }
 
-/// The shard of the calls to a service. Part of the stored form: it must never change.
+/// Returns the shard that stores the calls to a service. The result is part of the storage format, so this function must never change.
 fn shard(service: &str) -> u8 {
     let hash = service
         .bytes()
@@ -106,7 +106,7 @@ struct Record<'a> {
     zones: BTreeMap<String, Tries>,
 }
 
-/// The stored outcomes of a flow. Their list follows the list of records, where releases without outcomes ignore it.
+/// The stored outcomes of a flow. They are stored after the list of records, where older releases ignore them.
 #[derive(Default, Serialize, Deserialize)]
 struct OutcomeRecord {
     classified: u64,
@@ -248,7 +248,7 @@ impl Reading {
             None if query.window > FROM_MINUTES => Tier::Hours,
             _ => Tier::Minutes,
         };
-        // A window in the past has only whole rows.
+        // Round the end of a past window down to a whole row.
         let until = query.ago.map_or(now, |ago| tier.begin(now.saturating_sub(ago)));
         let from = until.saturating_sub(query.window.min(tier.kept()));
         Self {
@@ -285,7 +285,7 @@ impl Reading {
         let mut open = BTreeMap::new();
         for flow in recent.into_iter().filter(|flow| flow.open > 0 && self.query.step.is_none()) {
             open.insert(flow.edge.clone(), flow.open);
-            // A connection that is quiet for the whole window is traffic too.
+            // Include edges whose open connections were idle for the whole window.
             self.sums.add(Flow {
                 counts: Counts::default(),
                 ..flow
@@ -322,7 +322,7 @@ mod tests {
         flow
     }
 
-    /// A release must read what an earlier one wrote: these bytes never change.
+    /// A release must read what earlier releases wrote, so these bytes must never change.
     #[test]
     fn the_stored_form_stays() {
         let mut full = flow("shop", 0);

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-/// Buckets from one power of ten to the next: 1.0, 1.1, … 9.9.
+/// Number of buckets from one power of ten to the next: 1.0, 1.1, … 9.9.
 const PER_DECADE: u16 = 90;
 /// Number of powers of ten, starting at 1 ms. The last bucket begins at 99 days.
 const DECADES: u16 = 10;
@@ -131,9 +131,9 @@ fn bucket(milliseconds: f64) -> u16 {
     1 + decade * PER_DECADE + digits - 10
 }
 
-/// The bucket in the middle of a group of neighbours. A group spans about a tenth of its value.
+/// Maps a bucket to the middle bucket of its group of neighbours. A group spans about a tenth of its value.
 fn coarse_bucket(bucket: u16) -> u16 {
-    // Envoy counts whole milliseconds, so the first decade has only nine buckets in use.
+    // Keep the buckets below 10 ms as they are. Only nine of them are used, because Envoy counts whole milliseconds.
     if bucket <= PER_DECADE {
         return bucket;
     }

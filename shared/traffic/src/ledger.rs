@@ -21,7 +21,7 @@ pub const MAX_EDGES: usize = 10_000;
 const STEP: u64 = 2;
 /// Length of a step of the counts that go to the history, in seconds.
 const LONG_STEP: u64 = 60;
-/// How long steps are kept: the longest window that the ledger answers.
+/// How long recent steps are kept, in seconds. It is the longest window that the ledger can report.
 pub const RECENT: u64 = 120;
 /// How long idle edges and unsaved minutes are kept, in seconds.
 const KEPT: u64 = 3600;
@@ -48,7 +48,7 @@ pub struct Recent<'a> {
     pub total: &'a Counts,
 }
 
-/// The numbers of one edge, newest last.
+/// The counts of one edge over time, newest last.
 #[derive(Debug, Default)]
 struct Series {
     /// The times of the edge's first and last report.
@@ -87,7 +87,7 @@ pub struct Window {
     /// The zone whose proxies made the calls.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
-    /// Seconds since 1970.
+    /// End of the period, in seconds since 1970.
     pub until: u64,
     pub seconds: u64,
     pub flows: Vec<Flow>,
@@ -123,7 +123,7 @@ pub struct Source {
     pub caller: Caller,
     /// The SPIFFE id in its certificate.
     pub identity: Option<String>,
-    /// Its Envoy counts the [`crate::outcome`] of each call.
+    /// Whether the proxy's Envoy counts the [`crate::outcome`] of each call.
     pub has_outcomes: bool,
 }
 
@@ -131,7 +131,7 @@ pub struct Source {
 #[derive(Clone, Debug)]
 pub struct Total {
     pub edge: Arc<Edge>,
-    /// Seconds since 1970.
+    /// Time of the edge's first report, in seconds since 1970.
     pub since: u64,
     pub counts: Counts,
     /// Connections that are open now.
@@ -239,7 +239,7 @@ impl Ledger {
         edge
     }
 
-    /// The numbers of an edge, and the shared copy of its name.
+    /// Returns the edge's shared key and its series. Creates the series if the edge is new.
     fn series(&mut self, now: u64, edge: Arc<Edge>) -> (Arc<Edge>, &mut Series) {
         let entry = self.edges.entry(edge);
         let edge = entry.key().clone();
@@ -450,7 +450,7 @@ mod tests {
         assert!(!take(&mut ledger, NOW + 1, &report("web-2", 1, 7)));
         assert_eq!(only(&ledger.window(NOW + 1, 60, |_| true)), (12, 4));
         assert!(ledger.window(NOW + 1, 60, |edge| edge.mesh == "other").flows.is_empty());
-        // Another run of the program counts from the beginning.
+        // After a restart, the proxy numbers its reports from the beginning.
         let mut restarted = report("web-2", 1, 1);
         restarted.instance = "b".to_owned();
         assert!(take(&mut ledger, NOW + 2, &restarted));

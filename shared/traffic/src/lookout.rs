@@ -1,8 +1,8 @@
 //! Watches a zone's traffic for edges that got worse, and records which edges each configuration change touched.
 //!
 //! Input: each edge's counts since the last pass, and the changes sent to proxies. Output: [`Findings`], from which [`crate::alarms`] are built.
-//! Memory: see [`crate::detector`] for the cost per edge. At most [`MAX_TOUCHES`] touches of the last hour are kept. Each takes about 50 bytes,
-//! because edge names are shared.
+//! Memory: see [`crate::detector`] for the cost per edge. A touch records that one change affected one edge or workload. At most [`MAX_TOUCHES`]
+//! touches of the last hour are kept. Each takes about 50 bytes, because edge names are shared.
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ pub const STEP: u64 = 10;
 const KEPT: u64 = 3600;
 /// Maximum number of changes that are kept.
 const MAX_CHANGES: usize = 600;
-/// Maximum number of recorded touches. Above it, the oldest changes are dropped.
+/// Maximum number of affected edges and workloads that are recorded over all changes. Above it, the oldest changes are dropped.
 pub const MAX_TOUCHES: usize = 200_000;
 /// The longest time that the counts of a degraded edge cover, in seconds.
 pub const MINUTE: u64 = 60;
@@ -33,7 +33,7 @@ const MEAN: u64 = 300;
 pub struct Lookout {
     watches: HashMap<Arc<Edge>, Watch>,
     outages: HashMap<Arc<Edge>, Vec<Outage>>,
-    /// When the outages of the last two minutes ended.
+    /// The end time of each outage that ended in the last two minutes.
     ends: HashMap<(Arc<Edge>, Kind), u64>,
     means: HashMap<String, Usual>,
     means_at: u64,
@@ -96,7 +96,7 @@ impl Lookout {
                 from: touch.workload.clone(),
                 to,
             };
-            // An edge without calls cannot get worse.
+            // Skip edges that have had no calls, because they cannot get worse.
             if let Some((known, _)) = self.watches.get_key_value(&edge) {
                 change.edges.entry(known.clone()).or_insert(now);
             }
@@ -143,11 +143,11 @@ impl Lookout {
         }
     }
 
-    /// Begins and ends outages, by the ledger's newest counts. Returns whether one has begun.
+    /// Starts and ends outages based on the ledger's newest counts. Returns whether a new outage began.
     pub fn check_outages(&mut self, now: u64, ledger: &Ledger) -> bool {
         let mut has_begun = false;
         let watches = &mut self.watches;
-        // A change is recorded only for known edges, and may come before an edge's first pass.
+        // Register new edges now. Changes are recorded only for known edges, and a change may arrive before an edge's first pass.
         for edge in ledger.edges() {
             if !watches.contains_key(edge) {
                 watches.insert(edge.clone(), Watch::default());
@@ -179,7 +179,7 @@ impl Lookout {
                     .flatten()
                     .find(|outage| outage.trouble.kind == kind);
                 let last_end = ends.get(&(edge.clone(), kind)).copied().unwrap_or(0);
-                // A partial outage that becomes total may have a second cause.
+                // Keep testing a partial outage. If it becomes total, that may have a second cause.
                 let new = match known {
                     Some(known) if known.is_total() => None,
                     _ => Outage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last_end), now),
@@ -256,7 +256,7 @@ impl Lookout {
                 others: Others::default(),
                 services: Vec::new(),
             };
-            // Without degraded edges here, only the services matter: their callers in other zones may be affected.
+            // If this zone has no degraded edges, report only the changed services. Their callers in other zones may be affected.
             for (edge, at) in change.edges.iter().filter(|_| !places.is_empty()) {
                 match places.get(edge.as_ref()) {
                     Some(place) => touched.edges.push((*place, *at)),
@@ -296,7 +296,7 @@ mod tests {
 
     const START: u64 = 1_800_000_000;
 
-    /// Plays 20 calls every two seconds, of which `failed` fail quickly. Returns the seconds at which the edge was in trouble.
+    /// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the lookout, and the seconds at which the edge was in trouble.
     fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Lookout, Vec<u64>) {
         let (mut ledger, mut lookout, mut troubled) = (Ledger::default(), Lookout::default(), Vec::new());
         for second in (2..seconds).step_by(2) {

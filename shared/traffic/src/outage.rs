@@ -1,7 +1,7 @@
 //! Detects an outage of an edge within seconds: nearly all of its calls, or a large part of them, fail or are refused.
 //!
-//! [`crate::detector`] finds much smaller changes, and for that needs two minutes of history and two more of evidence. This test needs no history.
-//! It looks for the run of recent steps with the most bad calls above a threshold, and requires bad calls in each third of that run.
+//! [`crate::detector`] finds much smaller changes, but needs two minutes of history and two minutes of evidence. This test needs no history. It looks
+//! for the run of recent steps with the most bad calls above a threshold, and requires bad calls in each third of that run.
 use crate::counts::Counts;
 use crate::detector::{Kind, Level, Trouble};
 use crate::ledger::{RECENT, Recent};
@@ -22,7 +22,7 @@ const TOTAL: Rule = Rule {
     bad_calls: 5.0,
 };
 const TOTAL_SHARE: f64 = 0.8;
-/// The rule for a run whose share of bad calls is [`PARTIAL_RISE`] above the usual one, and at least twice that.
+/// The rule for a partial outage: the run's share of bad calls is [`PARTIAL_RISE`] above the usual share, and at least twice the usual share.
 const PARTIAL: Rule = Rule {
     seconds: 30,
     bad_calls: 15.0,
@@ -33,7 +33,7 @@ const LEAST_BEFORE: f64 = 10.0;
 /// An outage ends when the share of bad calls has been within [`RECOVERED_RISE`] of the usual one for this many seconds.
 const RECOVERED_SECONDS: u64 = 20;
 const RECOVERED_RISE: f64 = 0.05;
-/// Calls count as recovering when this many of them would have been bad at the earlier share, and none was.
+/// An edge counts as recovering once it has had so many good calls in a row that this number of them would have been bad during the trouble.
 const EXPECTED_BAD: f64 = 5.0;
 /// After this many seconds, a partial outage is compared with the newest usual share.
 const ACCEPTED: u64 = 3600;
@@ -42,7 +42,7 @@ const ACCEPTED: u64 = 3600;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Outage {
     pub trouble: Trouble,
-    /// When the outage reached its present extent, in seconds since 1970. That is after its start, if a partial outage has become total.
+    /// When the outage reached its present extent, in seconds since 1970. This is later than its start if a partial outage became total.
     pub worst_since: u64,
 }
 
@@ -51,9 +51,10 @@ pub struct Outage {
 pub struct Baseline {
     /// The usual share of bad calls, if the edge has a history.
     pub usual: Option<f64>,
-    /// Failures are an outage only if earlier calls succeeded. Calls to arbitrary addresses outside of the mesh often fail by design.
+    /// Whether failures count as an outage only if earlier calls succeeded. This is for calls to arbitrary addresses outside of the mesh, which often
+    /// fail by design.
     pub needs_good_past: bool,
-    /// When the edge's last outage ended, in seconds since 1970. Its bad calls must not begin another one.
+    /// When the edge's last outage ended, in seconds since 1970. Bad calls before that time must not start a new outage.
     pub last_end: u64,
 }
 
@@ -116,7 +117,7 @@ fn find_run(steps: &[(u64, Tally)], share: f64, rule: &Rule) -> Option<(u64, Tal
         let part = Tally::sum(run.iter().filter(|(at, _)| (at - first) * 3 / (seconds + 1) == third));
         part.bad >= share * part.calls * 0.75
     };
-    // The first bad calls may share their step with good ones.
+    // Start one step earlier if that step had bad calls too. The first bad calls may share a step with good ones.
     let before = steps.get(..best.1)?.last().filter(|(_, step)| step.bad > 0.0);
     let since = before.map_or(first, |(at, _)| *at);
     (seconds >= rule.seconds && tally.bad >= rule.bad_calls && (0..3).all(is_bad)).then_some((since, tally))
@@ -137,7 +138,7 @@ impl Outage {
         let is_never_normal = !baseline.needs_good_past && (kind == Kind::Failed || run.denied * 2.0 > run.bad);
         let is_outage = match usual {
             _ if total.is_some() && is_never_normal => true,
-            // A history that consists of bad calls has the usual share 0.5.
+            // Do not trust a usual share near 0.5. That is its upper limit, which a history of only bad calls reaches.
             Some(usual) => usual < 0.4 && run.share() >= least(usual),
             None => is_never_normal,
         };
@@ -145,7 +146,7 @@ impl Outage {
         let trouble = Trouble {
             kind,
             level: Level::Alarm,
-            // The calls of a step were made before it was reported.
+            // Subtract one step, because calls happen before they are reported.
             since: since.saturating_sub(STEP),
             usual: usual.unwrap_or(0.0),
             share: run.share(),
@@ -174,7 +175,8 @@ impl Outage {
         let learned = baseline.usual.filter(|_| self.may_become_usual(now));
         let usual = learned.unwrap_or(self.trouble.usual).min(0.5);
         let steps = tallies(kind, recent, now);
-        // A total outage needs fewer good calls as proof than a partial one.
+        // Judge the last `RECOVERED_SECONDS`, and go further back if they have too few calls. A total outage needs fewer good calls as proof than a
+        // partial one.
         let mut calls = 0.0;
         let newest = steps.iter().rev().take_while(|(at, step)| {
             let is_needed = at + RECOVERED_SECONDS >= now || calls * share < EXPECTED_BAD;
@@ -203,7 +205,7 @@ mod tests {
 
     const START: u64 = 1_800_000_000;
 
-    /// Plays calls, which are reported each `interval`. `bad` gives the share of bad calls at a second. Returns when outages began and ended.
+    /// Simulates calls that are reported every `interval` seconds. `bad` gives the share of bad calls at each second. Returns when outages began and ended.
     fn play(reason: Reason, interval: u64, rate: u64, bad: impl Fn(u64) -> f64) -> Vec<u64> {
         let kind = if reason.is_refusal() { Kind::Refused } else { Kind::Failed };
         let (mut steps, mut total, mut outage, mut changes) = (VecDeque::new(), Counts::default(), None::<Outage>, Vec::new());

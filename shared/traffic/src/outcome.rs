@@ -17,29 +17,31 @@ use std::collections::BTreeMap;
 use crate::counts::Counts;
 use crate::reason::Reason;
 
-/// The feature by which a sidecar says that it reads these counters.
+/// The feature flag with which a sidecar announces that it reads the outcome counters.
 pub const FEATURE: &str = "feature-call-outcomes";
 /// The name that stands for all addresses outside of the mesh, as a listener and as a called service.
 pub const PASSTHROUGH: &str = "passthrough";
-/// The listener of a gateway, which stands for no single service.
+/// The listener name that a gateway's counters use, because its listeners belong to no single service.
 pub const ABSENT: &str = "-";
 
-/// The prefix of the counters of calls, and the maximum number that an Envoy keeps. A server can invent any number of gRPC statuses.
+/// The name prefix of the call counters, and the maximum number of them in one Envoy. The limit is needed because a server can invent any number of
+/// gRPC statuses.
 pub const CALLS: (&str, u32) = ("ursa_calls", 50_000);
-/// The prefix of the counters of failures by instance, and the maximum number that an Envoy keeps. The counters of removed instances remain.
+/// The name prefix of the per-instance failure counters, and the maximum number of them in one Envoy. The limit is needed because the counters of
+/// removed instances remain.
 pub const FAILURES: (&str, u32) = ("ursa_failures", 2_000);
 
-/// The start of the tag `call` of an HTTP request.
+/// The access log format for the start of the tag `call` of an HTTP request.
 pub const HTTP_RESULT: &str = "%RESPONSE_FLAGS% %GRPC_STATUS_NUMBER% %RESPONSE_CODE%";
 /// A value of [`HTTP_RESULT`] with one of these prefixes is not a failure of an instance.
 pub const HTTP_NO_FAILURE: [&str; 4] = ["-  2", "- 0 ", "-  3", "-  4"];
-/// The start of the tag `call` of a TCP connection.
+/// The access log format for the start of the tag `call` of a TCP connection.
 pub const TCP_RESULT: &str = "%RESPONSE_FLAGS% %DOWNSTREAM_LOCAL_CLOSE_REASON%";
 /// The input of the tag `answer` of a TCP connection. The zone's rules turn it into [`BRIEF`], [`SILENT`] or no tag.
 pub const TCP_BYTES: &str = "%BYTES_SENT% %BYTES_RECEIVED% %DURATION%";
-/// The `answer` of a connection that carried no byte and lasted under a second, as that of a port check does; and its pattern.
+/// The `answer` tag and its pattern for a connection that carried no bytes and lasted under a second, such as a port check.
 pub const BRIEF: (&str, &str) = ("brief", "0 0 [0-9]{1,3}");
-/// The `answer` of any other connection on which the service sent no byte; and its prefix.
+/// The `answer` tag and its prefix for any other connection on which the service sent no bytes.
 pub const SILENT: (&str, &str) = ("silent", "0 ");
 /// The field that names the cluster of a call.
 pub const CLUSTER: &str = "%UPSTREAM_CLUSTER_RAW%";
@@ -51,17 +53,17 @@ pub const HOST: &str = "%UPSTREAM_HOST_NAME%";
 pub enum Outcome {
     /// An HTTP request succeeded.
     Answered,
-    /// The caller of an HTTP request left during the answer. That is normal for a stream.
+    /// The caller disconnected during an HTTP response. That is normal for a stream.
     Cancelled,
     /// An HTTP request failed or was refused.
     BadRequest(Reason),
     /// The service sent something on a TCP connection.
     AnsweredConnection,
-    /// The service sent nothing on a TCP connection. This holds the reason, in case that is a failure; `None` for a [`BRIEF`] connection.
+    /// The service sent nothing on a TCP connection. Contains the reason to report if that counts as a failure, or `None` for a [`BRIEF`] connection.
     SilentConnection(Option<Reason>),
     /// A TCP connection reached no instance.
     Unconnected(Reason),
-    /// A call to this instance may have failed. The call has another outcome too.
+    /// A call to this instance may have failed. The call is also counted under another outcome.
     SuspectInstance(String),
 }
 
@@ -129,7 +131,7 @@ fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> O
         _ if has(flags, &["UO"]) => Reason::Overflow,
         _ if has(flags, &["NR", "NC"]) => Reason::NoRoute,
         400..500 => Reason::Status(status),
-        // Envoy's own answer to a gRPC call has status 200 and UNAVAILABLE.
+        // Exclude UNAVAILABLE: when Envoy itself fails a gRPC call, it responds with HTTP status 200 and that gRPC status.
         200..400 if has(flags, &["UR", "UC", "UPE", "LR"]) && grpc != Some(UNAVAILABLE) => Reason::BrokeOff,
         _ if status == 0 || has(flags, &["UR", "UC", "UPE", "LR"]) => Reason::Closed,
         200..400 if grpc.is_none() => return Outcome::Answered,
@@ -142,9 +144,9 @@ fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> O
     Outcome::BadRequest(reason)
 }
 
-/// Classifies a connection. A failed try leaves its flag even if a later one succeeds, so only the reason of the close shows that all failed.
+/// Classifies a TCP connection. A failed try sets its flag even if a later try succeeds, so only the close reason shows that all tries failed.
 fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Outcome {
-    // Envoy misspells it as `tcp_initializion_failure`.
+    // Match only a prefix, because Envoy misspells the reason as `tcp_initializion_failure`.
     if close.starts_with("tcp_initializ") {
         return Outcome::Unconnected(match () {
             () if has(flags, &["UO"]) => Reason::Overflow,
@@ -172,7 +174,7 @@ pub struct Connections {
     pub opened: u64,
     /// Connections of this period that the service or a timeout ended before the caller did.
     pub ended_by_service: u64,
-    /// The service has sent something on some connection, at any time.
+    /// Whether the service has ever sent data on any connection.
     pub has_answered: bool,
 }
 

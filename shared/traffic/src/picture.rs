@@ -64,7 +64,7 @@ impl Query {
     /// The longest window: a week.
     pub const MAX_WINDOW: u64 = 7 * 24 * 3600;
 
-    /// Whether the answer comes from the zone's disk.
+    /// Whether the query needs the history on the zone's disk.
     pub fn needs_history(&self) -> bool {
         !self.alarms && (self.step.is_some() || self.window.saturating_add(self.ago.unwrap_or(0)) > RECENT)
     }
@@ -93,11 +93,11 @@ impl Query {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Sort {
-    /// The most failed calls, then the most refused ones.
+    /// The highest share of failed calls first, then the highest share of refused calls.
     #[default]
     Worst,
     Calls,
-    /// The highest p99.
+    /// The highest p99 latency first.
     Slowest,
 }
 
@@ -171,8 +171,8 @@ pub struct ServiceFigures {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ZoneFigures {
     pub from: String,
-    /// Empty for servers outside the mesh. Calls to a service of several zones count in the zones that they went to, without latency. Their bytes
-    /// are divided by the number of tries, because Envoy counts no bytes for an endpoint.
+    /// The destination zone, or empty for servers outside the mesh. Calls to a multi-zone service count in the zone that they went to, without
+    /// latency. Their bytes are split in proportion to the tries, because Envoy does not count bytes per endpoint.
     pub to: String,
     #[serde(flatten)]
     pub figures: Figures,
@@ -182,7 +182,7 @@ pub struct ZoneFigures {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Figures {
-    /// Requests over HTTP; without HTTP, connections.
+    /// Number of HTTP requests, or of connections for other protocols.
     pub calls: u64,
     pub calls_per_second: f64,
     /// Calls that got a server error or no complete answer.
@@ -197,7 +197,7 @@ pub struct Figures {
     /// Envoy's counters of failed tries.
     #[serde(skip_serializing_if = "Causes::is_empty")]
     pub causes: Causes,
-    /// `None` if no call has a measured time.
+    /// Latency percentiles. `None` if no call has a measured time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Milliseconds>,
     /// Connections that are open now.
@@ -299,7 +299,7 @@ impl Figures {
 struct Sum {
     counts: Counts,
     open: u64,
-    /// The increase of the rate that results from dividing the calls of new edges by the age of those edges, instead of the length of the window.
+    /// A correction to the call rate. The calls of a new edge are divided by the edge's age instead of the window's length, which raises the rate by this much.
     extra_rate: f64,
 }
 

@@ -36,7 +36,7 @@ pub enum Reason {
     Timeout,
     /// The caller gave up before an answer began.
     Abandoned,
-    /// The answer began, and did not end.
+    /// The response began, but did not complete.
     BrokeOff,
     /// The other side closed the connection or the stream without an answer.
     Closed,
@@ -71,7 +71,7 @@ impl Reason {
         matches!(self, Self::Status(400..=499) | Self::GrpcStatus(1 | 3 | 5..=7 | 9..=11 | 16))
     }
 
-    /// Whether a permission, an authentication or a rate limit gives this refusal. Other refusals, such as 404, are often normal answers.
+    /// Whether the call was refused by a permission, authentication or a rate limit. Other refusals, such as 404, are often normal responses.
     pub fn is_denial(self) -> bool {
         matches!(self, Self::Status(401 | 403 | 429) | Self::GrpcStatus(7 | 16))
     }
@@ -118,7 +118,7 @@ impl From<String> for Reason {
 pub struct ReasonCount {
     pub reason: Reason,
     pub calls: u64,
-    /// The words of [`Reason::describe`].
+    /// The description from [`Reason::describe`].
     pub text: String,
 }
 

@@ -1,4 +1,4 @@
-//! The traffic report that Envoy's companion process sends to its zone control plane: `POST /traffic`, an Ursa extension.
+//! The traffic report that a proxy sends to its zone control plane: `POST /traffic`, an Ursa extension.
 //!
 //! ```text
 //! POST /traffic {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "instance": "5d..", "number": 7, "seconds": 2,

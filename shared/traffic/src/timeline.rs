@@ -16,7 +16,7 @@ pub struct History {
 /// The calls of one step of a [`History`].
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Step {
-    /// Its start, in RFC 3339.
+    /// Start of the step, in RFC 3339.
     pub at: String,
     #[serde(flatten)]
     pub figures: Figures,

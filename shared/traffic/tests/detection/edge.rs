@@ -3,7 +3,7 @@ use ursa_traffic::Counts;
 use ursa_traffic::detector::{Kind, Level, Step, Trouble, Usual, Watch};
 
 const NOW: u64 = 1_800_000_000;
-/// After so many seconds without a call, trouble ends.
+/// Trouble ends after this many seconds without a call.
 const SILENT: u64 = 300;
 
 /// One edge, with a simulated clock.
@@ -13,7 +13,7 @@ struct Calls {
 }
 
 impl Calls {
-    /// An hour of 100 calls in 10 s, of which one fails now and then.
+    /// Simulates an hour with 100 calls every 10 s, and an occasional failure.
     fn usual() -> Self {
         let mut calls = Self {
             watch: Watch::default(),

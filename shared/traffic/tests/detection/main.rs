@@ -24,10 +24,10 @@ use crate::run::{outcome, quiet_day};
 
 /// The size of a measurement.
 struct Size {
-    /// Quiet days, by the seeds of their meshes.
+    /// The seeds of the meshes that are simulated for a quiet day.
     days: std::ops::Range<u64>,
     edges: usize,
-    /// Incidents of each kind, by the seeds of their meshes.
+    /// The seeds of the meshes in which each kind of incident is simulated.
     incidents: std::ops::Range<u64>,
     edges_of_incidents: usize,
 }

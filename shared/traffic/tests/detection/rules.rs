@@ -1,4 +1,4 @@
-//! Four rules side by side on all edges of a mesh: notices and alarms of this crate, fixed limits, and three standard deviations.
+//! Runs four rules on all edges of a mesh, for comparison: this crate's notices, its alarms, fixed limits, and three standard deviations.
 use ursa_traffic::detector::{Kind, Level, Step, Usual, Watch};
 
 use crate::mesh::Counts;
@@ -31,7 +31,7 @@ impl Rules {
         }
     }
 
-    /// Takes the next step of all edges, and tells what each rule says of each edge.
+    /// Adds the next step of all edges, and calls `tell` with the rules' verdicts for each edge.
     pub fn step(&mut self, counts: &[Counts], mut tell: impl FnMut(usize, Verdict)) {
         self.steps += 1;
         if self.steps.is_multiple_of(30) {

@@ -1,4 +1,4 @@
-//! Lets a mesh run for a day or through an incident, and judges what the rules say.
+//! Simulates a mesh for a day or through an incident, and scores the rules' reports.
 use std::collections::HashMap;
 
 use ursa_traffic::cause::{self, Affected, Change, Others, Revision};
@@ -89,7 +89,7 @@ pub fn outcome(seed: u64, kind: Kind, edges: usize) -> Outcome {
 fn is_right(mesh: &Mesh, watches: &[Watch], incident: &Incident, commits: &[Commit], now: u64) -> bool {
     let troubled = watches.iter().zip(&mesh.edges).enumerate();
     let troubled = troubled.filter(|(_, (watch, _))| watch.troubles().next().is_some());
-    // An alarm is about one service: here the first that the incident hit.
+    // An alarm is about one service. Use the first service that the incident hit.
     let hit = troubled.clone().find(|(edge, _)| incident.direct[*edge]);
     let service = hit.map(|(_, (_, ends))| ends.called);
     let affected = troubled.filter(|(_, (_, ends))| Some(ends.called) == service);
