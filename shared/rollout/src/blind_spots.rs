@@ -1,4 +1,4 @@
-//! Finds calls that a rollout may break without any sign in the numbers. Such a rollout pauses, and says what Ursa cannot see.
+//! Finds calls that a rollout may break without any sign in the traffic statistics. Such a rollout pauses, and tells the user what Ursa cannot see.
 
 use std::collections::BTreeMap;
 

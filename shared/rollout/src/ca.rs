@@ -56,10 +56,10 @@ fn taking_part<'a>(rotation: &CaRotation, survey: &'a Survey<ZoneAuthorities>) -
     survey.zones.iter().filter(|zone| !rotation.without.contains(&zone.zone))
 }
 
-/// The rotation after its next step.
+/// Returns the rotation's state after its next step.
 ///
 /// # Errors
-/// The rotation must wait; the message says for what.
+/// The rotation must wait. The message says what it waits for.
 pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Result<CaRotation, String> {
     if let Some(obstacle) = obstacles(rotation, survey).into_iter().next() {
         return Err(obstacle);
@@ -74,7 +74,7 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
                 zone.behind
             ));
         }
-        // A zone that has not received the identity yet will create its first CA.
+        // Skip a zone that has not received the identity yet. It has no old CA, and will create its first one later.
         let Some(facts) = zone.identities.iter().find(|facts| facts.identity == identity && !facts.is_local) else {
             continue;
         };
@@ -105,7 +105,7 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
     Ok(next)
 }
 
-/// Returns a zone's new CA if the zone does not issue with it yet, or `None` if the zone has finished this step. `Err` says what it still has to do.
+/// Returns a zone's new CA if the zone does not issue with it yet, or `None` if the zone has finished this step. The error says what the zone still has to do.
 fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Option<&'a Authority>, String> {
     let is_new = |ca: &&Authority| ca.rotation.as_ref() == Some(&rotation.id);
     if let Some(problem) = &facts.problem {

@@ -15,12 +15,12 @@ use crate::{Baseline, Sample, Scope};
 
 /// Natural logarithm of the likelihood ratio that one test needs. Independent calls reach it by chance in fewer than 1 of 100,000 tests.
 const EVIDENCE: f64 = 10.0;
-/// A rise of the share of failed or refused calls, and the lower evidence at which such a rise pauses a rollout. A small baseline cannot give more
-/// evidence.
+/// The thresholds at which a rollout pauses on suspicion: the rise in the share of failed or refused calls, and the evidence for it. The evidence
+/// threshold is lower than usual, because a small baseline cannot give more.
 const SUSPICION: (f64, f64) = (0.10, 3.0);
 /// Minimum number of bad calls for a finding.
 const LEAST_BAD: f64 = 5.0;
-/// Minimum number of quick calls that show that slow ones were a brief stall.
+/// Minimum number of fast calls needed to conclude that earlier slow calls were only a brief stall.
 const LEAST_QUICK: f64 = 20.0;
 /// Minimum number of calls in a baseline.
 const LEAST_BASELINE: u64 = 10;
@@ -32,18 +32,19 @@ const SLOW_TAIL: Slow = Slow {
     factor: 1.5,
     milliseconds: 10.0,
 };
-/// A call is also slow if it takes very much longer than the typical earlier call. A few long downloads would otherwise hide all quick calls.
+/// A second test for slow calls: a call takes far longer than the median of earlier calls. Without it, a few long downloads would hide a slowdown of
+/// all short calls.
 const SLOW_TYPICAL: Slow = Slow {
     quantile: 0.5,
     factor: 3.0,
     milliseconds: 100.0,
 };
-/// A rise of slow calls by this much is a finding even if calls without the changes are slow too.
+/// If the share of slow calls rises by this much, it is a finding even if calls without the changes are slow too.
 const MOSTLY_SLOW: f64 = 0.5;
 /// The number of seconds at the end of a sample whose calls may not have been reported yet.
 const UNREPORTED: u64 = 4;
 
-/// A call is slow if it takes `factor` times the `quantile` of the earlier calls, and `milliseconds` longer.
+/// Defines a slow call. It takes at least `factor` times the `quantile` of the earlier calls, and at least `milliseconds` more than that quantile.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Slow {
     quantile: f64,
@@ -65,7 +66,7 @@ enum Measure {
     Failed,
     Refused,
     Slow(Slow),
-    /// Calls that may have been cut short: [`Counts::inconclusive`]. More of them pause a rollout.
+    /// Calls that may have been cut short: [`Counts::inconclusive`]. A rise in these calls pauses a rollout.
     Inconclusive,
 }
 
@@ -78,7 +79,7 @@ impl Measure {
         }
     }
 
-    /// The least rise of the share of bad calls that matters, if a `share` of the calls passes proxies with the changes.
+    /// Returns the smallest rise in the share of bad calls that counts. `share` is the fraction of calls that pass proxies with the changes.
     ///
     /// It is higher for refusals, which clients can cause themselves, and for slow calls, which a busy machine causes too.
     fn least_rise(self, share: f64) -> f64 {
@@ -117,9 +118,9 @@ impl fmt::Display for Group {
 pub struct Finding {
     pub gate: Gate,
     pub group: Group,
-    /// The numbers, in a sentence.
+    /// A sentence for the user that gives the numbers.
     pub text: String,
-    /// `false`: calls without the changes got worse too, or there is nothing to compare with.
+    /// Whether the rollout is the likely cause. It is `false` if calls without the changes got worse too, or there is nothing to compare with.
     pub blames_rollout: bool,
     evidence: f64,
 }
@@ -151,21 +152,22 @@ fn divergence(share: f64, from: f64) -> f64 {
     part(share, from) + part(1.0 - share, 1.0 - from)
 }
 
-/// Logarithm of the likelihood ratio that two samples, each a size and a share, have different causes.
+/// Returns the log-likelihood ratio that two samples differ by more than chance. Each sample is a size and a share.
 fn evidence((n, p): (f64, f64), (m, q): (f64, f64)) -> f64 {
     let pooled = (n * p + m * q) / (n + m);
     n * divergence(p, pooled) + m * divergence(q, pooled)
 }
 
 impl Tally {
-    /// `share` of the edge's calls pass a proxy with the changes. Returns `None` if the measure cannot judge this edge.
+    /// Counts an edge's bad calls. `share` is the fraction of its calls that pass a proxy with the changes. Returns `None` if the measure cannot
+    /// judge this edge.
     fn of(measure: Measure, now: &Counts, baseline: Option<&Counts>, share: f64) -> Option<Self> {
         let limit = match measure {
-            // Many such calls are normal for streams, so only a rise over the baseline counts.
+            // Inconclusive calls are normal for streams, so only a rise over a baseline counts.
             Measure::Inconclusive if baseline.is_none() => return None,
-            // The latency of TCP is the time of a TLS handshake. It follows the load of the machine, and no policy delays it.
+            // Do not test TCP latency. It is the time of the TLS handshake, which depends on the machine's load and not on any policy.
             Measure::Slow(_) if now.requests == 0 => return None,
-            // Errors are often quick, so a change that repairs them would look slow.
+            // Skip a baseline with many errors. Errors are often fast, so a change that fixes them would look like a slowdown.
             Measure::Slow(slow) => Some(slow.limit(baseline.filter(|calls| (calls.failed() + calls.refused()) * 3 < calls.calls())?)?),
             _ => None,
         };
@@ -175,7 +177,7 @@ impl Tally {
                 let bad = match measure {
                     Measure::Refused => counts.refused(),
                     Measure::Inconclusive => counts.inconclusive,
-                    // Without outcomes, a timeout after the headers has no status of its own.
+                    // If the proxy counts no outcomes, include timeouts. A timeout after the response headers has no error status.
                     _ if counts.classified == 0 => counts.failed().max(counts.timeouts),
                     _ => counts.failed(),
                 };
@@ -219,7 +221,7 @@ impl Tally {
         }
     }
 
-    /// The evidence that the calls are worse than `others` of the same time.
+    /// Returns the evidence that these calls are worse than `others`, which were made in the same period.
     fn evidence_against(&self, others: &Self) -> f64 {
         let (now, theirs) = (self.shares().0, others.shares().0);
         match now > theirs {
@@ -295,7 +297,7 @@ impl Comparison<'_> {
         })
     }
 
-    /// A route may send calls to a service that had none. These are compared with all earlier calls of the same caller.
+    /// Sums the earlier calls of each caller. They are the baseline for calls that a route sends to a service which had none before.
     fn baselines_of_callers(&self) -> BTreeMap<&Caller, Counts> {
         let mut by_caller: BTreeMap<&Caller, Counts> = BTreeMap::new();
         for (edge, counts) in self
@@ -352,9 +354,9 @@ impl Comparison<'_> {
                 Group::Edge(edge) => without.get(&Group::To(edge.to.name.clone())),
                 _ => without.get(group),
             };
-            // An outage that has just ended weakens the baseline. The same calls without the changes can then decide.
+            // Also compare with the calls that lack the changes, because a recent outage may have spoiled the baseline.
             let is_certain = tally.evidence(measure) >= needed || others.is_some_and(|others| tally.evidence_against(others) >= needed);
-            // A busy machine or network slows the calls to other services too.
+            // For slow calls, also compare with the calls to other services. A busy machine or network slows those too.
             let all_others = without.get(&Group::All).filter(|_| measure.gate() == Gate::Slow);
             let mut others = others.into_iter().chain(all_others);
             let others = others.find(|others| others.bad >= LEAST_BAD && others.rise() >= tally.rise() / 2.0);
@@ -362,7 +364,7 @@ impl Comparison<'_> {
                 continue;
             }
             let mut text = tally.text(measure, group);
-            // A sum may have enough evidence before any of its edges has, and a person still needs to know where to look.
+            // Name the worst edge, so that the user knows where to look. A sum may have enough evidence before any single edge has.
             let edges = with.iter().filter(|(part, _)| match (group, part) {
                 (Group::To(service), Group::Edge(edge)) => edge.to.name == *service,
                 (Group::All, Group::Edge(_)) => true,
@@ -393,8 +395,8 @@ impl Comparison<'_> {
         findings
     }
 
-    /// Finds callers whose call count fell below half. Calls vanish if their listener is gone, if they never end, or if a proxy that counts no
-    /// outcomes answers them itself. A caller may also have ended its work.
+    /// Finds callers whose number of calls fell below half. Calls go uncounted if their listener is gone, if they never end, or if a proxy that
+    /// counts no outcomes responds to them itself. The caller may also just have finished its work.
     fn lost_calls(&self) -> Vec<Finding> {
         // For each caller: its calls now, the calls that the baseline predicts, and the baseline's own calls.
         let mut callers: BTreeMap<(&Caller, bool), [f64; 3]> = BTreeMap::new();
@@ -433,7 +435,7 @@ impl Comparison<'_> {
         let some_go_on = with.any(|(_, [calls, expected, _])| *calls >= expected * 0.75 && *calls > 0.0);
         let needed = EVIDENCE + float(callers.len() as u64).ln();
         let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&Caller, bool), &[f64; 3])| {
-            // Test which share of the calls of both periods fell into the second one.
+            // Test whether the second period has a smaller share of all calls than expected.
             let evidence = (calls + baseline) * divergence(calls / (calls + baseline), expected / (expected + baseline));
             let group = Group::From(caller.clone());
             (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| Finding {

@@ -34,11 +34,11 @@ pub struct Progress {
     /// The newest wave that has begun. The first is 1.
     pub wave: usize,
     pub waves: Vec<String>,
-    /// The last step, why it was taken, when, and its revision.
+    /// Describes the last step and its reason. `since` and `revision` are the time and the revision of that step.
     pub message: String,
     pub since: String,
     pub revision: u64,
-    /// Seconds of the bake time that are left. Only while it counts down.
+    /// Seconds of the bake time that are left. Set only while the bake time is running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds_left: Option<u64>,
     /// Zones of the wave that do not have the changes yet.
@@ -97,7 +97,7 @@ impl Progress {
         progress
     }
 
-    /// `wave 2 of 3 (west), failed 0.2 % against 0.2 % before, p99 31 against 30 ms, next step in 3 min`.
+    /// Summarizes a running rollout, as in `wave 2 of 3 (west), failed 0.2 % against 0.2 % before, p99 31 against 30 ms, next step in 3 min`.
     fn running(&self) -> String {
         let zones = self.waves.get(self.wave.saturating_sub(1)).map_or("", String::as_str);
         let mut parts = vec![format!("wave {} of {} ({zones})", self.wave, self.waves.len())];

@@ -1,4 +1,4 @@
-//! The zones' reports about the proxies that a rollout touches, and the gate `config`, which compares their refusals proxy by proxy.
+//! The zones' reports about the proxies that a rollout touches. Also implements the gate `config`, which checks each proxy for newly refused configurations.
 
 use std::sync::Arc;
 
@@ -62,9 +62,10 @@ impl Proxies {
         own.fold(0, |sum, one| sum.saturating_add(one.refusals.count))
     }
 
-    /// The step for refusals since the wave began. If proxies without the changes refuse too, another change may be the cause.
+    /// Returns the step to take if proxies have refused their configuration since the wave began. If proxies without the changes refuse too, another
+    /// change may be the cause, so the rollout only pauses.
     pub(crate) fn step_for_refusals(&self, status: &RolloutStatus) -> Option<Step> {
-        // The list is incomplete if it is full, or if an earlier release has begun the wave.
+        // Compare only the totals if the stored list of refusing proxies is incomplete. That happens if it is full, or if an earlier release began the wave.
         let is_incomplete = status.refusing.len() >= MAX_REFUSING || (status.refusing.is_empty() && status.rejections > 0);
         if is_incomplete && self.rejections() <= status.rejections {
             return None;

@@ -8,7 +8,7 @@ use ursa_traffic::{Counts, Edge, Query, Window, ledger::RECENT, picture::Missing
 
 use crate::{Active, Scope};
 
-/// Length of the baseline before a wave in seconds, while the zones still have it in memory.
+/// Length of the baseline before a wave, in seconds, if the zones still have that period in memory.
 const BASELINE: u64 = 90;
 /// The shortest baseline from the zones' memory, in seconds.
 const SHORTEST_BASELINE: u64 = 30;
@@ -21,7 +21,7 @@ const SAVED_BASELINE: u64 = 300;
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     pub(crate) edges: BTreeMap<Edge, Counts>,
-    /// The time that the numbers of each zone cover. A zone counts the calls that its proxies make.
+    /// The seconds that each zone's counts cover. A zone counts the calls that its own proxies make.
     pub(crate) seconds: BTreeMap<String, u64>,
     pub(crate) missing: Vec<Missing>,
     /// The edges that have open connections.
@@ -50,7 +50,7 @@ impl Baseline {
         }
     }
 
-    /// Asks the zones whose numbers are missing so far.
+    /// Queries the zones, and adds the counts that the baseline still lacks.
     pub(crate) async fn complete(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) {
         let began = rollout.status.wave_started();
         self.wave.add(zones.traffic(before(rollout, began, now)).await);
@@ -67,7 +67,7 @@ impl Baseline {
         }
     }
 
-    /// The calls of an edge before any of its proxies had the changes. Later calls would make the harm of an earlier wave look normal.
+    /// Returns the calls of an edge from before any of its proxies had the changes. A later baseline would make the harm of an earlier wave look normal.
     pub(crate) fn of(&self, edge: &Edge) -> Option<&Counts> {
         let at_start = self.start.edges.get(edge).filter(|_| self.earlier.has_changes(edge));
         at_start.or_else(|| self.wave.edges.get(edge))
@@ -91,7 +91,7 @@ pub(crate) fn seconds(from: Timestamp, to: Timestamp) -> u64 {
 }
 
 impl Sample {
-    /// Adds the answers of zones that are not in it yet.
+    /// Adds the responses of the zones that the sample does not have yet.
     pub fn add(&mut self, answers: Vec<Result<Window, Missing>>) {
         self.missing.clear();
         for answer in answers {
@@ -120,7 +120,7 @@ impl Sample {
         Self::last(seconds(rollout.status.wave_started(), now).min(RECENT), rollout, zones).await
     }
 
-    /// The sum of some edges.
+    /// Sums the counts of the edges that `is_wanted` accepts.
     pub(crate) fn sum(&self, is_wanted: impl Fn(&Edge) -> bool) -> Counts {
         let mut sum = Counts::default();
         self.edges

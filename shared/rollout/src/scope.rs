@@ -1,8 +1,8 @@
-//! Which proxies and which calls a rollout touches, and which of them have its changes so far.
+//! Determines which proxies and calls a rollout affects, and which of them have its changes so far.
 //!
-//! In: both forms of each changed resource; the Dataplanes and services of the mesh. A policy's `to` touches the calls that its proxies make, its
-//! `rules` the calls that they take. Where a target cannot be narrowed by a name, all calls of the proxy count.
-//! Time: linear in the Dataplanes and services.
+//! The input is the old and new form of each changed resource, and the mesh's Dataplanes and services. A policy's `to` affects the outbound calls of
+//! its proxies, and its `rules` affect their inbound calls. If a target names no service, all calls of the proxy count. The running time is linear in
+//! the number of Dataplanes and services.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -53,7 +53,7 @@ impl Exposure {
 /// The proxies and calls that a rollout affects, and which of them have its changes so far.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
-    /// The workloads, with the exposure of their calls.
+    /// The calling workloads, each with the exposure of its outbound calls.
     callers: BTreeMap<Caller, Group>,
     /// Names of the services that the affected calls go to. `None` stands for all services.
     called: Option<BTreeSet<String>>,
@@ -70,7 +70,7 @@ pub struct Scope {
 /// The proxies of one workload or service.
 #[derive(Clone, Copy, Debug, Default)]
 struct Group {
-    /// The highest exposure among them.
+    /// The highest exposure among the group's proxies.
     exposure: Exposure,
     with_changes: u32,
     all: u32,
@@ -121,7 +121,7 @@ impl Targets {
         }
     }
 
-    /// Follows an item of `to` down to its target and to the backends of its routes.
+    /// Adds the services that an item of `to` names, as its target or as the backends of its routes.
     fn add_called(&mut self, part: &Value) {
         match part {
             Value::Array(items) => items.iter().for_each(|item| self.add_called(item)),
@@ -140,7 +140,8 @@ impl Targets {
 /// A proxy, with the exposure of its inbounds.
 type Serving = (Arc<Resource>, Exposure);
 
-/// Whether a proxy can make calls to the `called` services; `None` stands for all. `has_routes`: a route may lead an outbound to any service.
+/// Whether a proxy can call one of the `called` services. `None` stands for all services. Set `has_routes` if a route may send an outbound's calls to
+/// any service.
 fn can_call(dataplane: &Resource, called: Option<&BTreeSet<String>>, has_routes: bool, catalog: &Catalog) -> bool {
     let Ok(spec) = dataplane.spec::<Dataplane>() else { return true };
     let networking = &spec.networking;
@@ -228,12 +229,13 @@ impl Scope {
         scope
     }
 
-    /// Whether this wave changes no proxy, although another wave does. If no wave changes one, nothing tests the changes, and no wave may be skipped.
+    /// Whether this wave can be skipped, because it changes no proxy and another wave does. If no wave changes a proxy, the changes are untested, so
+    /// no wave is skipped.
     pub(crate) fn is_empty_wave(&self) -> bool {
         !self.changed.is_empty() && !self.changed.contains(&Exposure::Now)
     }
 
-    /// Adds the services in front of these proxies.
+    /// Adds the services that select these proxies.
     fn add_services(&mut self, mesh: &str, serving: &[Serving], catalog: &Catalog) {
         if serving.iter().all(|(_, exposure)| *exposure == Exposure::Never) {
             return;

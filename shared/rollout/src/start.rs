@@ -19,7 +19,7 @@ use crate::{Active, waves};
 pub const MAX_ACTIVE: usize = 8;
 /// Maximum size of the changes, as JSON. A zone stores up to 2 MiB in one entry, and may get two versions of each resource.
 pub const MAX_BYTES: usize = 512 * 1024;
-/// Ended rollouts that are kept in each mesh.
+/// Number of ended rollouts that are kept in each mesh.
 pub const KEPT: usize = 20;
 /// Minimum bake time. Sidecars report their calls every 2 s at best.
 const SHORTEST_BAKE: Duration = Duration::from_secs(5);
@@ -53,13 +53,12 @@ pub enum Error {
     Conflict(String),
 }
 
-/// Returns the new Rollout in its first wave, and the ops that store it. `writes` are the validated puts and deletes to roll out; they are not
-/// applied here.
+/// Returns the new Rollout in its first wave, and the ops that store it. `writes` are the validated puts and deletes to roll out; they are not applied here.
 ///
 /// # Errors
-/// [`Error`].
+/// An [`Error`] if the request is invalid, or conflicts with another rollout.
 pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp) -> Result<(Active, Vec<Op>), Error> {
-    // A write that equals the stored resource is no change of the new rollout, but it contradicts a rollout that is changing the resource.
+    // Check all writes for conflicts, even those that equal the stored resource. Such a write still contradicts a rollout that is changing the resource.
     for other in Active::all(&catalog.durable) {
         if let Some(key) = writes.iter().map(Op::key).find(|key| other.changes(key)) {
             return Err(Error::Conflict(other.in_the_way_of(key)));
@@ -116,7 +115,7 @@ pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp
     Ok((rollout, ops))
 }
 
-/// The writes that change something.
+/// Converts the writes to the rollout's changes, and skips those that change nothing. Adds problems to `found`.
 fn changes(mesh: &str, writes: &[Op], catalog: &Catalog, found: &mut Violations) -> Vec<Change> {
     let mut changes: Vec<Change> = Vec::new();
     for write in writes.iter().filter(|write| !changes_nothing(write, catalog)) {
@@ -159,7 +158,7 @@ fn changes(mesh: &str, writes: &[Op], catalog: &Catalog, found: &mut Violations)
     changes
 }
 
-/// Whether the store has the resource already as a write would leave it.
+/// Whether the write would leave the store unchanged.
 fn changes_nothing(write: &Op, catalog: &Catalog) -> bool {
     match (write, catalog.get(write.key())) {
         (Op::Put(put), Some(stored)) => put.spec == stored.spec && put.labels == stored.labels,
@@ -186,7 +185,7 @@ fn check_others(new: &Active, catalog: &Catalog) -> Result<(), String> {
     Ok(())
 }
 
-/// Deletes the ended rollout of this name, and the oldest ended ones.
+/// Returns the ops that delete an ended rollout with the new one's name, and the oldest ended rollouts beyond the limit.
 fn make_room(new: &ResourceKey, catalog: &Catalog) -> Vec<Op> {
     let has_ended = |stored: &&Arc<Resource>| {
         !stored

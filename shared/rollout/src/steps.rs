@@ -1,7 +1,7 @@
-//! A rollout that has not ended, and the ops of each step that it can take.
+//! An active rollout, and the store operations for each step that it can take.
 //!
-//! Invariant: every step is one atomic changeset, which fails if the Rollout has changed since it was read. So the leader and a person never both
-//! decide, and the last step writes all resources or none.
+//! Invariant: every step is one atomic changeset, which fails if the Rollout has changed since it was read. So the leader and a user cannot take
+//! conflicting steps, and the last step writes all resources or none.
 
 use std::sync::Arc;
 
@@ -161,7 +161,7 @@ impl Active {
         ops
     }
 
-    /// The next wave that reaches a zone. `rest` reaches none if the waves before it have named all.
+    /// Returns the next wave that reaches a zone. The wave `rest` reaches no zone if earlier waves have named all of them.
     fn next_wave(&self, view: &View) -> Option<usize> {
         (self.status.wave + 1..=self.spec.waves.len()).find(|wave| view.list(Kind::Zone).any(|zone| self.reaches(*wave, zone.name())))
     }

@@ -1,8 +1,8 @@
 //! Decides the next step of one rollout. Only the leader has a supervisor.
 //!
-//! In: the stored rollout, the catalog, the zones' traffic, the time. Out: a [`Step`], or none.
-//! Invariants: a wave passes only after one supervisor has watched it for the whole bake time, with enough calls. Missing numbers and blind spots
-//! pause a rollout. A wave that changes no proxy is skipped.
+//! It reads the stored rollout, the catalog, the zones' traffic and the time, and returns a [`Step`] if one is due. Invariants: a wave passes only
+//! after one supervisor has watched it for the whole bake time, with enough calls. Missing numbers and blind spots pause a rollout. A wave that
+//! changes no proxy is skipped.
 
 use std::collections::BTreeSet;
 
@@ -22,15 +22,15 @@ use crate::{
     waves::some_of,
 };
 
-/// Seconds for which a rollout waits for the zones of a wave.
+/// How long a rollout waits for the zones of a wave to receive the changes, in seconds.
 const DELIVERY: u64 = 60;
-/// Seconds that a wave without proxies lasts. The proxies of a zone that has just connected may still be unknown.
+/// Seconds to wait before a wave without proxies is skipped. The proxies of a zone that has just connected may still be unknown.
 const PROXIES_KNOWN: u64 = 2;
 /// Seconds after which zones without a baseline are asked again.
 const BASELINE_AGAIN: u64 = 30;
 /// Maximum pause in seconds between two checks, and between a first finding and the calls that must confirm it.
 const LONGEST_PAUSE: u64 = 5;
-/// Seconds from the first report of slow calls until those of a brief stall are all reported.
+/// Seconds from the first report of slow calls until all slow calls of a brief stall have been reported.
 const STALL: u64 = 2;
 /// Maximum seconds by which a short bake time is extended, to see whether slow calls become quick again.
 const AFTER_STALL: u64 = 8;
@@ -50,7 +50,7 @@ fn pause(rollout: &Active) -> u64 {
 pub(crate) fn gates(rollout: &Active, sample: &Sample, now: Timestamp) -> BTreeSet<Gate> {
     let age = seconds(rollout.status.wave_started(), now);
     let least = VOLUME_AFTER.min(rollout.spec.bake.0.as_secs());
-    // A zone control plane that has just started has a shorter sample, and its proxies are still connecting.
+    // Apply the volume gate only if every zone's sample is long enough. After a zone control plane starts, its proxies are still connecting.
     let has_volume = (least..=VOLUME_UNTIL).contains(&age) && sample.seconds.values().all(|seconds| *seconds >= least);
     let all = [Gate::Failed, Gate::Refused, Gate::Slow]
         .into_iter()
@@ -61,7 +61,7 @@ pub(crate) fn gates(rollout: &Active, sample: &Sample, now: Timestamp) -> BTreeS
 /// Watches one rollout on the leader and decides its next step. It holds only state that a new leader can rebuild.
 #[derive(Debug, Default)]
 pub struct Supervisor {
-    /// The rollout, by the revision that created it, and its wave.
+    /// The watched wave: the revision that created the rollout, and the wave's number.
     wave: (u64, usize),
     first_look: Timestamp,
     last_look: Timestamp,
@@ -69,7 +69,7 @@ pub struct Supervisor {
     baseline_asked: Option<Timestamp>,
     /// The start of the bake time, if this supervisor has set it.
     watched_since: Option<Timestamp>,
-    /// When calls were first seen to be worse, plus a pause. Calls after that time must confirm it.
+    /// The time from which calls must confirm a finding. It is when calls were first seen to be worse, plus a pause.
     confirm_from: Option<Timestamp>,
     /// When calls were first seen to be slow, plus [`STALL`].
     stall_end: Option<Timestamp>,
@@ -183,8 +183,9 @@ impl Supervisor {
         Comparison { scope, before, now }.findings(gates)
     }
 
-    /// A busy machine may stop a proxy for a second, and that is a large part of a short bake time. So this removes the slow findings whose later
-    /// calls are quick, and lets only those blame the rollout that later calls confirm. Returns whether it needs more calls to decide.
+    /// Filters out slow findings that a brief stall caused. A busy machine may stop a proxy for a second, which is a large part of a short bake time.
+    ///
+    /// A finding is removed if later calls are fast, and blames the rollout only if later calls confirm it. Returns whether more calls are needed to decide.
     async fn excuse_stall(
         &mut self,
         rollout: &Active,
@@ -213,8 +214,8 @@ impl Supervisor {
         since < AFTER_STALL && findings.iter().any(is_slow)
     }
 
-    /// Returns the finding that causes a rollback. A restart of one instance fails calls briefly, so later calls must confirm the finding. A bake
-    /// time below one minute leaves no time for that.
+    /// Returns the finding that causes a rollback. A restart of one instance fails calls briefly, so later calls must confirm the finding. With a
+    /// bake time below one minute, no confirmation is needed.
     async fn confirm<'a>(
         &mut self,
         rollout: &Active,

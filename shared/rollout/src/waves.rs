@@ -36,16 +36,16 @@ pub enum Error {
     Repeated(String),
 }
 
-/// Reads waves, and adds `rest` if they do not end with it. Labels stand for the zones that have them now.
+/// Parses waves, and adds `rest` if they do not end with it. A label stands for the zones that have it now.
 ///
 /// # Errors
-/// [`Error`].
+/// An [`Error`] that says why the list is invalid.
 pub fn parse(text: &str, view: &View) -> Result<Vec<Wave>, Error> {
     let mut waves: Vec<Wave> = Vec::new();
     for text in text.split([';', '\n']).map(str::trim).filter(|text| !text.is_empty()) {
         let wave = parse_one(text, view)?;
         let adds = |zone: &str| percent_in(&waves, zone) < wave.percent;
-        // No zone has the empty name, so only `rest` reaches it.
+        // The empty name stands for the remaining zones. No zone has that name, so only `rest` reaches it.
         if !(wave.zones.iter().any(|zone| adds(zone)) || wave.zones.is_empty() && adds("")) {
             return Err(Error::Repeated(text.to_owned()));
         }
@@ -123,7 +123,7 @@ pub fn describe(wave: &Wave) -> String {
     }
 }
 
-/// The first of some names, and how many more there are.
+/// Lists the first few names, followed by the number of remaining ones.
 pub(crate) fn some_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
     let first = names.by_ref().take(NAMED).collect::<Vec<_>>().join(", ");

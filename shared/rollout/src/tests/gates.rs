@@ -17,7 +17,7 @@ fn started(seed: u64, usual: Calls, changed: Calls) -> Mesh {
     mesh
 }
 
-/// Meshes with 2 to 50 calls a second on each edge, of which up to 1 % fail.
+/// Returns the usual calls for a seed: 2 to 50 calls a second on each edge, of which up to 1 % fail.
 fn usual(seed: u8) -> Calls {
     Calls {
         rate: [2.0, 5.0, 10.0, 20.0, 50.0][usize::from(seed % 5)],

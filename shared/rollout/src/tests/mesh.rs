@@ -24,7 +24,7 @@ const SERVICES: [&str; 2] = ["payments", "search"];
 const PORT: &str = "main";
 const BEGIN: u64 = 1_800_000_000;
 
-/// How the calls of an edge go: calls a second, shares that fail and that are refused, usual milliseconds.
+/// The behaviour of an edge's calls: calls per second, the shares that fail and that are refused, and the usual latency in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Calls {
     pub(super) rate: f64,
@@ -234,7 +234,7 @@ impl Mesh {
             let percent = rollout
                 .as_ref()
                 .map_or(0, |rollout| percent_in(rollout.spec.first_waves(rollout.status.wave), zone));
-            // A wave of `percent` % gets all calls of that share of the seconds.
+            // Model a wave of `percent` % by changing all calls in that share of the seconds.
             let is_changed = service == "payments" && self.seconds.len() * 37 % 100 < percent.into();
             let calls = if is_changed { self.changed } else { self.usual };
             let mut counts = Counts::default();
