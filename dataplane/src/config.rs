@@ -31,11 +31,11 @@ pub struct Config {
     pub dataplane_file: Option<PathBuf>,
     /// Values of the template's variables. A dot in a name makes a nested value.
     pub dataplane_vars: BTreeMap<String, String>,
-    /// This machine's traffic is redirected to the proxy. Default false.
+    /// Whether this machine's traffic is redirected to the proxy. Default false.
     pub transparent_proxy: bool,
     /// Turns on the transparent proxy with custom settings. Each entry is a file, `-` (standard input) or YAML. Later entries override earlier ones.
     pub transparent_proxy_config: Vec<String>,
-    /// In a Pod that the CNI plugin redirects: its annotation `ursa.io/redirect`. The proxy is not ready before the Pod is redirected.
+    /// The Pod's annotation `ursa.io/redirect`, if the CNI plugin redirects the Pod. The proxy is not ready until the Pod is redirected.
     pub cni_flags: Option<String>,
     /// Resolve the names of the mesh. Default: on if traffic is redirected or outbounds are bound.
     pub dns_enabled: Option<bool>,
@@ -57,7 +57,7 @@ pub struct Config {
     pub system_ca_path: Option<PathBuf>,
     /// Let Envoy use IPv6 if this host has it. Default true.
     pub ipv6_enabled: bool,
-    /// Memory that Envoy may use, in bytes; 0: the cgroup's limit. Default 0.
+    /// Memory that Envoy may use, in bytes. The default, 0, uses the cgroup's limit.
     pub max_memory_bytes: u64,
     /// Settings of Envoy and of the connection to the control plane.
     pub proxy: ProxyConfig,
@@ -102,7 +102,7 @@ impl Config {
             "who is this proxy? Give --dataplane-file, or --name and --mesh of a Dataplane that exists at the control plane".to_owned()
         });
         for (flag, value) in [("--name", name), ("--mesh", mesh)] {
-            // Left over from a template that was not expanded.
+            // Reject characters that indicate a template that was not expanded.
             problems.check(!value.is_some_and(|value| value.contains(['$', '(', ')', '{', '}'])), || {
                 format!("{flag} {value:?} contains one of $ ( ) {{ }}")
             });

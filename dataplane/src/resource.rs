@@ -37,12 +37,12 @@ pub enum Error {
     /// The file cannot be read.
     #[error("cannot read the Dataplane from {from}")]
     Read { from: String, source: std::io::Error },
-    /// A variable has no value, or the template contains something else than variables.
+    /// A variable has no value, or the template uses a feature other than variables.
     #[error(
         "the Dataplane's template cannot be filled in: {reason} (only {{{{ variables }}}} are known; give their values with --dataplane-var)"
     )]
     Template { reason: String },
-    /// Neither YAML nor JSON.
+    /// The text is neither YAML nor JSON.
     #[error("the Dataplane cannot be read: {reason}")]
     Document { reason: String },
     /// The document is not a Dataplane.
@@ -50,10 +50,10 @@ pub enum Error {
     Other { reason: String },
 }
 
-/// The Dataplane that `config` names; `None` if it names none.
+/// Loads the Dataplane that `config` gives as a file or as text. Returns `None` if it gives neither.
 ///
 /// # Errors
-/// It cannot be read, or is not a Dataplane.
+/// The input cannot be read, or is not a Dataplane.
 pub(crate) fn read(config: &Config) -> Result<Option<Dataplane>, Error> {
     let template = match (&config.dataplane_file, &config.dataplane) {
         (Some(path), _) => read_file(path)?,

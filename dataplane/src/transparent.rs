@@ -21,7 +21,7 @@ pub(crate) const STDIN: &str = "-";
 pub struct Redirection {
     /// The settings that are sent to the control plane. `None` if nothing is redirected.
     pub transparent_proxy: Option<TransparentProxy>,
-    /// Port of the resolver for names of the mesh; `None`: there is none.
+    /// Port of the resolver for names of the mesh. `None` if the resolver is off.
     pub dns_port: Option<u16>,
 }
 

@@ -164,7 +164,7 @@ async fn the_control_plane_is_told_how_traffic_is_redirected() {
     assert!(body["features"].as_array().unwrap().contains(&TRANSPARENT_PROXY.into()));
 }
 
-/// Asks for the IPv4 address of a name, and gives the last four bytes of the answer: the address, if there is one.
+/// Queries the IPv4 address of a name. Returns the last four bytes of the response, which are the address if the name has one.
 async fn resolve(port: u16, name: &str) -> Option<[u8; 4]> {
     let client = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     client.connect(("127.0.0.1", port)).await.unwrap();

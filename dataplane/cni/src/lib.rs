@@ -22,7 +22,8 @@ const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 const MAX_INPUT: u64 = 4 * 1024 * 1024;
 /// Maximum size of the agent's response.
 const MAX_ANSWER: u64 = 64 * 1024;
-/// Default of `waitSeconds`: how long a Pod waits for an agent that does not run. After an error, the kubelet tries again only 10 s later.
+/// Default of `waitSeconds`: how long the plugin waits if the agent is not running. Waiting is faster than failing, because the kubelet retries only
+/// after 10 s.
 const WAIT_SECONDS: u64 = 60;
 const ATTEMPTS_A_SECOND: u32 = 10;
 /// Timeout for the agent's response. One Pod takes a fraction of a second, but many Pods may start at once.
@@ -40,11 +41,11 @@ enum Code {
 /// One call by the container runtime.
 #[derive(Debug)]
 pub struct Call {
-    /// `CNI_COMMAND`.
+    /// The value of `CNI_COMMAND`, such as `ADD` or `DEL`.
     pub command: String,
-    /// `CNI_NETNS`.
+    /// The value of `CNI_NETNS`: the path of the Pod's network namespace.
     pub netns: PathBuf,
-    /// `CNI_ARGS`.
+    /// The value of `CNI_ARGS`, which holds the Pod's name and namespace.
     pub arguments: String,
 }
 
@@ -59,7 +60,7 @@ impl Call {
         let version = version.unwrap_or("1.0.0").to_owned();
         let result = match (self.command.as_str(), config) {
             ("VERSION", _) => Ok(Some(json!({"cniVersion": version, "supportedVersions": VERSIONS}))),
-            // The rules are deleted with the Pod's network namespace.
+            // There is nothing to clean up, because the rules are deleted with the Pod's network namespace.
             ("DEL" | "CHECK" | "GC" | "STATUS", _) => Ok(None),
             ("ADD", Ok(config)) => {
                 let result = config.get("prevResult").cloned().unwrap_or_else(|| json!({"cniVersion": version}));
@@ -103,7 +104,7 @@ impl Call {
         }
     }
 
-    /// `name.namespace`, for the agent's log.
+    /// Returns the Pod's name as `name.namespace`, for the agent's log.
     fn pod(&self) -> String {
         let value = |key| self.arguments.split(';').find_map(|pair| pair.strip_prefix(key));
         let [name, namespace] = ["K8S_POD_NAME=", "K8S_POD_NAMESPACE="].map(|key| value(key).unwrap_or("unknown"));
@@ -111,16 +112,16 @@ impl Call {
     }
 }
 
-/// Asks again while the agent starts or restarts. Returns why the agent refuses, if it does.
+/// Sends the request, and retries while the agent starts or restarts. Returns the agent's reason if it refuses.
 fn ask_until_answered(socket: &str, request: &Value, netns: &File, seconds: u64) -> io::Result<Option<String>> {
     let mut retries = seconds.saturating_mul(ATTEMPTS_A_SECOND.into());
     loop {
         match ask(socket, request, netns) {
-            // A timeout has used up the time already.
+            // Do not retry after a timeout, which has already used up the waiting time.
             Err(error) if retries > 0 && error.kind() != ErrorKind::WouldBlock => retries -= 1,
             answer => return answer,
         }
-        // Only after a failed attempt: a Unix socket gives no event when a listener appears.
+        // Sleep before the next attempt, because a Unix socket gives no event when a listener appears.
         std::thread::sleep(Duration::from_secs(1) / ATTEMPTS_A_SECOND);
     }
 }

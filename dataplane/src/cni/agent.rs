@@ -27,8 +27,8 @@ use super::Request;
 use super::chain::{NetworkConfigs, PLUGIN};
 use super::pod;
 
-/// How often the agent looks for waiting sidecars, and checks that the network plugin has not overwritten the configuration. Neither is on the usual
-/// path of a Pod, and a sidecar that begins to wait causes no event on the node.
+/// How often the agent looks for waiting sidecars, and checks that the network plugin has not overwritten the configuration. A normal Pod start waits
+/// for neither check. Polling is needed because a waiting sidecar causes no event on the node.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of Pods that are redirected at the same time. Each takes a few processes.
 const AT_ONCE: usize = 4;
@@ -82,7 +82,7 @@ impl AgentArgs {
     /// Runs the agent until SIGTERM or SIGINT.
     ///
     /// # Errors
-    /// It cannot start.
+    /// The agent cannot start.
     pub fn run(&self) -> Result<ExitStatus, Error> {
         telemetry::init(&telemetry::Config::default());
         info!(version = version::TEXT, "starting");
@@ -209,7 +209,7 @@ impl Agent {
             Ok((netns, request)) => self.redirect(netns, request, "plugin").await,
             Err(why) => Err(why),
         };
-        // The plugin may have given up. Then the runtime deletes the Pod's sandbox.
+        // Ignore a failed write. If the plugin has given up, the runtime deletes the Pod's sandbox.
         let _ = stream.write_all(json!({"error": done.err()}).to_string().as_bytes());
     }
 
@@ -237,7 +237,7 @@ impl Agent {
     }
 
     async fn repair_one(&self, path: PathBuf) {
-        // The runtime makes the file before it mounts the namespace on it, and removes both when the Pod ends.
+        // Skip a file that is missing or is not a namespace. The runtime creates the file before it mounts the namespace, and removes both when the Pod ends.
         let netns = File::open(&path).ok().filter(is_namespace);
         let Some(netns) = netns else { return };
         match spawn_blocking(|| (pod::enter(&netns, |inside| inside.ask_sidecar()), netns)).await {
@@ -294,7 +294,7 @@ fn is_namespace(file: &File) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|filesystem| filesystem.f_type == 0x6e73_6673)
 }
 
-/// Whether a network namespace is named as those of Pods are: `cni-UUID` by containerd, `UUID` by CRI-O. Other namespaces of the node are left alone.
+/// Whether a network namespace has the name of a Pod's: `cni-UUID` with containerd, or `UUID` with CRI-O. The agent ignores other namespaces.
 fn is_of_pod(name: &str) -> bool {
     let parts = name.strip_prefix("cni-").unwrap_or(name).split('-');
     let lengths = parts.map(|part| part.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(part.len()));

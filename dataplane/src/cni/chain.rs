@@ -1,6 +1,6 @@
 //! Adds the plugin to the network configuration of a node, and removes it.
 //!
-//! Invariant: a file is replaced as a whole or not at all, and one that is not understood is not touched.
+//! Invariant: a file is replaced atomically, and a file that cannot be parsed is never changed.
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ const MAX_BYTES: u64 = 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct NetworkConfigs {
     pub(super) folder: PathBuf,
-    /// The file to change. `None`: the one that the runtime uses.
+    /// Name of the file to change. With `None`, the file that the container runtime uses is changed.
     pub(super) name: Option<String>,
     /// The agent's socket, as the node sees it.
     pub(super) socket: PathBuf,
@@ -26,7 +26,7 @@ impl NetworkConfigs {
     /// Appends the plugin to the chain, unless it is there already. Returns the path of the file.
     ///
     /// # Errors
-    /// Why the plugin is not in the chain.
+    /// A message that says why the plugin could not be added.
     pub(super) fn add(&self) -> Result<PathBuf, String> {
         let path = match &self.name {
             Some(name) => self.folder.join(name),
@@ -50,7 +50,7 @@ impl NetworkConfigs {
     /// Removes the plugin from every chain.
     ///
     /// # Errors
-    /// A file still names it.
+    /// A file that names the plugin could not be changed.
     pub(super) fn remove(&self) -> Result<(), String> {
         let names_plugin = |path: &PathBuf| read_bounded(path, MAX_BYTES).is_ok_and(|text| String::from_utf8_lossy(&text).contains(PLUGIN));
         let files = self.files()?.into_iter().filter(names_plugin);
@@ -60,8 +60,8 @@ impl NetworkConfigs {
         edited.into_iter().collect()
     }
 
-    /// The configurations by name. Runtimes use the first one.
-    /// Source: <https://github.com/containerd/go-cni/blob/main/opts.go>, `loadFromConfDir`.
+    /// Lists the configuration files, sorted by name. Container runtimes use the first one. Source:
+    /// <https://github.com/containerd/go-cni/blob/main/opts.go>, `loadFromConfDir`.
     fn files(&self) -> Result<Vec<PathBuf>, String> {
         let entries = std::fs::read_dir(&self.folder).map_err(|error| format!("cannot read {}: {error}", self.folder.display()))?;
         let is_config = |path: &PathBuf| {
@@ -88,7 +88,7 @@ fn edit(path: &Path, change: impl FnOnce(&mut Vec<Value>)) -> Result<(), String>
         return Ok(());
     }
     let write = || {
-        // Some of these files hold credentials.
+        // Keep the file's mode, because some of these files hold credentials.
         let mode = std::fs::metadata(path)?.permissions().mode() & 0o777;
         write_atomic(path, format!("{config:#}\n").as_bytes(), mode)
     };

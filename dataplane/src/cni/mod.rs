@@ -22,7 +22,7 @@ mod waiting;
 pub use agent::{AgentArgs, Error as AgentError};
 pub(crate) use waiting::wait_for_redirection;
 
-/// Abstract Unix socket of a sidecar that waits. Each network namespace has its own (`network_namespaces(7)`).
+/// Name of the abstract Unix socket of a sidecar that waits for redirection. Each network namespace has its own abstract sockets (`network_namespaces(7)`).
 const SIDECAR_SOCKET: &str = "ursa-redirect";
 /// Maximum request size. Kubernetes limits the annotations of a Pod to 256 KiB.
 const MAX_REQUEST: u64 = 1024 * 1024;
@@ -50,9 +50,9 @@ const ALLOWED_FLAGS: [&str; 17] = [
 /// A request to redirect a Pod. The plugin on a node may be of another version than the agent, so fields may only be added.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Request {
-    /// `name.namespace`, for the log.
+    /// The Pod's name as `name.namespace`, for the log.
     pod: String,
-    /// The annotation `ursa.io/redirect`: a JSON list of flags. Whoever makes a Pod can write it.
+    /// The annotation `ursa.io/redirect`: a JSON list of flags. It is untrusted, because anyone who creates a Pod can set it.
     flags: String,
     nameservers: Vec<IpAddr>,
 }

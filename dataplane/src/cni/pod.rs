@@ -1,4 +1,4 @@
-//! Work inside the network namespace of one Pod.
+//! Runs code inside the network namespace of one Pod.
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::fd::AsFd;
@@ -25,7 +25,7 @@ pub(super) struct Inside(());
 /// Runs `work` in a new thread that has entered `netns`. The thread ends afterwards, so no other work happens in that namespace.
 ///
 /// # Errors
-/// `netns` cannot be entered or is the node's own; or the error of `work`.
+/// `netns` cannot be entered, it is the node's own namespace, or `work` fails.
 pub(super) fn enter<T: Send>(netns: &File, work: impl FnOnce(Inside) -> Result<T, String> + Send) -> Result<T, String> {
     let identity = |found: std::io::Result<std::fs::Metadata>| found.map(|file| (file.dev(), file.ino()));
     match (identity(netns.metadata()), identity(std::fs::metadata(NODE))) {
@@ -45,10 +45,10 @@ pub(super) fn enter<T: Send>(netns: &File, work: impl FnOnce(Inside) -> Result<T
 }
 
 impl Inside {
-    /// The request of the Pod's sidecar, if it waits to be redirected.
+    /// Returns the request of the Pod's sidecar, or `None` if no sidecar is waiting for redirection.
     pub(super) fn ask_sidecar(&self) -> Result<Option<Request>, String> {
         let connect = || -> std::io::Result<UnixStream> {
-            // A blocking connect would wait for ever for a listener that accepts nothing.
+            // Connect without blocking. A blocking connect could hang forever on a listener that never accepts.
             let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
             let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
             rustix::net::connect(&socket, &SocketAddrUnix::new_abstract_name(SIDECAR_SOCKET.as_bytes())?)?;
@@ -75,7 +75,7 @@ impl Inside {
         if tables.lines().any(|line| line == format!("table inet {TABLE}")) {
             return Ok(false);
         }
-        // The runtime may bring loopback up only after the plugins have run.
+        // Bring loopback up now, because the runtime may do so only after the plugins have run.
         Call::new("ip", &["link", "set", "lo", "up"]).run().map_err(text)?;
         // Use a separate process, because /proc/net shows the namespace of a process, not that of a thread.
         let mut install = Call::new("/proc/self/exe", &["transparent-proxy", "install"]);

@@ -15,7 +15,7 @@ use ursa_runtime::{CancellationToken, OnExit, heartbeat};
 
 use super::{Request, SIDECAR_SOCKET};
 
-/// The rules redirect the sidecar's connections to this address to its own resolver (`shared/redirect/src/ursa.nft`).
+/// The address that the sidecar calls to test whether the rules are installed. They redirect it to the sidecar's resolver (`shared/redirect/src/ursa.nft`).
 const PROBE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(243, 255, 255, 254), 53);
 /// Interval and timeout of the probes. The sidecar has no permission to watch the rules, so it must poll.
 const PROBE_EVERY: Duration = Duration::from_millis(200);
@@ -37,7 +37,7 @@ pub(crate) fn wait_for_redirection(beside: &Beside, pod: String, flags: String) 
     });
 }
 
-/// Returns `true` when the Pod is redirected, and `false` if it is cancelled before.
+/// Waits until the Pod is redirected, and returns `true`. Returns `false` if cancelled first.
 async fn wait(request: &Request, cancel: &CancellationToken) -> bool {
     info!("this Pod started without the CNI plugin: waiting for the agent of its node");
     let probing = async {
@@ -86,7 +86,7 @@ async fn answer_agent(request: &Request) -> io::Result<()> {
 }
 
 async fn is_redirected() -> bool {
-    // Without the route over loopback, the probe would leave the Pod.
+    // Do not probe before the route over loopback exists, because the probe would leave the Pod.
     if !Machine::default().routed().iter().any(|range| range.starts_with("243.")) {
         return false;
     }

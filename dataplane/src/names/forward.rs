@@ -27,7 +27,7 @@ const RETRYABLE_CODES: [u8; 3] = [2, 4, 5];
 #[derive(Debug)]
 pub(crate) struct Forward {
     nameservers: Nameservers,
-    /// Addresses of the sockets that wait for an answer.
+    /// Local addresses of this process's sockets that are waiting for a nameserver's response.
     asking: Mutex<HashSet<(Transport, SocketAddr)>>,
 }
 

@@ -89,7 +89,7 @@ impl Kept {
                 changed = newest.changed() => changed.is_ok(),
             };
             let names = newest.borrow_and_update().clone();
-            // Compares pointers, because the channel reports no change after its sender is dropped.
+            // Compare pointers to detect new names, because the channel reports no change after its sender is dropped.
             let is_new = names.as_ref().map(Arc::as_ptr) != written.as_ref().map(Arc::as_ptr);
             if let Some(names) = names.filter(|_| is_new) {
                 written = Some(names.clone());
@@ -140,7 +140,7 @@ mod tests {
         let (newest, receiver) = watch::channel(None);
         let cancel = CancellationToken::new();
         newest.send_replace(Some(Arc::new(names("241.0.1.1"))));
-        // All tasks end together.
+        // At shutdown, the sender is dropped and the token is cancelled at the same time.
         drop(newest);
         cancel.cancel();
         kept.clone().follow(receiver, cancel.clone()).await;

@@ -38,7 +38,7 @@ use nameservers::Nameservers;
 use server::{Metrics, Resolver};
 use table::Table;
 
-/// Minimum time that the proxy waits for its first names. After that it may become ready without them. Source: kuma-dp.
+/// How long the proxy waits for its first names, at least. After that it may become ready without them. Source: kuma-dp.
 const FIRST_TABLE: Duration = Duration::from_secs(15);
 /// Interval at which a slow Envoy is polled for readiness.
 const ASK_ENVOY_EVERY: Duration = Duration::from_secs(1);
@@ -102,7 +102,7 @@ pub(crate) fn start(settings: Settings, beside: Beside) -> BoxFuture<'static, Re
 
 /// Watches the names once Envoy has started. The control plane knows a proxy only after its Envoy connects.
 async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessGuard; 2], cancel: CancellationToken) {
-    // Dropped when the first table arrives, or when none is expected any more.
+    // These guards keep the proxy unready. They are dropped when the first table arrives, or when no table is expected any more.
     let waiting = Mutex::new(Some(not_ready));
     let started = tokio::select! {
         biased;
@@ -110,7 +110,7 @@ async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessG
         started = beside.phases.wait_for(|phase| !matches!(phase, Phase::Starting)) => started.is_ok(),
     };
     if !started {
-        return; // without ever having had an Envoy
+        return; // the supervisor ended before Envoy started
     }
     let changed = |names| {
         publisher.publish(names);
@@ -118,7 +118,8 @@ async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessG
     };
     let patience = async {
         Deadline::after(FIRST_TABLE).passed().await;
-        // Without the names of an earlier run, the application's first calls would fail. A control plane that is only slow will still send them.
+        // If there are no cached names, the application's first calls would fail. So keep waiting until the control plane declines, because it may
+        // just be slow.
         if waiting.lock().is_some() && publisher.table.borrow().is_none() {
             envoy_is_ready(&beside.phases, &cancel).await;
             beside.names.declined().await;
@@ -152,7 +153,7 @@ async fn envoy_is_ready(phases: &watch::Receiver<Phase>, cancel: &CancellationTo
 /// Publishes each new table to the resolver and to the cache on disk.
 struct Publisher {
     table: watch::Sender<Option<Arc<Table>>>,
-    /// The latest names from the control plane, for the cache. `None` before the first.
+    /// The latest names from the control plane, for the cache. `None` until the first ones arrive.
     newest: watch::Sender<Option<Arc<Names>>>,
     metrics: Metrics,
 }

@@ -1,8 +1,7 @@
 //! The nameservers of this machine, from `resolv.conf`, which is read again when it has changed.
 //!
-//! They are tried in the order of the file, as in the C library. One that did not respond is tried last for a while, so that not every query waits
-//! for it.
-//! Source: `resolv.conf(5)`.
+//! They are tried in the order of the file, as in the C library. A nameserver that did not respond is tried last for a while, so that later queries
+//! do not wait for it. Source: `resolv.conf(5)`.
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -28,7 +27,7 @@ const DEMOTION_TIME: Duration = Duration::from_secs(30);
 pub(crate) struct Nameservers {
     path: PathBuf,
     port: u16,
-    /// Addresses at which we listen ourselves.
+    /// The addresses of this process's own resolver. They are never used as nameservers.
     own: Vec<SocketAddr>,
     state: Mutex<State>,
 }
@@ -118,7 +117,7 @@ impl Nameservers {
         };
         let list: Vec<_> = named.iter().filter(|address| !self.own.contains(address)).collect();
         if !list.is_empty() && list.iter().copied().eq(before.iter().map(|server| &server.address)) {
-            return before.to_vec(); // something else in the file has changed
+            return before.to_vec(); // the file changed, but its nameservers did not
         }
         if list.is_empty() {
             warn!(%path, "the only nameserver that this file names is this proxy: names outside of the mesh are not resolved; name another one there");

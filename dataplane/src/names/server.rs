@@ -34,7 +34,7 @@ const MAX_CONNECTIONS: usize = 128;
 const IDLE: Duration = Duration::from_secs(10);
 /// Maximum size of a DNS message.
 const MAX_MESSAGE: usize = 65_535;
-/// Minimum and maximum backoff after receive or accept fails, for lack of memory or file descriptors.
+/// Minimum and maximum backoff after a receive or accept fails, for example for lack of memory or file descriptors.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 /// The metric label that says who answered a query.
@@ -75,7 +75,7 @@ impl Metrics {
 
 /// Answers queries.
 pub(crate) struct Resolver {
-    /// The latest table. `None` before the first.
+    /// The latest table of names. `None` until the first one arrives.
     pub table: watch::Receiver<Option<Arc<Table>>>,
     /// Forwards queries for names that are not in the table.
     pub forward: Forward,
@@ -102,7 +102,7 @@ impl Resolver {
         table::failure(query)
     }
 
-    /// Answers a query with what the zone knows of the hostname.
+    /// Answers a query by asking the zone control plane for the hostname.
     async fn look_up(&self, hostname: &str, query: &[u8], transport: Transport) -> Reply {
         let names = match &self.zone {
             Some(zone) => zone.look_up(hostname).await,
@@ -226,7 +226,7 @@ impl Resolver {
     }
 }
 
-/// Sends an answer. Clients that do not get it ask again.
+/// Sends a response. A failure is only logged, because the client retries.
 async fn send(socket: &UdpSocket, answer: &[u8], client: SocketAddr) {
     if let Err(error) = socket.send_to(answer, client).await {
         debug!(%error, %client, "cannot answer a DNS query");
@@ -275,7 +275,7 @@ impl<'a> Conversation<'a> {
         while matches!(within(IDLE, self.turn()).await, Ok(Some(()))) {}
     }
 
-    /// Handles the next message. `None`: the conversation is over.
+    /// Handles the next message. Returns `None` if the connection should be closed.
     async fn turn(&mut self) -> Option<()> {
         let message = tokio::select! {
             query = self.client.next() => Message::Query(query),
@@ -288,7 +288,7 @@ impl<'a> Conversation<'a> {
                 self.resolver.metrics.count(Answered::BY_NAMESERVER);
                 self.client.send(answer.freeze()).await.ok()
             }
-            // The client asks again over a new connection.
+            // The nameserver's connection ended with queries still open. Close the client's connection, so that the client retries.
             Message::Answer(_) if self.open > 0 => None,
             Message::Answer(_) => {
                 self.nameserver = None;

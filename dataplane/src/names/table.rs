@@ -1,4 +1,4 @@
-//! Answers DNS queries for the names of the mesh. Pure: bytes in, bytes out.
+//! Answers DNS queries for the names of the mesh. This module does no I/O.
 //!
 //! - A name that exists never gets NXDOMAIN, for any record type. musl's resolver would give up on the name, although it has an address of the other
 //!   family.
@@ -31,7 +31,7 @@ pub(crate) struct Table {
     ttl: u32,
     names: HashMap<Name, Addresses>,
     records: usize,
-    /// The zone has further names below `mesh.local`.
+    /// Whether the zone has further names below `mesh.local` that this table lacks.
     is_partial: bool,
 }
 
@@ -77,7 +77,8 @@ impl Table {
                 continue;
             };
             name.set_fqdn(true);
-            // The parents of a name exist too, without addresses. A partial table cannot tell: a parent may be the name of a whole Service.
+            // Add the name's parents, which exist but have no addresses. Skip this for a partial table, where a parent may be the name of a Service
+            // that the table lacks.
             let mut above = name.base_name();
             while !names.partial && ZONE.zone_of(&above) {
                 table.names.entry(above.clone()).or_default();
@@ -112,7 +113,7 @@ pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) 
     if header.metadata.op_code != OpCode::Query || header.counts.queries != 1 {
         return Reply::PassOn;
     }
-    // For names outside of the mesh the rest is not parsed: nameservers may support features that we do not.
+    // Parse only the question at first. Queries for other names are forwarded unparsed, because nameservers may support features that we do not.
     let Ok(question) = Query::read(&mut decoder) else {
         return Reply::PassOn;
     };
@@ -165,7 +166,7 @@ pub(crate) fn failure(query: &[u8]) -> Reply {
     }
 }
 
-/// An empty answer. It repeats the question as it was written: some resolvers mix the case of letters on purpose, and check it.
+/// Creates an empty response. It repeats the question exactly, because some resolvers randomize the case of letters and check it in the response.
 fn response_to(asked: &Metadata, question: &Query) -> Message {
     let mut response = Message::response(asked.id, asked.op_code);
     response.metadata.recursion_desired = asked.recursion_desired;

@@ -13,7 +13,7 @@ use super::*;
 
 const BACKEND: &str = "backend.svc.mesh.local.";
 
-/// A nameserver that gives one answer to everything, with the query's id before it.
+/// A fake nameserver that responds to every query with the query's id, followed by fixed bytes.
 struct Nameserver {
     address: SocketAddr,
     queries: Arc<Mutex<Vec<Vec<u8>>>>,
