@@ -18,25 +18,25 @@ const MAX_HOST: usize = 253;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Name of its Dataplane. Default `zone-ingress`.
+    /// Name of the ingress's Dataplane. Default `zone-ingress`.
     pub name: String,
-    /// The mesh it serves; exactly one. Default `[default]`.
+    /// The mesh that the ingress serves. The list must have exactly one entry. Default `[default]`.
     pub meshes: Vec<String>,
-    /// Value of the label `kuma.io/workload`, which its identity is made from. Default `zone-ingress`.
+    /// Value of the label `kuma.io/workload`, from which the ingress's identity is derived. Default `zone-ingress`.
     pub workload: String,
-    /// Further labels of its Dataplane.
+    /// Further labels of the ingress's Dataplane.
     pub labels: BTreeMap<String, String>,
     /// IP address of this host that Envoy listens on. Must be given.
     pub address: IpAddr,
     /// Port of the ingress. Default 10001.
     pub port: u16,
-    /// Host name or IP address at which other zones reach it, through NAT or a load balancer for instance. Unset: `address`.
+    /// Host name or IP address at which other zones reach the ingress, for example through NAT or a load balancer. Default: `address`.
     pub advertised_address: Option<String>,
-    /// Port at which other zones reach the ingress. Unset: `port`.
+    /// Port at which other zones reach the ingress. Default: `port`.
     pub advertised_port: Option<u16>,
-    /// Port of a zone egress in the same Envoy, through which this zone's proxies reach external services. Unset: none.
+    /// Port of a zone egress in the same Envoy, through which this zone's proxies reach external services. If unset, there is no egress.
     pub egress_port: Option<u16>,
-    /// The Envoy and its control plane.
+    /// Settings of Envoy and of the connection to the control plane.
     pub proxy: ProxyConfig,
 }
 
@@ -94,7 +94,7 @@ fn is_host(text: &str) -> bool {
     };
     match text.parse::<IpAddr>() {
         Ok(address) => !address.is_unspecified(),
-        // With a last label of digits, the text is probably a mistyped IP address.
+        // Reject a name that ends in a digit, because it is probably a mistyped IP address.
         Err(_) => text.len() <= MAX_HOST && text.split('.').all(label) && !text.ends_with(|c: char| c.is_ascii_digit()),
     }
 }

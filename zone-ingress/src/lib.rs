@@ -1,8 +1,8 @@
 //! The program `zone-ingress`: runs the Envoy through which other zones reach this one. If configured, the same Envoy also takes traffic to
 //! destinations outside the mesh.
 //!
-//! It makes its Dataplane itself, and tells the zone control plane the address at which other zones reach it. The control plane withdraws that
-//! address when the proxy leaves. Running Envoy is in [`ursa_proxy`]; Envoy's configuration comes from the zone control plane.
+//! The program builds its own Dataplane, and tells the zone control plane the address at which other zones reach it. The control plane withdraws that
+//! address when the proxy disconnects. Running Envoy is in [`ursa_proxy`]; Envoy's configuration comes from the zone control plane.
 #![warn(unreachable_pub)]
 #![cfg_attr(
     test,
@@ -61,10 +61,10 @@ pub enum Error {
     Proxy(#[from] program::Error),
 }
 
-/// `zone-ingress run`.
+/// Runs `zone-ingress run`.
 ///
 /// # Errors
-/// The program cannot start. What fails later is in the exit status.
+/// The program cannot start. Later failures are reported by the exit status.
 pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
     let config = args.load()?;
     warn_of_unknown_kuma_variables(&Cli::command());

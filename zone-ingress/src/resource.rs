@@ -1,4 +1,4 @@
-//! Makes the Dataplane of a zone ingress from its settings. The address to advertise is in the metadata of the proxy's node.
+//! Makes the Dataplane of a zone ingress from its settings. The advertised address is sent in the metadata of the Envoy node.
 //!
 //! As in Kuma 3, a zone proxy is a Dataplane with `networking.listeners`. Without a workload label it gets no identity.
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use crate::Config;
 pub const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
 /// Key in the dynamic metadata: the port at which other zones reach this ingress, as decimal text.
 pub const ADVERTISED_PORT: &str = "ursa.io/advertised-port";
-/// Label that a workload's identity is made from.
+/// The label from which a workload's identity is derived.
 const WORKLOAD: &str = "kuma.io/workload";
 
 /// Identity and settings of this zone ingress. The config must have been checked.

@@ -1,4 +1,4 @@
-//! The program `zone-ingress` as a process, with a control plane over real TLS; the last test with a real Envoy.
+//! Runs `zone-ingress` as a process against a control plane over real TLS. The last test uses a real Envoy.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 #[path = "../../shared/proxy/src/testing/mod.rs"]
