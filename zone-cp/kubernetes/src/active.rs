@@ -1,8 +1,8 @@
 //! Leader election among the Pods of a zone control plane. One is active and the others stand by. A Lease names the active one, as for the components
 //! of Kubernetes itself (<https://kubernetes.io/docs/concepts/architecture/leases/>).
 //!
-//! A standby Pod has read nothing and serves nobody. When it gets the Lease, it starts normally. The active Pod has the label [`LABEL`], which the
-//! Service selects. While the API server is unreachable no Pod can take over, so the active one keeps serving.
+//! A standby Pod loads no resources and serves no requests. When it gets the Lease, it starts normally. The active Pod has the label [`LABEL`], which
+//! the Service selects. While the API server is unreachable no Pod can take over, so the active one keeps serving.
 //!
 //! Clocks of different nodes are never compared: a Lease has expired when this Pod has seen no change for its duration. client-go does the same
 //! (`tools/leaderelection/leaderelection.go`).
@@ -61,7 +61,7 @@ pub(super) struct Candidate {
 
 /// Proof that this Pod is the active one, until another Pod takes the Lease.
 pub(super) struct Active {
-    /// `None`: there is only this Pod.
+    /// This Pod's part in the election. `None` if there is only one Pod, and so no election.
     candidate: Option<Candidate>,
     /// When the Lease expires.
     until: watch::Sender<Deadline>,
@@ -84,7 +84,7 @@ fn holder(lease: Option<&Lease>, pod: &str) -> Holder {
     }
 }
 
-/// Whether the API server denied access. Other Pods may then still get the Lease, which they cannot while the server is unreachable.
+/// Whether the API server denied access. In that case other Pods can still take the Lease, unlike when the server is unreachable.
 fn is_refused(error: &Error) -> bool {
     matches!(error, Error::Api(status) if matches!(status.code, 401 | 403))
 }
@@ -207,7 +207,7 @@ impl Candidate {
             }
             match within(PATIENCE, self.write(lease.as_ref(), &self.pod)).await {
                 Ok(Ok(Some(_))) => return true,
-                // Another Pod was faster. The watch will name it.
+                // Another Pod took the Lease first. The watch will report which one.
                 Ok(Ok(None)) => free_at = Some(Deadline::after(DURATION)),
                 Ok(Err(_)) | Err(_) => (is_away, free_at) = (true, Some(Deadline::after(backoff.next_delay()))),
             }
@@ -238,7 +238,7 @@ impl Candidate {
                 warn!(active = name, "another Pod is active");
                 return Ok(false);
             }
-            // Somebody may have written it in between, maybe to take it.
+            // Try again if the Lease changed since it was read. Another Pod may have taken it.
             if self.write(lease.as_ref(), &self.pod).await?.is_some() {
                 return Ok(true);
             }
@@ -297,12 +297,12 @@ pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: 
 }
 
 impl Active {
-    /// Returns the deadline until which this Pod may write. Each renewal extends it. `None`: no limit.
+    /// Returns the deadline until which this Pod may write. Each renewal extends it. Returns `None` if there is no election, and so no limit.
     pub(super) fn until(&self) -> Option<watch::Receiver<Deadline>> {
         self.candidate.as_ref().map(|_| self.until.subscribe())
     }
 
-    /// Renews the Lease from now on. The process ends when another Pod has it.
+    /// Renews the Lease from now on. The process exits if another Pod takes the Lease.
     pub(super) fn keep(&self, host: &Host) {
         let Some(candidate) = self.candidate.clone() else { return };
         let until = self.until.clone();
@@ -342,7 +342,7 @@ impl Active {
         });
     }
 
-    /// Gives the Lease up, so that another Pod is active at once.
+    /// Releases the Lease, so that another Pod can become active at once.
     pub(super) async fn release(&self) {
         let Some(candidate) = &self.candidate else { return };
         let released = within(PATIENCE, async {

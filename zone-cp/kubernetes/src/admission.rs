@@ -44,9 +44,9 @@ const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 
 struct Webhooks {
     place: Installation,
-    /// There is a global control plane, which owns the meshes.
+    /// Whether the zone is connected to a global control plane, which then owns the meshes.
     is_federated: bool,
-    /// The zone may pass global objects up.
+    /// Whether the zone is configured to send global objects to the global control plane.
     has_global_api: bool,
     views: watch::Receiver<View>,
     sidecar: Sidecar,
@@ -136,12 +136,13 @@ pub(super) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Va
         })
     };
     let (mut of_namespaces, mut of_pods) = (inject("inject.ursa.io"), inject("inject-pods.ursa.io"));
-    // Exclude the namespaces that this control plane depends on, whatever their labels: no webhook would answer for its first Pod.
+    // Exclude the namespaces that this control plane depends on, whatever their labels. Otherwise its first Pod could not start, because no webhook
+    // would respond.
     let others = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system", config.namespace]});
     of_namespaces["namespaceSelector"] = json!({"matchExpressions": [injection("In"), others]});
     of_namespaces["objectSelector"] =
         json!({"matchExpressions": OF_OPENSHIFT.map(|label| json!({"key": label, "operator": "DoesNotExist"}))});
-    // Pods that opt in by their own label, in other namespaces.
+    // The second webhook selects Pods that opt in with their own label, in namespaces that do not opt in.
     of_pods["namespaceSelector"] = json!({"matchExpressions": [injection("NotIn"), others]});
     of_pods["objectSelector"] = json!({"matchExpressions": [injection("In")]});
     [
@@ -204,7 +205,7 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
         .and_then(Value::as_str)
     {
         Some(mesh) => mesh.to_owned(),
-        // The namespace sets the mesh for all its Pods.
+        // If the Pod has no mesh label, its namespace's label decides.
         None => {
             let namespace = match webhooks.namespaces.get_opt(text("/namespace").unwrap_or_default()).await {
                 Ok(namespace) => namespace,
@@ -236,14 +237,14 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
 /// Warnings, or the HTTP status and reason of a rejection.
 type Verdict = Result<Vec<String>, (u16, String)>;
 
-/// Validates an object that is a global one, or was. Returns `None` for a zone's object.
+/// Validates an object that has the global scope, or had it before this change. Returns `None` for a zone's object.
 fn judge_global(request: &Value, place: &Installation, has_global_api: bool) -> Option<Verdict> {
     let kind: Kind = request.pointer("/kind/kind")?.as_str()?.parse().ok()?;
     let object = |field: &str| serde_json::from_value::<DynamicObject>(request.get(field)?.clone()).ok();
     let (new, was_global) = (object("object")?, object("oldObject").as_ref().map(objects::is_global));
     let refused = |why: &str| Some(Err((403, why.to_owned())));
     let is_global = objects::is_global(&new);
-    // A Mesh takes over the zone's copy, which has its name.
+    // A Mesh may become global, because its object takes over the zone's copy of the same name.
     if was_global.is_some_and(|was| was != is_global) && !(kind == Kind::Mesh && is_global) {
         return refused(
             "the label ursa.io/scope cannot change, because neither version would apply for a moment: create an object with another name",
@@ -260,7 +261,7 @@ fn judge_global(request: &Value, place: &Installation, has_global_api: bool) -> 
     })
 }
 
-/// Returns the warnings about a valid spec. If it is new, rejects one that would do harm.
+/// Returns the warnings about a valid spec. Rejects a harmful spec if `is_new` is set.
 fn judge_spec(kind: Kind, object: &DynamicObject, is_new: bool) -> Verdict {
     match kind.written(object.data.get("spec").unwrap_or(&json!({}))) {
         Ok(written) if is_new && !written.harmful.is_empty() => Err((422, format!("spec.{}", written.harmful))),
@@ -272,7 +273,7 @@ fn judge_spec(kind: Kind, object: &DynamicObject, is_new: bool) -> Verdict {
 /// Validates an object of the zone.
 fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View) -> Verdict {
     let text = |path: &str| request.pointer(path).and_then(Value::as_str).unwrap_or_default();
-    // A kind that only a newer version knows.
+    // Accept a kind that only a newer version knows.
     let Ok(kind) = text("/kind/kind").parse::<Kind>() else {
         return Ok(Vec::new());
     };
@@ -383,7 +384,7 @@ mod tests {
         }
     }
 
-    /// Such a template would give proxies no SPIFFE ID. An object that was stored earlier can still get a label.
+    /// A template that cannot be filled in would leave proxies without a SPIFFE ID. An object that was stored earlier can still get a label.
     #[test]
     fn a_template_that_cannot_be_filled_in_is_refused_where_it_is_new() {
         let identity = |field: &str| {

@@ -1,4 +1,4 @@
-//! Asks cert-manager to sign a CA, by a CertificateRequest in the zone's namespace. Source: cert-manager,
+//! Asks cert-manager to sign a CA, with a CertificateRequest in the zone's namespace. Source: cert-manager,
 //! `pkg/apis/certmanager/v1/types_certificaterequest.go`.
 
 use std::{pin::pin, time::Duration};
@@ -35,7 +35,7 @@ impl CertManager {
     /// Requests a signature. Returns the signed certificate and its chain, as PEM.
     ///
     /// # Errors
-    /// Why nothing was signed, in cert-manager's words where it has some.
+    /// A message that says why nothing was signed. It quotes cert-manager's reason, if there is one.
     pub async fn sign(&self, issuer: &IssuerRef, csr_pem: &str, lifetime: Duration) -> Result<String, String> {
         let spec = json!({
             "request": STANDARD.encode(csr_pem),
@@ -56,7 +56,7 @@ impl CertManager {
         outcome(&status).unwrap_or_else(|| Err(pending(&status)))
     }
 
-    /// Keeps `status` current until the request has its outcome.
+    /// Watches the request, and updates `status` until the request is signed or refused.
     async fn follow(&self, request: &DynamicObject, status: &mut Value) -> Result<(), Error> {
         let named = WatchParams::default().fields(&format!("metadata.name={}", request.name_any()));
         let version = request.resource_version().unwrap_or_default();

@@ -15,7 +15,7 @@ pub struct Config {
     pub namespace: String,
     /// The Pod's ServiceAccount.
     pub account: String,
-    /// The Pod's name, for leader election among several replicas. Empty: there is only one Pod.
+    /// The Pod's name, for leader election among several replicas. Leave it empty if there is only one Pod.
     pub pod: String,
     /// The Service by which the API server reaches `webhooks`, on port 443.
     pub service: String,
@@ -41,7 +41,7 @@ pub struct Config {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GlobalApi {
-    /// `host:port`. Empty: the zone passes no objects up.
+    /// Address of the API, as `host:port`. If it is empty, the zone sends no objects to the global control plane.
     pub address: String,
     /// The CA of the API's certificate.
     pub ca_file: PathBuf,

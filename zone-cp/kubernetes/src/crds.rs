@@ -104,7 +104,7 @@ fn definition(kind: Kind) -> Value {
         properties["status"] = any.clone();
     }
     if can_be_owned(kind) {
-        // kstatus treats an object without a status as ready.
+        // Give the status a default, because kstatus treats an object without a status as ready.
         properties["status"]["default"] = json!({"observedGeneration": -1});
     }
     if has_mesh_field(kind) {
@@ -161,7 +161,7 @@ fn definition(kind: Kind) -> Value {
 mod tests {
     use super::*;
 
-    /// A policy that the roles lack would be unreadable for the administrator of a namespace.
+    /// The roles must name every policy. Otherwise the administrator of a namespace could not read that policy.
     #[test]
     fn the_roles_for_namespaces_name_every_policy() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/charts/ursa-zone/templates/roles.yaml");

@@ -38,7 +38,7 @@ struct About {
     resource: ApiResource,
     namespace: Option<String>,
     name: String,
-    /// The object is the Pod or Service from which the resource is generated.
+    /// Whether the object is the Pod or Service from which the resource is generated.
     is_source: bool,
 }
 
@@ -62,14 +62,14 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> 
     let key = ResourceKey::new(kind, &subject.mesh, &subject.name).ok()?;
     let stored = view.get(&key);
     let made_of = match kind {
-        // A rejected Dataplane is not stored.
+        // A Dataplane that is not stored was rejected, so the event belongs on its Pod too.
         Kind::Dataplane if stored.is_none_or(|r| r.zone() == Some(&place.zone)) => Some(ApiResource::erase::<Pod>(&())),
         Kind::MeshService if stored.is_some_and(|r| is_ours(r, place)) => Some(ApiResource::erase::<Service>(&())),
         _ => None,
     };
     if let Some(resource) = made_of {
         let (name, namespace) = subject.name.rsplit_once('.')?;
-        // The MeshServices of a headless Service are named after its Pods.
+        // Take the Service's name from the label, because the MeshServices of a headless Service are named after its Pods.
         let name = stored
             .filter(|_| kind == Kind::MeshService)
             .and_then(|r| r.label(services::NAME))
@@ -88,7 +88,7 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> 
     })
 }
 
-/// Places an event about the zone's webhooks or global objects on the control plane's Service, because those objects may be deleted.
+/// Attaches events about the zone's webhooks or global objects to the control plane's Service. The objects themselves may have been deleted.
 fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<About> {
     let reasons = [
         Reason::WebhooksRestored,
@@ -163,7 +163,7 @@ async fn post(client: &Client, about: &About, event: &Event) -> Result<(), Error
         Some(namespace) => Api::namespaced_with(client.clone(), namespace, &about.resource),
         None => Api::all_with(client.clone(), &about.resource),
     };
-    // `kubectl describe` selects events by the object's uid.
+    // Look up the object's uid, because `kubectl describe` selects events by it.
     let uid = match objects.get_opt(&about.name).await? {
         Some(object) => object.metadata.uid,
         // The API server rejected the object, so it does not exist. `kubectl events` shows the reason.

@@ -1,8 +1,8 @@
-//! What a ServiceExport tells the other clusters about its Service, and the ServiceImport that follows from all exports. Pure.
+//! Encodes a ServiceExport for the other clusters, and merges all exports into a ServiceImport. This module does no I/O.
 //!
-//! An export travels in the labels of the Service's MeshService, because only its labels and spec reach other zones, in Kuma too. A label value has
-//! at most 63 characters, so the encoded export fills several labels.
-//! Source: <https://github.com/kubernetes/enhancements/tree/master/keps/sig-multicluster/1645-multi-cluster-services-api>.
+//! An export is sent in the labels of the Service's MeshService. Only labels and spec reach other zones, in Kuma as in Ursa. A label value has at
+//! most 63 characters, so the encoded export fills several labels. Source:
+//! <https://github.com/kubernetes/enhancements/tree/master/keps/sig-multicluster/1645-multi-cluster-services-api>.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use k8s_openapi::api::core::v1::Service;
@@ -15,13 +15,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ursa_model::{Labels, labels::EXPORTED, service_labels::MULTI_ZONE};
 
-/// The start of the labels with the encoded export. A number follows it.
+/// Name prefix of the labels that hold the encoded export. The part's number follows it.
 const PART: &str = "export.ursa.io/part-";
-/// Characters in one label, beside a letter at each end: a label value cannot begin or end with `-` or `_`.
+/// Number of data characters in one label. A letter is added at each end, because a label value cannot begin or end with `-` or `_`.
 const PART_LENGTH: usize = 61;
 /// Maximum number of labels of one export. That is 4,500 bytes of JSON, or about 80 ports.
 const MAX_PARTS: usize = 100;
-/// The fields of a Service that all exports should agree on, each with the reason of a conflict.
+/// The fields of a Service that all exports should agree on, each with the reason that is reported if they conflict.
 const SETTINGS: [(&str, &str); 5] = [
     ("type", "TypeConflict"),
     ("sessionAffinity", "SessionAffinityConflict"),
@@ -92,7 +92,7 @@ impl Export {
         (text.len() <= MAX_PARTS * PART_LENGTH).then(|| parts.chain(flags).collect())
     }
 
-    /// Reads the export of a MeshService. Another zone wrote the labels, so any other form counts as no export.
+    /// Decodes the export in a MeshService's labels. Another zone wrote them, so they may be invalid. In that case it returns `None`.
     pub(super) fn from_labels(labels: &Labels) -> Option<Self> {
         let parts = (0..MAX_PARTS).map_while(|n| labels.get(&format!("{PART}{n}"))?.strip_prefix('x')?.strip_suffix('x'));
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts.collect::<String>()).ok()?).ok()
@@ -102,7 +102,7 @@ impl Export {
         self.settings.get("type").is_some_and(|kind| kind == "Headless")
     }
 
-    /// Names the parts of the export that calls through the mesh do not follow.
+    /// Returns a warning for each part of the export that has no effect on calls through the mesh.
     pub(super) fn without_effect(&self) -> Vec<&'static str> {
         let is = |field: &str, value: &str| self.settings.get(field).is_some_and(|set| set == value);
         let all = [

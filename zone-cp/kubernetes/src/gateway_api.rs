@@ -16,12 +16,12 @@ pub(crate) use self::part::{List, Part};
 /// The API group of all kinds of the Gateway API.
 pub(crate) const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
-/// Reads the spec of an object. A spec that cannot be read counts as empty, so `T` must keep every field that needs a status in a [`Part`] or [`List`].
+/// Parses the spec of an object, and returns an empty spec if that fails. So `T` must wrap every field whose errors need a status in a [`Part`] or [`List`].
 pub(crate) fn spec<T: DeserializeOwned + Default>(object: &DynamicObject) -> T {
     T::deserialize(&object.data["spec"]).unwrap_or_default()
 }
 
-/// A reference to another object: a parent, a backend, a certificate or a kind of route. The default group and kind depend on its place.
+/// A reference to another object: a parent, a backend, a certificate or a kind of route. The default group and kind depend on where the reference is used.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Reference {
@@ -34,12 +34,12 @@ pub(crate) struct Reference {
 }
 
 impl Reference {
-    /// Whether it names this group and kind. A missing group is the core group.
+    /// Whether the reference names this group and kind. A missing group is the core group.
     pub(crate) fn is(&self, group: &str, kind: &str) -> bool {
         self.group.as_deref().unwrap_or_default() == group && self.kind.as_deref() == Some(kind)
     }
 
-    /// Whether its kind is Service, which is the default for a backend.
+    /// Whether the reference's kind is Service, which is the default for a backend.
     pub(crate) fn is_service(&self) -> bool {
         self.kind.as_deref().unwrap_or("Service") == "Service"
     }

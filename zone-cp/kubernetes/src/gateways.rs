@@ -1,7 +1,8 @@
-//! Runs the Gateways of the Gateway API whose class names this controller. Each becomes a Deployment and a Service in its namespace ([`workload`]), and
-//! a MeshGateway with its routes and Secrets in the zone ([`translate`]). The task here follows the cluster ([`inventory`]), and writes all this and the
-//! status of each object.
-//! Invariant: a Gateway that is not accepted keeps its last accepted settings and listeners ([`last_accepted`]), so that a typo takes no site down.
+//! Runs the Gateways of the Gateway API whose class names this controller. Each becomes a Deployment and a Service in its namespace ([`workload`]),
+//! and a MeshGateway with its routes and Secrets in the zone ([`translate`]). This module's task watches the cluster ([`inventory`]), and writes
+//! those objects and each status.
+//!
+//! Invariant: a Gateway that is not accepted keeps its last accepted settings and listeners ([`last_accepted`]), so that a typo causes no outage.
 //! Changes of routes, ReferenceGrants, Secrets and backends still apply to it.
 
 mod backends;

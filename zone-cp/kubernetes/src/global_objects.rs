@@ -1,7 +1,7 @@
-//! Passes the objects with the label `ursa.io/scope: global` up to the global control plane, by its REST API, and writes their status.
-//! [`plan`] decides; this module reads both sides and writes.
+//! Sends the objects with the label `ursa.io/scope: global` to the REST API of the global control plane, and writes their status. [`plan`] decides
+//! what to write, and this module does the I/O.
 //!
-//! Each pass lists the objects again instead of using the watches, because a deletion must not rest on an outdated list.
+//! Each pass lists the objects again instead of using the watches, because a deletion must not be based on an outdated list.
 
 mod api;
 pub(super) mod desired;
@@ -45,13 +45,13 @@ use super::{
     user_objects::UserObjects,
 };
 
-/// Changes count as one commit until none has come for this long. Flux and kubectl write one object after the other, and then prune.
+/// Changes are collected into one commit until none has arrived for this long. Flux and kubectl write objects one at a time, and then prune.
 const QUIET: Duration = Duration::from_secs(2);
 /// Interval of the passes that notice changes at the global control plane, and retry refused writes.
 const RESYNC: Duration = Duration::from_secs(30);
 /// Maximum number of resources that an event names.
 const NAMED: usize = 10;
-/// The reason for refusing a global object in a zone that cannot pass it up.
+/// The error for a global object in a zone that has no access to the global control plane's API.
 pub(super) const NO_ACCESS: &str =
     "this zone has no token for the global control plane: set the chart's value globalObjects.existingSecret";
 
@@ -60,12 +60,12 @@ struct Publisher {
     config: GlobalApi,
     place: Installation,
     user_objects: watch::Receiver<UserObjects>,
-    /// Until when this Pod may write; `None` means always.
+    /// The deadline until which this Pod may write. `None` if there is no limit.
     lease: Option<watch::Receiver<Deadline>>,
     events: Recorder,
 }
 
-/// Starts the task that passes global objects up.
+/// Starts the task that sends global objects to the global control plane.
 pub(super) fn start(
     client: &Client,
     config: &GlobalApi,
@@ -141,7 +141,7 @@ impl Publisher {
         global.map(|(kind, object)| (kind, object.clone())).collect()
     }
 
-    /// Reports why a pass failed, also in the objects that wait for it. Returns the delay before the next pass if it is a long one.
+    /// Reports why a pass failed, in an event and in the status of each waiting object. Returns a delay if the next pass should wait longer than usual.
     async fn report(&self, failure: Failure) -> Option<Duration> {
         let (why, needs_person) = match failure {
             Failure::Refused(why) => (why, true),
@@ -168,8 +168,8 @@ impl Publisher {
         needs_person.then_some(RESYNC)
     }
 
-    /// Compares both sides, makes at most one write, and updates the statuses. Returns whether nothing is left to wait for. `changes` is the count
-    /// of changes when the objects were last quiet.
+    /// Compares the cluster with the global control plane, makes at most one write, and updates the statuses. Returns whether nothing is left to wait
+    /// for. `changes` is the value of the change counter when the objects stopped changing.
     async fn pass(&self, changes: u64) -> Result<bool, Failure> {
         let watched = self.watched();
         if !self.config.is_set() {
@@ -221,7 +221,7 @@ impl Publisher {
         let mut one = |(kind, object): &(Kind, DynamicObject)| {
             let read = match object.data.get("status") {
                 Some(_) => Desired::read(*kind, object, &self.place).map_err(|found| format!("It is not passed up: {found}")),
-                // Without a status the zone could not remember a rollback.
+                // Reject an object whose CRD has no status, because the zone could not record a rollback.
                 None => Err(format!("The CRD of {kind} is outdated: run `helm upgrade` with crds.install=true")),
             };
             match read {
@@ -265,7 +265,7 @@ impl Publisher {
                     submission.rollout = rollout.cloned();
                 }
             }
-            // The objects go up together, so one refusal holds back all that wait.
+            // The objects are submitted together, so one refusal stalls all waiting objects.
             Err(Failure::Refused(why)) => {
                 let waiting = plan
                     .statuses
@@ -293,7 +293,7 @@ impl Publisher {
         }
     }
 
-    /// Lists the global objects of these kinds, with the id of the place in which each kind is stored.
+    /// Lists the global objects of these kinds. Also returns each kind's id, which changes if its CRD or the namespace is recreated.
     async fn list(&self, kinds: BTreeSet<Kind>) -> Result<(Vec<(Kind, DynamicObject)>, BTreeMap<Kind, String>), Failure> {
         let before = self.ids(&kinds).await?;
         let mut all = Vec::new();
@@ -346,7 +346,7 @@ impl Publisher {
     }
 }
 
-/// Adds to `global` the resources that new objects take over, if a rollout may follow. An object that changes nothing then needs none.
+/// Adds to `global` the existing resources that new objects with a rollout annotation take over. An object that equals its resource then needs no rollout.
 async fn add_unowned(connection: &mut GlobalConnection<'_>, objects: &Objects, global: &mut Owned) -> Result<(), Failure> {
     let owned: BTreeSet<ResourceKey> = global.resources.iter().map(|stored| stored.key.clone()).collect();
     for object in objects

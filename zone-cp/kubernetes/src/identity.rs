@@ -33,7 +33,7 @@ use ursa_state::View;
 
 /// The audience that a ServiceAccount token must have.
 pub(super) const AUDIENCE: &str = "ursa-zone";
-/// Lifetime of a dataplane token. It outlasts any Pod, and the Dataplane is deleted with the Pod.
+/// Lifetime of a dataplane token. It is longer than any Pod lives. The Dataplane that it names is deleted with the Pod.
 const LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const POD: &str = "authentication.kubernetes.io/pod-name";
 
@@ -95,7 +95,7 @@ impl Identity {
         let status = reviewed
             .map_err(|error| unavailable(format!("the TokenReview failed: {}", Chain(&error))))?
             .status;
-        // An API server without support for audiences accepts any token, and returns no audience.
+        // Check the audience in the result. An API server that does not support audiences accepts any token, and returns no audience.
         let is_for_us = |status: &TokenReviewStatus| status.audiences.iter().flatten().any(|audience| audience == AUDIENCE);
         let caller = status
             .filter(|status| status.authenticated == Some(true) && is_for_us(status))

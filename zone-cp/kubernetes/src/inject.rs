@@ -1,5 +1,5 @@
-//! Injects the sidecar into a Pod at admission. Pure. Names of containers, labels and annotations are Kuma's
-//! (`pkg/plugins/runtime/k8s/webhooks/injector`), so that patches, dashboards and habits fit.
+//! Injects the sidecar into a Pod at admission. This module does no I/O. Containers, labels and annotations have Kuma's names
+//! (`pkg/plugins/runtime/k8s/webhooks/injector`), so that existing patches and dashboards keep working.
 
 use std::collections::BTreeSet;
 
@@ -73,15 +73,15 @@ const INSTALL: [&str; 2] = ["transparent-proxy", "install"];
 #[derive(Clone, Debug)]
 pub(super) struct Sidecar {
     pub(super) image: String,
-    /// URL of this control plane, as its certificate has it.
+    /// URL of this control plane, with a host name that its certificate is valid for.
     pub(super) control_plane: String,
     pub(super) zone: String,
     pub(super) ca_pem: String,
     /// The default for [`SPIRE`].
     pub(super) spire: bool,
-    /// The CNI plugin redirects Pods, so they get no [`INIT`].
+    /// Whether the CNI plugin redirects Pods. If so, they get no [`INIT`] container.
     pub(super) cni: bool,
-    /// The requests and limits of its container.
+    /// The resource requests and limits of the sidecar's container.
     pub(super) resources: Value,
 }
 
@@ -186,7 +186,7 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     };
     let first = containers.first().map(name).unwrap_or_default();
     let mut annotations = with("/metadata/annotations", &[(INJECTED, "true"), (ZONE, &sidecar.zone)]);
-    // A copy of another Pod's annotation must not make the plugin redirect this one.
+    // Remove the annotation in case it was copied from another Pod. It would make the CNI plugin redirect this one.
     annotations.remove(REDIRECT);
     annotations.extend(cni_flags.map(|flags| (REDIRECT.to_owned(), flags)));
     annotations.entry("kubectl.kubernetes.io/default-container").or_insert(first.into());
@@ -278,7 +278,7 @@ fn probe_port(pod: &Value) -> Result<u16, String> {
 }
 
 /// Handles a reinvocation: the Pod has its sidecar, and another webhook changed it since. Routes the probes of new containers through the sidecar.
-/// Everything else stays, because other webhooks may have changed the sidecar too, such as its image registry.
+/// Everything else stays, because other webhooks may have changed the sidecar too, for example its image registry.
 fn later(pod: &Value, mut containers: Vec<Value>, mut before: Vec<Value>) -> Result<Option<Value>, String> {
     let port = probe_port(pod)?;
     let is_ours = annotation(pod, INJECTED) == Some("true");
@@ -316,12 +316,12 @@ fn later(pod: &Value, mut containers: Vec<Value>, mut before: Vec<Value>) -> Res
 
 /// Returns the sidecar's arguments for the probes that it forwards.
 fn answered(port: u16, probes: &BTreeSet<String>) -> Vec<String> {
-    // Kubernetes replaces $(NAME) in arguments.
+    // Escape `$(`, because Kubernetes expands `$(NAME)` in arguments.
     let paths = probes.iter().map(|path| format!("--app-probe={}", path.replace("$(", "$$(")));
     std::iter::once(format!("--app-probe-port={port}")).chain(paths).collect()
 }
 
-/// Argument of the init container: connections to this port are not redirected.
+/// Returns the init container's argument that excludes an inbound port from redirection.
 fn excluded(port: u16) -> String {
     format!("--exclude-inbound-ports={port}")
 }

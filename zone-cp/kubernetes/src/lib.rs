@@ -8,8 +8,8 @@
 //! - [`sides`] decides what differs, and which side follows the other.
 //! - [`watch`] lists and watches objects.
 //! - [`mirror`] reads and writes them.
-//! - [`zone_objects`] says in the [`user_objects`] whether they are in effect ([`progress`]).
-//! - [`global_objects`] passes objects up to the global control plane.
+//! - [`zone_objects`] writes the status of the [`user_objects`] ([`progress`]).
+//! - [`global_objects`] sends objects to the global control plane.
 //! - [`admission`] rejects invalid objects; [`webhooks`] keeps its webhooks registered.
 //! - [`crds`] defines the CRDs.
 //! - [`authority`] stores the CA that proxies trust.
@@ -17,7 +17,7 @@
 //! - [`inject`] adds sidecars to Pods, with the changes from [`patches`]; [`identity`] gives sidecars their tokens.
 //! - [`pods`] and [`services`] turn Pods and Services into Dataplanes and MeshServices.
 //! - [`export`] and [`multi_cluster`] implement ServiceExport and ServiceImport.
-//! - [`cert_manager`] has the zone's CAs signed.
+//! - [`cert_manager`] asks cert-manager to sign the zone's CAs.
 //! - [`scale`] starts a Deployment that has no replicas.
 //! - [`events`] posts warnings as Kubernetes events.
 //! - [`gateway_api`] has the types of the Gateway API.
@@ -76,7 +76,7 @@ pub use self::{cert_manager::CertManager, config::Config, scale::Scaler};
 
 /// The field manager of this program's writes.
 const MANAGER: &str = "ursa-zone-cp";
-/// Timeout for answers of the API server. A healthy watch never reaches it, because it gets a bookmark every minute.
+/// Timeout for responses of the API server. A healthy watch never times out, because it gets a bookmark every minute.
 const PATIENCE: Duration = Duration::from_secs(300);
 
 /// Name of the Service that sidecars call. It does not depend on the Helm release, because Pods outlive a reinstall under another release name.
@@ -130,7 +130,7 @@ impl Cluster {
         identity::router(&self.client, &self.config.namespace, host.plane.store.subscribe())
     }
 
-    /// Fills the host's store from the cluster, and keeps both the same from now on.
+    /// Fills the host's store from the cluster, and keeps the two in sync from now on.
     ///
     /// # Errors
     /// The cluster denies a required read.
@@ -175,7 +175,7 @@ impl Cluster {
         })
     }
 
-    /// Whether [`SERVICE`] leads to the active Pod. An older chart has it only if the release is called `ursa`.
+    /// Whether the Service [`SERVICE`] selects the active Pod. An older chart creates that Service only if the release is called `ursa`.
     async fn has_service(&self) -> bool {
         let services: Api<Service> = Api::namespaced(self.client.clone(), &self.config.namespace);
         let Ok(Ok(Some(service))) = within(ASKED, services.get_opt(SERVICE)).await else {

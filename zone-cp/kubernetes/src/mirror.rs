@@ -47,7 +47,7 @@ const PARALLEL: usize = 16;
 const WAITING: usize = 1024;
 /// Maximum size of a changeset in bytes.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
-/// How long a start waits for the API server if the store has something to serve.
+/// How long startup waits for the API server if the store already has resources to serve.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// First and longest delay before a rejected write is retried.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -92,7 +92,8 @@ impl Copies for InCluster {
     }
 }
 
-/// Fills the store, and starts to keep it and the cluster the same. Returns the users' objects, each of which appears after the store has it.
+/// Fills the store from the cluster, and starts to keep the two in sync. Returns a channel with the users' objects. An object appears there only
+/// after the store has it.
 ///
 /// # Errors
 /// The cluster denies a required read.
@@ -188,7 +189,7 @@ struct Mirror {
     sides: Sides,
     /// The global revision that the ConfigMap records.
     noted: Option<GlobalRevision>,
-    /// Until when this Pod may write ([`super::active`]).
+    /// The deadline until which this Pod may write ([`super::active`]).
     until: Option<watch::Receiver<Deadline>>,
     user_objects: watch::Sender<UserObjects>,
 }
@@ -213,7 +214,7 @@ impl Mirror {
             let mut is_noting = false;
             // Writes pause until this time after a failure.
             let mut paused: Option<Deadline> = None;
-            // When rejected writes are retried.
+            // The time at which rejected writes are next retried.
             let (mut retry, mut retries): (Option<Deadline>, _) = (None, Backoff::new(RETRY.0, RETRY.1));
             loop {
                 let view = views.borrow_and_update().clone();
@@ -262,7 +263,7 @@ impl Mirror {
                                 }
                                 None if has_failed => paused = paused.or_else(|| Some(Deadline::after(backoff.next_delay()))),
                                 None => {
-                                    // The API server has recovered, so its earlier rejections may not have been the objects' fault.
+                                    // The API server has recovered. Retry the rejected writes, because its outage may have caused the rejections.
                                     if backoff.attempts() > 0 {
                                         self.sides.retry_refused();
                                     }
@@ -328,7 +329,7 @@ impl Mirror {
         self.user_objects.send_if_modified(|all| all.apply(kind, update, &self.place));
     }
 
-    /// Treats the object of a zone's resource as deleted once it has become a global object.
+    /// Returns a deletion event for a zone's resource whose object has become a global object.
     fn made_global(&self, kind: Kind, object: &DynamicObject) -> Option<News> {
         let key = objects::key_in_zone(kind, object, &self.place).ok().flatten()?;
         let was_its_object = self
@@ -449,7 +450,7 @@ impl Mirror {
 /// Classifies the error of a failed write.
 fn failed(error: &Error) -> Written {
     match error {
-        // 403: a quota. 404: its namespace is gone.
+        // These statuses reject only this object. 403 may mean an exceeded quota, and 404 a deleted namespace.
         Error::Api(status) if matches!(status.code, 400 | 403 | 404 | 413 | 422) => Written::Refused(status.message.clone()),
         Error::Api(status) => Written::Failed(Some(status.message.clone())),
         _ => Written::Failed(None),
@@ -466,7 +467,7 @@ async fn send(client: &Client, place: &Installation, write: Write) -> Result<Wri
             None => Api::all_with(client.clone(), &resource_type),
         }
     };
-    // A Mesh moves to another object when its owner changes. The next write creates that object.
+    // A Mesh's object is renamed when the Mesh's owner changes. Delete the old object now, and the next write creates the new one.
     let has_moved =
         |resource: &Resource| kind == Kind::Mesh && held.as_ref().is_some_and(|held| held.address != objects::address(resource, place));
     let Some(resource) = resource.filter(|resource| !has_moved(resource)) else {

@@ -40,7 +40,7 @@ use super::{
 const EXPORT: &str = "ServiceExport";
 const IMPORT: &str = "ServiceImport";
 const NAMESPACE: &str = "Namespace";
-/// Label of the ServiceImports that this zone owns. It leaves those of another implementation alone.
+/// Label of the ServiceImports that this zone owns. The zone never changes the ServiceImports of another implementation.
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// Annotation of a ServiceImport with the hash of what this zone wrote.
 const HASH: &str = "ursa.io/content-hash";
@@ -61,7 +61,8 @@ struct Import<'a> {
     joined: Option<&'a Resource>,
 }
 
-/// Finds the exported services. If several meshes have one of the same name, this cluster's own decides, and otherwise the oldest.
+/// Finds the exported services. If several meshes export a service of the same name, the mesh of this cluster's export is used, or else that of the
+/// oldest export.
 fn imports<'a>(view: &'a View, place: &Installation) -> BTreeMap<Name, Import<'a>> {
     let mut groups: BTreeMap<Group<'a>, Vec<(&'a Resource, Export)>> = BTreeMap::new();
     for service in view.list(Kind::MeshService).filter(|service| service.label(EXPORTED).is_some()) {
@@ -191,7 +192,7 @@ impl Importer {
     fn apply(&mut self, kind: &'static str, update: Update<DynamicObject>) {
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
         match update {
-            // Only the list of a missing CRD has no version.
+            // A list with version 0 means that the CRD is missing.
             Update::Listed(_, 0) => drop(self.objects.remove(kind)),
             Update::Listed(all, _) => drop(
                 self.objects
@@ -239,7 +240,7 @@ impl Importer {
 
     async fn write_import(&self, name: &Name, import: &Import<'_>, existing: Option<&DynamicObject>) -> bool {
         let Some(joined) = import.joined else { return true };
-        // The zone gives the service its address a moment after it has stored it.
+        // Retry if the service has no address yet. The zone assigns one shortly after it stores the service.
         let Some(address) = self.plane.status(joined).map(|status| status["vips"][0]["ip"].clone()) else {
             return false;
         };
@@ -279,7 +280,7 @@ impl Importer {
         )
     }
 
-    /// Says why the Service of an export is not in the mesh. `Ok`: it will be in a moment.
+    /// Checks whether the Service of an export can join the mesh. The inner error is the reason why it cannot. The inner `Ok` means that it will join shortly.
     async fn validate(&self, (namespace, name): &Name, export: &DynamicObject) -> Result<Result<(), (&'static str, &'static str)>, Error> {
         let service = Api::<Service>::namespaced(self.client.clone(), namespace).get_opt(name).await?;
         Ok(match service {

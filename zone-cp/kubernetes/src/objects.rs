@@ -1,4 +1,4 @@
-//! Converts between resources and Kubernetes objects. Pure. Kinds, scopes and names are Kuma's (`pkg/plugins/resources/k8s`).
+//! Converts between resources and Kubernetes objects. This module does no I/O. Kinds, scopes and names are Kuma's (`pkg/plugins/resources/k8s`).
 //!
 //! A user's object `slow` in namespace `shop` is the resource `slow.shop`. Objects that this control plane stores are in the namespace of the
 //! installation. Their annotation [`STORED`] holds the data for which an object has no field.
@@ -28,8 +28,8 @@ use ursa_zone_world::phase;
 
 /// Annotation of objects that this control plane writes.
 pub(super) const STORED: &str = "ursa.io/stored";
-/// Annotations that keep Argo CD from deleting an object that has the tracking label of a Service or Pod. Policies select by such labels, so they stay.
-/// Source: <https://argo-cd.readthedocs.io/en/stable/user-guide/compare-options/>.
+/// Annotations that keep Argo CD from deleting an object that has the tracking label of a Service or Pod. The label cannot be removed, because
+/// policies may select by it. Source: <https://argo-cd.readthedocs.io/en/stable/user-guide/compare-options/>.
 const NOT_TRACKED: [(&str, &str); 2] = [
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("argocd.argoproj.io/sync-options", "Prune=false"),
@@ -51,7 +51,7 @@ pub(super) struct Installation {
 pub(super) struct Address {
     pub(super) namespace: Option<String>,
     pub(super) name: String,
-    /// A user wrote the object, so its other fields must be preserved.
+    /// Whether a user wrote the object. If so, its other fields must be preserved.
     pub(super) is_users: bool,
 }
 
@@ -78,7 +78,7 @@ struct Stored {
     owner: Option<ResourceKey>,
 }
 
-/// Returns the kinds that a zone stores in the cluster. Machines' tokens, which last an hour, and the global's rollouts are left out.
+/// Returns the kinds that a zone stores in the cluster. Enrolments, whose tokens last an hour, and the global control plane's rollouts are left out.
 pub(super) fn kinds() -> impl Iterator<Item = Kind> {
     kind::ALL
         .iter()
@@ -146,12 +146,12 @@ pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
             is_users: !is_made(&resource.labels),
         };
     }
-    // The object that describes a Mesh for the global control plane has the plain name.
+    // The plain name of a Mesh is taken if this cluster has a global object for that Mesh.
     let has_object = kind == Kind::Mesh && resource.label(ownership::CLUSTER) == Some(&place.zone);
     let plain = is_dns1123_subdomain(name) && matches!(resource.key.mesh(), "" | DEFAULT_MESH) && !has_object;
     let name = match plain {
         true => name.to_owned(),
-        // Two meshes may use the same name, and it may contain characters that are invalid in an object's name.
+        // Clean the name and add a hash. Two meshes may use the same name, and it may contain characters that are invalid in an object's name.
         false => {
             let (clean, hash) = (name.replace(['_', '.'], "-"), hashed(resource.key.mesh(), name, &[]));
             let clean = clean.trim_matches('-');
@@ -221,13 +221,13 @@ fn stored(kind: Kind, object: &DynamicObject, place: &Installation) -> Option<St
     serde_json::from_str(text).ok()
 }
 
-/// The namespace that is a part of the resource's name.
+/// Returns the object's namespace, if the namespace is part of the resource's name.
 fn named_namespace(kind: Kind, object: &DynamicObject) -> Option<&str> {
     let namespace = object.metadata.namespace.as_deref();
     namespace.filter(|_| is_custom(kind) && !is_cluster_wide(kind))
 }
 
-/// `resourceVersion`, see [`ClusterResource::version`].
+/// Returns the object's `resourceVersion` as a number. See [`ClusterResource::version`].
 pub(super) fn version(object: &DynamicObject) -> u64 {
     object
         .metadata
@@ -247,7 +247,7 @@ pub(super) fn is_copy(kind: Kind, object: &DynamicObject, place: &Installation) 
     !is_global(object) && (stored(kind, object, place).is_some() || is_made(object.labels()))
 }
 
-/// Checks the label [`SCOPE`]. An object with a wrong one applies nowhere.
+/// Checks the label [`SCOPE`]. An object with an invalid scope has no effect in any zone.
 pub(super) fn check_scope(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<(), Violations> {
     let field = format!("metadata.labels[\"{SCOPE}\"]");
     match object.labels().get(SCOPE).map(String::as_str) {
@@ -272,8 +272,8 @@ pub(super) fn mesh(kind: Kind, object: &DynamicObject) -> &str {
     }
 }
 
-/// Returns the key of the zone's resource that an object describes, even if its content is invalid. `None`: it describes none, as a global object
-/// or a Secret of another type.
+/// Returns the key of the zone's resource that an object describes, even if its content is invalid. Returns `None` if the object describes no zone
+/// resource, such as a global object or a Secret of another type.
 ///
 /// # Errors
 /// The object's name is not a valid resource name.
@@ -313,7 +313,7 @@ pub(super) fn wrong(field: &str, why: &str) -> Violations {
 }
 
 /// Whether a resource is allowed only in the namespace of the installation. As in Kuma, write access to some namespace must not let a user change the
-/// mesh's trust or names. Nor may it let them send the mesh's Secrets to a proxy, as a gateway or a login does.
+/// mesh's trust or names. It must also not let a user send the mesh's Secrets to a proxy, as a MeshGateway or a MeshJWT with a login does.
 fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
     match kind {
         Kind::MeshIdentity
@@ -327,10 +327,10 @@ fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
     }
 }
 
-/// Parses an object. `None`: it describes no resource of the zone.
+/// Parses an object. Returns `None` if it describes no resource of the zone.
 ///
 /// # Errors
-/// The object's invalid fields.
+/// Lists the object's invalid fields.
 pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Option<ClusterResource>, Violations> {
     let Some(key) = key(kind, object, place)? else { return Ok(None) };
     let metadata = &object.metadata;
@@ -352,7 +352,7 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
             )
         }
         None => {
-            // An earlier release copied the labels of Pods and Services to the objects that it generated.
+            // Skip the scope check for generated objects. An earlier release copied the labels of Pods and Services to them.
             if !is_made(&plain) {
                 check_scope(kind, object, place)?;
             }
@@ -405,7 +405,7 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
     Ok(Some(ClusterResource { put, address, version }))
 }
 
-/// Whether a status says how far the object is in effect. Any other status is a part of the resource.
+/// Whether a status is a progress report, which says whether the object is in effect. Any other status is part of the resource.
 pub(super) fn is_progress(status: &Value) -> bool {
     status.get("observedGeneration").is_some()
 }

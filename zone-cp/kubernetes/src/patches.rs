@@ -56,7 +56,7 @@ impl ContainerPatches {
         }
     }
 
-    /// The patches for a Pod, those for all Pods first.
+    /// Loads the patches for a Pod. The patches that apply to all Pods come first.
     ///
     /// # Errors
     /// The HTTP status and a message for the user who creates the Pod.

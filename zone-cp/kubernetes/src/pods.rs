@@ -55,7 +55,7 @@ const WHERE: [&str; 3] = [
 
 type Name = (String, String);
 
-/// The Pods and Services of a cluster, by namespace and name, and where its nodes are.
+/// The Pods and Services of a cluster, by namespace and name, and the topology labels of its nodes.
 #[derive(Default)]
 pub(super) struct Cluster {
     pods: BTreeMap<Name, Pod>,
@@ -63,7 +63,7 @@ pub(super) struct Cluster {
     exports: BTreeMap<Name, DynamicObject>,
     /// The [`WHERE`] labels of each node.
     nodes: BTreeMap<String, Labels>,
-    /// Where sidecars find this control plane.
+    /// The addresses at which sidecars can reach this control plane.
     addresses: Vec<String>,
 }
 
@@ -82,7 +82,7 @@ enum Heard {
     Nodes(Update<PartialObjectMeta<Node>>),
 }
 
-/// Tracks which kinds were listed. Before all are, objects would look deleted.
+/// Tracks which kinds have been listed. Until all have, objects that are not listed yet would look deleted.
 #[derive(Default)]
 struct Complete {
     pods: bool,
@@ -161,7 +161,7 @@ impl Cluster {
         match told {
             Update::Listed(nodes, _) => self.nodes = nodes.iter().map(read).collect(),
             Update::Applied(node) => self.nodes.extend([read(&node)]),
-            // The node's Pods are deleted soon. They keep their labels until then.
+            // Keep a deleted node's labels. Its Pods need them until they are deleted too.
             Update::Deleted(_) => {}
         }
         match before == self.nodes {
@@ -184,7 +184,7 @@ impl Cluster {
         for pod in &pods {
             match self.dataplane(pod, &services, view, place) {
                 Some(Ok(put)) => {
-                    // A Deployment's controller gets the warnings of admission, and its author does not.
+                    // Repeat the admission warnings as an event. For a Deployment's Pod, only the controller saw them, not the user.
                     let ignored = inject::ignored(pod.annotations().iter().map(|(key, value)| (key.as_str(), value.as_str())));
                     if !ignored.is_empty() {
                         wrong.insert(put.key.clone(), (Reason::ConfigIncomplete, ignored.join("; ")));
@@ -253,7 +253,7 @@ impl Cluster {
         service
     }
 
-    /// Builds a Pod's Dataplane, or says why it cannot have one. `None`: the Pod is not complete yet.
+    /// Builds a Pod's Dataplane, or says why it cannot have one. Returns `None` if the Pod still lacks data, such as its IP address.
     fn dataplane(&self, pod: &Pod, services: &[&Service], view: &View, place: &Installation) -> Option<Result<Put, (ResourceKey, String)>> {
         let (namespace, name, mesh) = (pod.namespace()?, pod.name_any(), mesh_of(pod));
         let address = pod.status.as_ref()?.pod_ip.clone()?;
@@ -270,7 +270,7 @@ impl Cluster {
                 let inbound = inbounds
                     .entry(number)
                     .or_insert_with(|| json!({"port": number, "name": name, "protocol": protocol(service, port), "state": state}));
-                // Members of a database look for each other before they are ready.
+                // Honour `publishNotReadyAddresses`. For example, the members of a database cluster call each other before they are ready.
                 if is_called_early && !is_ending {
                     inbound["state"] = "Ready".into();
                 }
@@ -321,7 +321,7 @@ impl Cluster {
         }))
     }
 
-    /// Builds the resource that tells other zones the address of this zone's ingresses, while one of them is ready.
+    /// Builds the MeshZoneAddress that tells other zones the address of this zone's ingresses. Returns `None` unless an ingress is ready.
     fn zone_address(&self, service: &Service, place: &Installation) -> Option<Put> {
         let (namespace, name) = (service.namespace()?, service.name_any());
         let mut pods = of_namespace(&self.pods, &namespace).filter(|pod| selects(service, pod));
@@ -348,7 +348,7 @@ impl Cluster {
     }
 }
 
-/// Gives a generated resource the labels that the zone derives from its Dataplanes, as they are stored. A Service cannot set them.
+/// Copies the labels that the zone derives from Dataplanes from the stored resource to `put`. A Service cannot set these labels.
 fn keep_derived_labels(put: &mut Put, view: &View) {
     let is_derived = |key: &str| ursa_model::instances::is_label(key) || ursa_model::kind::mesh_zone_address::DERIVED_LABELS.contains(&key);
     put.labels.retain(|key, _| !is_derived(key));
@@ -457,14 +457,14 @@ fn keep(
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
         loop {
             let view = views.borrow_and_update().clone();
-            // Somebody may have changed a generated resource.
+            // Check the store's changes too, because somebody may have changed a generated resource.
             let changes: Vec<_> = view
                 .changes_since(looked)
                 .into_iter()
                 .flatten()
                 .flat_map(|changes| &changes.changes)
                 .collect();
-            // Pods may have waited for their mesh.
+            // After a Mesh changes, reconcile all namespaces, because Pods may have been waiting for it.
             if changes.iter().any(|change| change.key.kind() == Kind::Mesh) {
                 stale.extend(cluster.namespaces());
             }

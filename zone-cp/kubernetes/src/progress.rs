@@ -1,8 +1,8 @@
-//! The status that says whether a user's object is in effect, in the form that `kubectl wait` and kstatus read. Flux waits by kstatus.
+//! The status that says whether a user's object is in effect, in the form that `kubectl wait` and kstatus read. Flux uses kstatus to wait for objects.
 //!
-//! Ursa's CRDs have no status subresource, because the status of some kinds is a part of the resource. So a write of the status raises the
-//! generation too, and the status names the generation after that write.
-//! Sources: <https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>; Kubernetes, `PrepareForUpdate` in
+//! Ursa's CRDs have no status subresource, because the status of some kinds is a part of the resource. So a write of the status raises the generation
+//! too, and the status names the generation after that write. Sources:
+//! <https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>; Kubernetes, `PrepareForUpdate` in
 //! `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/strategy.go`.
 
 use kube::{
@@ -23,7 +23,7 @@ use super::{
 /// Maximum length of a condition's message, in characters.
 const MAX_MESSAGE: usize = 4096;
 
-/// Whether a user's object is in effect, on its way, or stalled. The texts are a reason for programs and a message for people.
+/// Whether a user's object is in effect, still being applied, or stalled. The strings are a machine-readable reason and a message for people.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Progress {
     Ready {
@@ -93,7 +93,7 @@ impl Progress {
         }
     }
 
-    /// Returns the merge patch that gives an object this status, or `None` if it has it.
+    /// Returns the merge patch that gives an object this status, or `None` if the object already has it.
     fn patch(&self, object: &DynamicObject, submission: &Submission, now: &str) -> Option<Value> {
         let (before, mut conditions) = (&object.data["status"], self.conditions(object, now));
         if is_current(object) && before["conditions"].as_array() == Some(&conditions) && Submission::of(object) == *submission {

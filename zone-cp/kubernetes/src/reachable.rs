@@ -47,7 +47,7 @@ pub(super) fn parse(text: &str) -> Result<ReachableBackends, String> {
             labels: item.labels,
         });
     let backends = ReachableBackends { refs: refs.collect() };
-    // A Dataplane's own rules decide what is valid.
+    // Validate the list as part of a dummy Dataplane, so that the Dataplane's rules apply.
     let networking =
         json!({"address": "10.0.0.1", "gateway": {"type": "DELEGATED"}, "transparentProxying": {"reachableBackends": backends}});
     let written = Kind::Dataplane

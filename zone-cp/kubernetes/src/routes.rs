@@ -1,7 +1,7 @@
-//! Translates an HTTPRoute or GRPCRoute of the Gateway API into one MeshHTTPRoute for each attached service, and into its status. Pure.
+//! Translates an HTTPRoute or GRPCRoute of the Gateway API into one MeshHTTPRoute for each attached service, and into its status. This module does no I/O.
 //!
-//! A route in its service's namespace applies to all callers. A route in another namespace applies only to callers in that namespace.
-//! Sources: <https://gateway-api.sigs.k8s.io/mesh/>, <https://gateway-api.sigs.k8s.io/reference/spec/>; Kuma,
+//! A route in its service's namespace applies to all callers. A route in another namespace applies only to callers in that namespace. Sources:
+//! <https://gateway-api.sigs.k8s.io/mesh/>, <https://gateway-api.sigs.k8s.io/reference/spec/>; Kuma,
 //! `pkg/plugins/runtime/k8s/controllers/gatewayapi`.
 
 mod filters;
@@ -73,13 +73,13 @@ pub(super) fn of_route(
     let mut parents = Parent::unreadable(&parent_refs);
     for reference in &parent_refs.0 {
         let Ok(named) = &reference.read else { continue };
-        // Linkerd's examples write the group `core`. Other parents are for gateways.
+        // Accept the group `core` too, which Linkerd's examples use. Skip other parents, which are for gateways.
         if !["", "core", GATEWAY_API].iter().any(|group| named.is(group, "Service")) && !named.is(KUMA, "MeshService") {
             continue;
         }
         let rules = rules.get_or_insert_with(|| {
             Rules::read(kind, &gateway_api::spec(route), ParentKind::Service, |backend| {
-                // A consumer's route needs no grant to send calls to the Service that they were for (GEP-1294).
+                // A consumer route needs no ReferenceGrant for a backend that is also its parent Service (GEP-1294).
                 let is_backend = |parent: &Reference| parent.namespace == backend.namespace && parent.name == backend.name;
                 let home = backend.namespace.as_deref().filter(|_| parent_refs.readable().all(is_backend));
                 let route = Referrer {
@@ -134,7 +134,7 @@ fn attach(
     };
     let of_section = |section: String| {
         let mut rules = rules.to_vec();
-        // A port that is not declared as HTTP speaks it only while some rule has a backend.
+        // Add the 404 rule only to a port that is declared as HTTP. Any other port is treated as HTTP only while some rule has a backend.
         if service.takes_http(&section) {
             rules.push(together::unmatched());
         }
@@ -145,7 +145,7 @@ fn attach(
     // The name is unique, because only its first part can contain dots.
     let name = format!("{}.{own}.{}.{namespace}", route.name_any(), named.name);
     let name = match kind {
-        // An HTTPRoute may have the same name.
+        // Hash a GRPCRoute's name, because an HTTPRoute may have the same name.
         GRPC_ROUTE => hashed("", &name, &[GRPC_ROUTE]),
         _ if name.len() > MAX_NAME => hashed("", &name, &[]),
         _ => name,

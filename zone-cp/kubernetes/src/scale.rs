@@ -12,7 +12,7 @@ use serde_json::json;
 use ursa_runtime::{error::Chain, lease::within};
 
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Maximum number of attempts. One fails if somebody else changes the Deployment meanwhile.
+/// Maximum number of attempts. An attempt fails if somebody else changes the Deployment at the same time.
 const TRIES: usize = 5;
 
 /// A client for the replicas of Deployments.

@@ -28,7 +28,7 @@ use super::{
     watch::{Update, Watch},
 };
 
-/// The object changed in the meantime. The next pass handles it.
+/// The status of a write to an object that changed in the meantime. The next pass handles that change.
 const CONFLICT: u16 = 409;
 const GONE: u16 = 404;
 
@@ -81,7 +81,7 @@ impl Gateway {
     /// Returns the ops that make the mesh match the routes, and the translation of each route.
     fn wanted(&self, view: &View, place: &Installation) -> (Vec<Op>, Vec<(&DynamicObject, TranslatedRoute)>) {
         let grants: Grants = self.grants.iter().flat_map(BTreeMap::values).collect();
-        // Most clusters have no routes, and services change often.
+        // Build the index of services lazily. Most clusters have no routes, and services change often.
         let mut services = None;
         let mut made = Vec::new();
         for (kind, all) in [(GRPC_ROUTE, &self.grpc_routes), (HTTP_ROUTE, &self.http_routes)] {
@@ -138,8 +138,8 @@ struct Keeper {
     place: Installation,
 }
 
-/// Whether a change affects routes: the resource is generated from a route, or a route may refer to it. A service counts only with its ports, because
-/// its proxies change often.
+/// Whether a change affects routes: the resource is generated from a route, or a route may refer to it. For a MeshService only its ports and labels
+/// count, because the rest changes often with its proxies.
 pub(super) fn concerns(change: &Change) -> bool {
     match change.key.kind() {
         Kind::MeshHTTPRoute | Kind::MeshMultiZoneService => true,

@@ -1,5 +1,5 @@
-//! Translates a Kubernetes Service into a MeshService. A headless Service also gets one for each Pod. Pure.
-//! Source: Kuma, `pkg/plugins/runtime/k8s/controllers/meshservice_controller.go`.
+//! Translates a Kubernetes Service into a MeshService. A headless Service also gets one for each Pod. This module does no I/O. Source: Kuma,
+//! `pkg/plugins/runtime/k8s/controllers/meshservice_controller.go`.
 
 use k8s_openapi::{
     api::core::v1::{ContainerPort, Pod, Service, ServicePort},
@@ -54,8 +54,8 @@ pub(super) fn selects(service: &Service, pod: &Pod) -> bool {
     selector.is_some_and(|selector| selector.iter().all(|(key, value)| pod.labels().get(key) == Some(value)))
 }
 
-/// Whether a Service selects another release of the Pod's application. The Pod then listens in advance, so that no call fails when a tool switches
-/// the selector to it. Kuma ignores the first of [`RELEASE`] in the same way (`ignoredServiceSelectorLabels`).
+/// Whether a Service selects another release of the Pod's application. The Pod then gets its inbounds in advance, so that no call fails when a tool
+/// switches the selector to it. Kuma ignores the first label of [`RELEASE`] in the same way (`ignoredServiceSelectorLabels`).
 pub(super) fn may_switch_to(service: &Service, pod: &Pod) -> bool {
     let selector = service.spec.iter().flat_map(|spec| spec.selector.iter().flatten());
     let (of_release, others): (Vec<_>, Vec<_>) = selector.partition(|(key, _)| RELEASE.contains(&key.as_str()));
@@ -135,7 +135,7 @@ fn copied_labels(service: &Service) -> Labels {
     labels
 }
 
-/// Returns messages about what a Service asks of the mesh without effect.
+/// Returns a warning for each of a Service's mesh labels and annotations that has no effect.
 pub(super) fn problems(service: &Service) -> Vec<String> {
     let mut all = service_labels::problems(&copied_labels(service));
     if service
@@ -154,8 +154,8 @@ pub(super) fn problems(service: &Service) -> Vec<String> {
     all
 }
 
-/// Builds the MeshServices of a Service. It gets one when it first has a Pod with a sidecar, and keeps it without Pods. One that joins other zones
-/// needs no Pod.
+/// Builds the MeshServices of a Service. A Service gets its MeshService with its first Pod that has a sidecar, and keeps it when the Pods are gone. A
+/// Service that joins other zones needs no Pod.
 pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installation) -> Vec<Put> {
     let behind = || pods.iter().copied().filter(|pod| selects(service, pod) && !is_gateway(pod));
     let spec = service.spec.as_ref();
@@ -228,7 +228,7 @@ fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) 
     let more = more.into_iter().filter_map(|(key, value)| Some((key, value?.clone())));
     // Several Services may select the Pod. Each needs its own name, which must be a DNS label.
     let hash = hashed(&service_name, "", &[&namespace]);
-    // Only the whole Service joins other zones.
+    // Remove the multi-zone labels. Only the MeshService of the whole Service joins other zones, not those of its Pods.
     let mut labels = copied_labels(service);
     labels.retain(|key, _| key != MULTI_ZONE && key != MULTI_ZONE_NAMESPACE && !export::is_label(key));
     let made = ServiceParts {
@@ -266,7 +266,7 @@ struct ServiceParts<'a> {
     service: &'a Service,
     name: &'a str,
     mesh: &'a str,
-    /// `None`: the zone gives it a virtual IP.
+    /// The service's address. With `None`, the zone assigns a virtual IP.
     address: Option<&'a str>,
     ports: Vec<Value>,
     selector: Value,

@@ -1,4 +1,4 @@
-//! Compares the zone's store with the cluster, and decides which side follows the other. Pure.
+//! Compares the zone's store with the cluster, and decides which side follows the other. This module does no I/O.
 //!
 //! For resources from the global control plane, the cluster follows the store. For all others, the store follows the cluster: a user may have changed
 //! an object while this program was down, or restored it from a backup.
@@ -65,14 +65,14 @@ pub(super) enum Written {
 /// A write under way.
 #[derive(Default)]
 struct Writing {
-    /// What is written; `None`: a deletion.
+    /// The content hash of the resource that is being written, or `None` for a deletion.
     content: Option<u64>,
     /// Changes in the cluster that arrived during the write.
     late: Vec<News>,
 }
 
-/// After this many failures in a row, the object is blamed instead of the API server. The server answers 500 if an object is too large for etcd, or
-/// if a third-party webhook does not respond.
+/// After this many failures in a row, a write counts as rejected instead of as a failure of the API server. The server also returns 500 if an object
+/// is too large for etcd, or if a third-party webhook does not respond.
 const FAILURES: u32 = 3;
 
 /// Tracks the differences between the store and the cluster, and yields the writes and ops that remove them.
@@ -116,8 +116,8 @@ fn is_globals(resource: &Resource) -> bool {
 }
 
 impl Sides {
-    /// Compares everything at startup. The store is either as this program left it, or empty. An empty store also takes the global's resources from
-    /// the cluster. For `unusable` objects, the stored resource stays.
+    /// Compares everything at startup. The store is either as this program left it, or empty. An empty store also takes the global control plane's
+    /// resources from the cluster. For `unusable` objects, the stored resource stays.
     pub(super) fn begin(&mut self, objects: Vec<ClusterResource>, unusable: &[ResourceKey], view: &View) -> Vec<Op> {
         let is_new = view.is_empty();
         let mut ops = Vec::new();
@@ -183,7 +183,7 @@ impl Sides {
             News::There(seen) => {
                 self.held.insert(key.clone(), held(&seen));
                 let is_same = stored.is_some_and(|r| content_of(r) == content_of_seen(&seen));
-                // A resource that the global has deleted must not come back from the cluster.
+                // A resource that the global control plane has deleted must not come back from the cluster.
                 if !is_same && (follows_store || stored.is_none() && is_from_global(&seen)) {
                     self.fall_behind(&key, view.revision());
                     return None;

@@ -1,4 +1,4 @@
-//! The policies and other objects that users have written, for the tasks that say whether they are in effect.
+//! Holds the policies and other objects that users have written. The tasks that report their status read them here.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,7 +14,7 @@ use super::{
 #[derive(Clone, Default)]
 pub(super) struct UserObjects {
     all: BTreeMap<(Kind, String, String), Arc<DynamicObject>>,
-    /// Grows when a global object is created or deleted, or changes in more than its status.
+    /// A counter that increases when a global object is created, deleted, or changed outside of its status.
     pub(super) global_changes: u64,
 }
 

@@ -35,7 +35,7 @@ use ursa_state::events::{Reason, Recorder, Report, Subject};
 use super::{MANAGER, admission, watch::Watch};
 use crate::Config;
 
-/// Interval of the check that needs no watch. Older charts do not allow one, and an open watch does not notice a lost permission.
+/// Interval of the periodic check. A watch is not enough: older charts do not permit one, and an open watch does not notice a lost permission.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum wait for one answer of the API server.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -43,10 +43,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const GRACE: Duration = Duration::from_secs(3);
 /// First and longest delay after a failure, and between restorations in a row.
 const DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
-/// Restorations count as "in a row" unless this much time lies between them.
+/// The backoff between restorations is reset after this long without one.
 const CALM: Duration = Duration::from_secs(120);
 
-/// Registers the webhooks, and keeps them registered. `lease` says until when this Pod may write; `None` means always.
+/// Registers the webhooks, and keeps them registered. `lease` is the deadline until which this Pod may write, or `None` for no limit.
 pub(super) fn start(client: &Client, config: &Config, zone: &ZoneName, lease: Option<watch::Receiver<Deadline>>, host: &Host) {
     for (kind, wanted) in admission::registrations(config, host.tls.ca_pem()) {
         let keeper = Keeper::new(client, kind, wanted, zone.as_str(), lease.clone(), host.events.clone());
@@ -57,7 +57,7 @@ pub(super) fn start(client: &Client, config: &Config, zone: &ZoneName, lease: Op
     }
 }
 
-/// Keeps one webhook configuration.
+/// Keeps one webhook configuration registered.
 struct Keeper {
     api: Api<DynamicObject>,
     kind: &'static str,
@@ -80,7 +80,7 @@ enum Outcome {
     Unknown,
 }
 
-/// Returns the items of a list; none if the value is no list.
+/// Returns the items of a list, or an empty slice if the value is not a list.
 fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
@@ -130,7 +130,7 @@ impl Keeper {
             name: Some(self.name.clone()),
             may_be_missing: true,
         };
-        // The watch only wakes the check. It cannot tell a deleted object from one that it may not list.
+        // The watch only triggers a check, because it cannot tell a deleted object from one that this Pod may not list.
         let (to, changes) = mpsc::channel(8);
         Box::pin(async move {
             tokio::select! {

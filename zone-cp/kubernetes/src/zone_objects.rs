@@ -17,10 +17,10 @@ use super::{
     user_objects::UserObjects,
 };
 
-/// Interval at which all objects are judged again. Their warnings depend on services, which change too often to follow each change.
+/// Interval at which the status of all objects is recomputed. Their warnings depend on services, which change too often to follow each change.
 const RESYNC: Duration = Duration::from_secs(60);
 
-/// Returns whether the zone applies an object, or `None` if another task writes its status.
+/// Returns the status that says whether the zone applies an object. Returns `None` if another task writes its status.
 fn judge(kind: Kind, object: &DynamicObject, catalog: &Catalog, place: &Installation) -> Option<Progress> {
     let put = match objects::read(kind, object, place) {
         Ok(read) => read?.put,
@@ -34,7 +34,7 @@ fn judge(kind: Kind, object: &DynamicObject, catalog: &Catalog, place: &Installa
         ));
     }
     match catalog.get(&put.key).filter(|stored| stored.spec == put.spec) {
-        // The zone derives the status of an identity.
+        // Skip a MeshIdentity, because another task derives its status.
         Some(_) if kind == Kind::MeshIdentity => None,
         Some(stored) => Some(Progress::Ready {
             message: format!("Zone {} applies it", place.zone),
@@ -71,7 +71,7 @@ fn run(
             let catalog = plane.catalog(Freshness::Stale).await;
             let mut is_done = catalog.is_ok();
             for (kind, object) in all.iter().filter(|(_, object)| is_resync || !has_settled(object)) {
-                // Without such a status, the CRD is an older one, or the status is a part of the resource.
+                // Skip an object without a progress status. Its CRD is an older one, or its status is part of the resource.
                 let judged = catalog.as_ref().ok().filter(|_| objects::is_progress(&object.data["status"]));
                 let Some(progress) = judged.and_then(|catalog| judge(kind, object, catalog, &place)) else {
                     continue;

@@ -6,7 +6,7 @@ use serde_json::Value;
 /// A part of an object, as the user wrote it and as Ursa reads it. Deserializing it never fails.
 pub(crate) struct Part<T> {
     pub(crate) written: Value,
-    /// `Err` names the field that cannot be read, and why.
+    /// The parsed value, or a message that says which field is invalid and why.
     pub(crate) read: Result<T, String>,
 }
 
@@ -32,7 +32,7 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Part<T> {
     }
 }
 
-/// A list of [`Part`]s. A value that is no list counts as one item that cannot be read.
+/// A list of [`Part`]s. A value that is not a list counts as one item that cannot be read.
 pub(crate) struct List<T>(pub(crate) Vec<Part<T>>);
 
 impl<T> List<T> {

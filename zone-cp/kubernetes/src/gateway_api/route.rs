@@ -23,7 +23,7 @@ pub(crate) struct RouteSpec {
     pub(crate) rules: List<Rule>,
 }
 
-/// One of a route's `spec.rules`. Its matches are read apart from its actions, because the requests of an invalid rule must fail.
+/// One of a route's `spec.rules`. Its matches and actions are parsed separately, so that a rule with invalid actions still matches its requests and fails them.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Rule {
@@ -40,7 +40,7 @@ pub(crate) struct Match {
     pub(crate) method: Option<Method>,
     pub(crate) headers: List<ValueMatch>,
     pub(crate) query_params: List<ValueMatch>,
-    /// Conditions of a newer Gateway API. To ignore them would let more requests through.
+    /// Unknown conditions, from a newer Gateway API. They must not be ignored, because that would let more requests through.
     #[serde(flatten)]
     pub(crate) unknown: Map<String, Value>,
 }
@@ -193,7 +193,7 @@ pub(crate) struct Redirect {
     pub(crate) scheme: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) port: Option<u32>,
-    /// Host name, path and status code.
+    /// The other fields of the redirect: host name, path and status code.
     #[serde(flatten)]
     pub(crate) rest: Map<String, Value>,
 }

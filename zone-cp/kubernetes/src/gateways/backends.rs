@@ -1,5 +1,5 @@
 //! Resolves the backends of a Gateway's routes. A Service with a cluster IP, a selector and sidecars is called through the mesh. A headless Service
-//! is called at its endpoints, and so is one without a selector whose endpoints name Pods. Any other is called at its cluster IP.
+//! is called at its endpoints, and so is a Service without a selector whose endpoints name Pods. Any other Service is called at its cluster IP.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,15 +69,15 @@ impl<'a> Slices<'a> {
     }
 }
 
-/// The name that the Dataplane of an endpoint's Pod has, if the Pod has a sidecar. Only Pods of the Service's namespace count: otherwise whoever may
-/// write an EndpointSlice could use the gateway's identity in other namespaces, without a ReferenceGrant (CVE-2021-25740).
+/// Returns the name of the Dataplane that an endpoint's Pod has if it has a sidecar. Only Pods in the Service's namespace count. Otherwise anyone who
+/// may write an EndpointSlice could use the gateway's identity in other namespaces, without a ReferenceGrant (CVE-2021-25740).
 fn dataplane_of(target: &Value, namespace: &str) -> Option<String> {
     let is_own_pod = target["kind"] == "Pod" && target["namespace"].as_str().is_none_or(|other| other == namespace);
     let name = format!("{}.{namespace}", target["name"].as_str().filter(|_| is_own_pod)?);
     check_stored_name(&name).is_ok().then_some(name)
 }
 
-/// Whether a MeshGateway can hold a backend. One invalid backend would block every change of its Gateway.
+/// Whether a backend is valid in a MeshGateway. One invalid backend would block every change of its Gateway.
 fn is_valid(backend: &GatewayBackend) -> bool {
     let proxies = json!({"kind": "Dataplane", "labels": {ursa_model::labels::WORKLOAD: "gateway"}});
     let spec = json!({"targetRef": proxies, "backends": [backend]});
@@ -127,7 +127,7 @@ impl Backends<'_> {
         let listed = self.context.slices.endpoints(service, port);
         let has_selector = spec["selector"].as_object().is_some_and(|selector| !selector.is_empty());
         let endpoints = match spec["clusterIP"].as_str().unwrap_or_default() {
-            // An ExternalName could lead into any namespace, or to the proxy itself (CVE-2021-25740).
+            // Reject an ExternalName Service. It could point into any namespace, or at the proxy itself (CVE-2021-25740).
             "" => return Err("is of type ExternalName, which is not supported"),
             "None" => listed,
             _ if !has_selector && listed.iter().any(|endpoint| !endpoint.dataplane.is_empty()) => listed,

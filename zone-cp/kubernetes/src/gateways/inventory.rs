@@ -39,10 +39,10 @@ pub(super) enum Type {
     Namespace,
     Service,
     EndpointSlice,
-    /// Kept as `{"data": ..}`, the spec of a mesh's Secret with certificate and key, or as `{"problem": ..}`.
+    /// A TLS Secret. The inventory stores it as `{"data": ..}`, which is the spec of a mesh Secret, or as `{"problem": ..}` if it is invalid.
     Secret,
     Deployment,
-    /// Written, but not watched.
+    /// A ServiceAccount. This controller writes them, but does not watch them.
     ServiceAccount,
 }
 
@@ -85,7 +85,7 @@ type Objects = BTreeMap<(String, String), DynamicObject>;
 /// The objects of the cluster that Gateways are made from.
 #[derive(Default)]
 pub(super) struct Inventory {
-    /// For each watch, its type and its objects once they were read.
+    /// The type and the objects of each watch. The objects are `None` until the first list arrives.
     watches: Vec<(Type, Option<Objects>)>,
     /// The types that the cluster does not serve.
     missing: BTreeSet<Type>,
@@ -213,7 +213,7 @@ fn kept(kind: Type, mut object: DynamicObject) -> Option<DynamicObject> {
             Ok(read) => json!(Secret::of((read.chain_pem + &read.key_pem).as_bytes())),
             Err(why) => json!({"problem": why}),
         };
-        // `kubectl apply` keeps a copy of the private key in an annotation.
+        // Drop the annotations, because `kubectl apply` keeps a copy of the private key in one.
         object.metadata.annotations = None;
     }
     Some(object)

@@ -43,7 +43,7 @@ pub(super) struct Listener {
     pub(super) resolved: Result<(), Why>,
     /// Whether the listener needs a certificate and has none.
     lacks_certificate: bool,
-    /// Specs of the mesh's Secrets that it names, by name.
+    /// The mesh Secrets that the listener uses, each as a name and a spec.
     pub(super) secrets: Vec<(String, Value)>,
     pub(super) attached_routes: usize,
 }
@@ -161,7 +161,7 @@ impl Listener {
         problem.map_or(Ok(()), |Why(_, why)| Err(Why("Invalid", why.clone())))
     }
 
-    /// Whether it takes a route of this kind and namespace. `own` is the Gateway's namespace.
+    /// Whether the listener accepts a route of this kind and namespace. `own` is the Gateway's namespace.
     pub(super) fn allows(&self, kind: Type, namespace: &str, own: &str, inventory: &Inventory) -> bool {
         let is_selected = || {
             let selector = Selector::try_from(self.namespaces.selector.clone()?).ok()?;
@@ -177,8 +177,8 @@ impl Listener {
     }
 }
 
-/// Resolves a certificate reference. Returns the name and spec of the Secret's copy in the mesh, which belongs to this Gateway. If the Secret
-/// can no longer be served, it returns the last copy and the reason.
+/// Resolves a certificate reference. Returns the name and spec of the Secret's copy in the mesh, which belongs to this Gateway. If the Secret has
+/// become invalid, returns the last valid copy and the reason.
 fn certificate(named: &Reference, gateway: &DynamicObject, context: &Context<'_>) -> Result<((String, Value), Option<Why>), Why> {
     let invalid = |why: String| Why("InvalidCertificateRef", why);
     let (own, name) = (gateway.namespace().unwrap_or_default(), &named.name);
@@ -198,7 +198,7 @@ fn certificate(named: &Reference, gateway: &DynamicObject, context: &Context<'_>
         Some((copy.clone(), stored.spec.to_value()))
     };
     let Some(secret) = context.inventory.get(Type::Secret, namespace, name) else {
-        // The chart no longer lists the Gateway's namespace, so its Secrets cannot be read. Nobody deleted them, so their copies stay.
+        // Keep the last copy if the chart no longer lists the Gateway's namespace. The Secret is then unreadable, but was not deleted.
         if namespace == own
             && !context.zone.runs_gateways_in(namespace)
             && let Some(last) = last_copy()

@@ -38,7 +38,7 @@ pub(super) struct Route<'a> {
 pub(super) fn attach<'a>(kind: Type, object: &'a DynamicObject, gateways: &mut [Gateway<'_>], context: &Context<'_>) -> Route<'a> {
     let RouteParents { parent_refs } = gateway_api::spec(object);
     let namespace = object.namespace().unwrap_or_default();
-    // The route's references to each Gateway. A route may name several listeners of one.
+    // Group the route's references by Gateway. A route may name several listeners of the same Gateway.
     let mut wanted: BTreeMap<usize, Vec<(Value, Reference)>> = BTreeMap::new();
     for reference in &parent_refs.0 {
         let Ok(named) = &reference.read else { continue };
@@ -49,7 +49,7 @@ pub(super) fn attach<'a>(kind: Type, object: &'a DynamicObject, gateways: &mut [
             wanted.entry(at).or_default().push((reference.written.clone(), named.clone()));
         }
     }
-    // The mesh's controller reports these for the other kinds of route.
+    // Report unreadable parents only for a TLSRoute. For the other kinds of route, the mesh's controller reports them.
     let mut parents = if kind == Type::TlsRoute {
         Parent::unreadable(&parent_refs)
     } else {
@@ -64,7 +64,7 @@ pub(super) fn attach<'a>(kind: Type, object: &'a DynamicObject, gateways: &mut [
         object,
         namespace: &namespace,
         spec: &spec,
-        // An empty name is invalid and covers all hosts.
+        // Replace an unreadable host name with an empty one, which is invalid and covers all hosts.
         hostnames: spec
             .hostnames
             .0
@@ -114,7 +114,7 @@ impl Draft<'_> {
         }
         let made = self.policy(gateway, &sections, &rules.rules);
         let accepted = made.as_ref().map_err(Clone::clone).and_then(|_| rules.accepted());
-        // A route whose rules are all invalid is not accepted. It is stored all the same, so that no other route serves its requests.
+        // A route whose rules are all invalid is not accepted. Store it anyway, so that no other route serves its requests.
         if let (Ok((key, spec)), false) = (made, sections.is_empty()) {
             let marks = [(OWNER, gateway.owner.as_str()), (ROUTE_ORDER, &self.order())];
             gateway.routes.push(put(key, spec, &marks, &context.zone.place));
@@ -214,8 +214,8 @@ impl Draft<'_> {
     }
 }
 
-/// Returns the narrowest valid pattern that covers a host name: the name itself if it is valid, `*.2.3.4` for the address `1.2.3.4`.
-/// `None` stands for all hosts.
+/// Returns the narrowest valid pattern that covers a host name. That is the name itself if it is valid, or for example `*.2.3.4` for the address
+/// `1.2.3.4`. Returns `None` if only "all hosts" covers it.
 fn valid_pattern(host: &str) -> Option<String> {
     hostname::covering(host)
         .into_iter()

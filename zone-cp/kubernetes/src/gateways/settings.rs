@@ -55,10 +55,10 @@ impl Settings {
     /// Reads the present settings of a Gateway.
     ///
     /// # Errors
-    /// Why the Gateway is not accepted.
+    /// The reason why the Gateway is not accepted.
     pub(super) fn of(gateway: &DynamicObject, spec: &GatewaySpec, inventory: &Inventory, view: &View, zone: &Zone) -> Result<Self, Why> {
         let namespace = gateway.namespace().unwrap_or_default();
-        // Every Pod in the control plane's namespace gets a token that lets it act as an egress.
+        // Reject a Gateway in the control plane's namespace, because every Pod there gets a token that lets it act as an egress.
         if namespace == zone.place.namespace {
             return invalid(format!(
                 "namespace {namespace} is the control plane's: make the Gateway in another one"

@@ -1,4 +1,4 @@
-//! The status of GatewayClasses, Gateways and routes. Pure.
+//! Computes the status of GatewayClasses, Gateways and routes. This module does no I/O.
 
 use std::net::IpAddr;
 
@@ -95,7 +95,7 @@ fn of_class(class: &DynamicObject, now: &str) -> Value {
         "parametersRef has no effect"
     };
     let mut status = json!({"conditions": [conditions(class, now).of("Accepted", Ok(note))]});
-    // Older CRDs drop `supportedFeatures`. It is therefore written only with a changed condition, or it would be written forever.
+    // Older CRDs drop `supportedFeatures`. If the field is missing, write it only when a condition changes, to avoid an endless loop of writes.
     let known = &class.data["status"];
     if known["conditions"] != status["conditions"] || !known["supportedFeatures"].is_null() {
         status["supportedFeatures"] = FEATURES.iter().map(|name| json!({"name": name})).collect();

@@ -110,7 +110,7 @@ impl Cluster {
         self.state.view().list(kind).map(|resource| resource.spec.to_value()).collect()
     }
 
-    /// `reason: message` of a condition of the first object of a type. `part` leads to the conditions within its status.
+    /// Returns a condition of the first object of a type, as `reason: message`. `part` is the path to the conditions within the status.
     fn condition(&self, kind: Type, part: &str, name: &str) -> String {
         let (_, object) = self.objects.iter().find(|(of, _)| *of == kind).unwrap();
         let mut conditions = object

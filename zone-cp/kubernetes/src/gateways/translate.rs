@@ -1,4 +1,4 @@
-//! Translates the cluster's Gateways and routes into zone resources, workloads and the facts for their status. Pure.
+//! Translates the cluster's Gateways and routes into zone resources, workloads and the facts for their status. This module does no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,7 +32,7 @@ use crate::{
     routes::{Grants, Services, Why, owner, put},
 };
 
-/// Maximum number of backends in a MeshGateway. Routes answer 500 for further ones, and the proxy's events name them.
+/// Maximum number of backends in a MeshGateway. Requests to further backends get status 500, and the proxy's events name those backends.
 const MAX_BACKENDS: usize = 4096;
 
 /// Settings that all Gateways share.
@@ -119,7 +119,7 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
                     .into_iter()
                     .filter_map(|kind| Some((kind, made_of(object, inventory, kind)?))),
             ),
-            // The class is missing while the chart is installed anew.
+            // Treat a Gateway without a class as not accepted. The class is missing while the chart is being reinstalled.
             None => unaccepted.push(object),
         }
     }
@@ -227,7 +227,7 @@ impl<'a> Gateway<'a> {
         made_of(self.object, inventory, kind)
     }
 
-    /// The `targetRef` for its proxies. A Pod's workload is its ServiceAccount.
+    /// Returns the `targetRef` that selects the Gateway's proxies. A Pod's workload label is the name of its ServiceAccount.
     pub(super) fn proxies(&self) -> Value {
         let (namespace, name) = self.name();
         json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: workload::name(name), labels::K8S_NAMESPACE: namespace}})
@@ -243,7 +243,7 @@ impl<'a> Gateway<'a> {
         let mut spec = json!({
             "targetRef": self.proxies(),
             "clientAddress": settings.client_address.unwrap_or_default(),
-            // `kubectl port-forward` connects to the Pod's loopback address.
+            // Listen on all addresses, because `kubectl port-forward` connects to the Pod's loopback address.
             "allAddresses": true,
             "listeners": usable().map(|listener| &listener.model).collect::<Vec<_>>(),
             "backends": self.backends.values().take(MAX_BACKENDS).collect::<Vec<_>>(),

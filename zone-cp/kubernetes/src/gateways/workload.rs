@@ -1,6 +1,6 @@
-//! The objects that run a Gateway: a ServiceAccount, a Deployment of proxies and a Service. They belong to the Gateway, so Kubernetes deletes them with
-//! it. The Deployment says nothing of replicas: `kubectl scale` and autoscalers decide.
-//! Source: Gateway API, GEP-1762, "In Cluster Gateway Deployments".
+//! The objects that run a Gateway: a ServiceAccount, a Deployment of proxies and a Service. They belong to the Gateway, so Kubernetes deletes them
+//! with it. The Deployment does not set `replicas`, so that `kubectl scale` and autoscalers can. Source: Gateway API, GEP-1762, "In Cluster Gateway
+//! Deployments".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +59,7 @@ pub(super) fn objects(gateway: &Gateway<'_>, settings: &Settings, sidecar: &Side
     });
     let mut service = json!({"type": settings.service_type, "selector": selector, "ports": ports(gateway)});
     if settings.service_type == "LoadBalancer" {
-        // A node that passes a connection on to another hides the client's address.
+        // Keep traffic on the node that received it. Forwarding it to another node would hide the client's address.
         service["externalTrafficPolicy"] = "Local".into();
     }
     let object = |kind: Type, field: &str, value: Value| {

@@ -23,7 +23,7 @@ pub(super) enum Failure {
     Refused(String),
     /// The path does not exist.
     NotFound,
-    /// Somebody wrote at the same time. Read again.
+    /// Another client wrote at the same time. The caller must read again.
     Outdated,
 }
 

@@ -1,4 +1,4 @@
-//! Reads a global object: the resource that it describes, and how a change of it is rolled out. Pure.
+//! Reads a global object: the resource that it describes, and how a change of it is rolled out. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -21,9 +21,9 @@ use crate::{
     progress::Submission,
 };
 
-/// Annotation with the waves in which a change goes out, such as `east; rest`. The names of the other settings of a rollout begin with it.
+/// Annotation with the waves in which a change is rolled out, such as `east; rest`. It is also the prefix of the other rollout annotations.
 pub(crate) const ROLLOUT: &str = "ursa.io/rollout";
-/// Labels that control planes compute. They are not passed up, and not compared.
+/// Labels that control planes compute. They are not sent to the global control plane, and not compared.
 const COMPUTED: [&str; 8] = [
     labels::DISPLAY_NAME,
     labels::ENV,
@@ -42,7 +42,7 @@ pub(crate) struct Desired {
     /// The user's labels.
     pub(super) labels: Labels,
     pub(super) spec: Value,
-    /// The fields of a request that starts a rollout. `None`: a change goes to all zones at once.
+    /// The fields of a request that starts a rollout. With `None`, a change goes to all zones at once.
     pub(super) rollout: Option<Map<String, Value>>,
     pub(super) submission: Submission,
 }
@@ -112,7 +112,7 @@ impl Desired {
     /// Reads an object that has the label `ursa.io/scope: global`.
     ///
     /// # Errors
-    /// The object's invalid fields.
+    /// Lists the object's invalid fields.
     pub(crate) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Self, Violations> {
         objects::check_scope(kind, object, place)?;
         let spec = object.data.get("spec").cloned().unwrap_or_else(|| json!({}));
@@ -125,7 +125,8 @@ impl Desired {
         })
     }
 
-    /// Hashes everything that makes the zone submit the object again when it changes. A restored global control plane has another `history`.
+    /// Hashes the object's content and the global control plane's `history`. The zone submits the object again when the hash changes, so also after
+    /// the global control plane is restored.
     pub(super) fn hash(&self, history: &str) -> String {
         let content = json!([self.labels, self.spec, self.rollout]).to_string();
         hashed(history, "", &[&content]).trim_start_matches('-').to_owned()
@@ -134,12 +135,12 @@ impl Desired {
     /// Whether a resource has the object's content.
     pub(super) fn equals(&self, labels: &Labels, spec: &Value) -> bool {
         let mut labels = chosen(labels);
-        // The global control plane adds this label to a Mesh.
+        // Ignore this label unless the object sets it, because the global control plane adds it to a Mesh.
         labels.retain(|key, _| key != DESTINATIONS || self.labels.contains_key(key));
         *spec == self.spec && labels == self.labels
     }
 
-    /// Whether writing the object over a resource can change calls. Labels of other tools do not.
+    /// Whether replacing a resource with this object can affect calls. Labels of other tools cannot.
     pub(super) fn changes_calls(&self, labels: &Labels, spec: &Value) -> bool {
         let of_mesh = |labels: &Labels| {
             let mut labels = chosen(labels);

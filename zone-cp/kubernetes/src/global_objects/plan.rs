@@ -1,4 +1,4 @@
-//! Compares the cluster's global objects with the global control plane, and decides the next write and the status of each object. Pure.
+//! Compares the cluster's global objects with the global control plane, and decides the next write and the status of each object.
 //!
 //! Invariants:
 //! - A resource is deleted only if its object is missing from the same namespace and CRD that once held it.
@@ -18,7 +18,7 @@ use ursa_model::{
 use super::desired::{Desired, chosen, document};
 use crate::progress::{Progress, Submission};
 
-/// Kinds whose deletion stops all calls of a mesh. A person deletes them at the global control plane.
+/// Kinds whose deletion stops all calls of a mesh. The zone never deletes them, so a user must do that at the global control plane.
 const GUARDED: [Kind; 2] = [Kind::Mesh, Kind::MeshIdentity];
 
 /// The reason in the status of an object that waits for an action.
@@ -78,13 +78,13 @@ struct Planner<'a> {
     global: &'a Owned,
     stored: BTreeMap<&'a ResourceKey, &'a OwnedResource>,
     plan: Plan,
-    /// Writes that cannot be rolled out, or change no call.
+    /// Writes that need no rollout, because a rollout cannot carry them or they affect no call.
     direct: Batch<'a>,
     /// Resources that lose their [`CLUSTER_ID`], so that they are not deleted later.
     spared: Vec<&'a OwnedResource>,
-    /// The other writes, by mesh.
+    /// The writes that a rollout can carry, by mesh.
     meshes: BTreeMap<&'a str, Batch<'a>>,
-    /// The ended rollouts in which an object has changed since. Their other changes are retried together with that object.
+    /// Ended rollouts of which one object has changed since. All their changes are retried together with that object.
     retried: BTreeSet<&'a str>,
 }
 
@@ -209,7 +209,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Says whether the zones have a stored resource.
+    /// Returns a status that says whether the zones have received a stored resource.
     fn in_zones(&self, stored: &OwnedResource) -> Progress {
         let lacking = self
             .global
@@ -236,7 +236,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Decides about a resource whose object is missing.
+    /// Decides whether to delete or keep a resource whose object is missing.
     fn missing(&mut self, stored: &'a OwnedResource) {
         let (key, kind) = (&stored.key, stored.key.kind());
         if self.active().any(|rollout| rollout.change(key).is_some()) {

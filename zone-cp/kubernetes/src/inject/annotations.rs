@@ -69,7 +69,7 @@ const OTHERS: [&str; 10] = [
     patches::NAMED,
     reachable::ANNOTATION,
 ];
-/// Kuma's annotations that switch on what Ursa always does.
+/// Kuma's annotations that turn on behaviour that is always on in Ursa.
 const ALWAYS_ON: [&str; 3] = [
     "kuma.io/init-first",
     "kuma.io/wait-for-dataplane-ready",

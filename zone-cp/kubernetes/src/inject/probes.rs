@@ -1,4 +1,4 @@
-//! Rewrites a container's probes and hooks, so that the sidecar makes them (`shared/proxy/src/app_probes.rs`).
+//! Rewrites a container's probes and hooks, so that they go through the sidecar (`shared/proxy/src/app_probes.rs`).
 
 use std::collections::BTreeSet;
 
@@ -43,10 +43,10 @@ pub(super) fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut 
             continue;
         }
         let mut headers = Vec::new();
-        // A sidecar of an earlier release knows only `path`. A newer one makes the `exact` probe instead.
+        // A sidecar of an earlier release performs the probe in `path`. A newer one performs the `exact` probe instead, if there is one.
         let (path, exact) = if let Some(asked) = probe.get("httpGet") {
             let (host, has_tls) = (asked["host"].as_str().filter(|host| !host.is_empty()), asked["scheme"] == "HTTPS");
-            // A hook with a host calls another server. An earlier sidecar would skip a hook with TLS.
+            // Leave a hook unchanged if it has a host or uses TLS. The first calls another server, and an earlier sidecar would skip the second.
             let Some(port) = port_of(asked).filter(|_| !is_hook || host.is_none() && !has_tls) else {
                 continue;
             };

@@ -29,20 +29,20 @@ pub(super) fn translate(given: &Filter, refer: &mut impl FnMut(&Reference) -> Va
     Ok(json!({"type": given.kind, field: settings}))
 }
 
-/// Ursa has no custom filters, so no `ExtensionRef` resolves.
+/// Returns an error if the filter is an `ExtensionRef`. Ursa has no custom filters, so such a reference never resolves.
 pub(super) fn unknown_extension(filter: &Filter) -> Option<Why> {
     let kind = filter.extension_ref.as_ref()?.kind.as_ref()?;
     Some(Why("InvalidKind", format!("filters of kind {kind} are not supported")))
 }
 
-/// Names of headers are lower case in a MeshHTTPRoute.
+/// Translates a header modifier. Header names become lower case, as a MeshHTTPRoute requires.
 fn headers(mut given: HeaderModifier) -> Value {
     let written = given.set.iter_mut().chain(&mut given.add).map(|header| &mut header.name);
     written.chain(&mut given.remove).for_each(|name| name.make_ascii_lowercase());
     json!(given)
 }
 
-/// A redirect without a port goes to the scheme's port, not to the request's.
+/// Translates a redirect. If it has a scheme but no port, it uses the scheme's default port, not the request's port.
 fn redirect(mut given: Redirect) -> Value {
     given.port = given.port.or(match given.scheme.as_deref() {
         Some("http") => Some(80),
@@ -63,7 +63,8 @@ fn mirror(given: &Mirror, refer: &mut impl FnMut(&Reference) -> Value) -> Value 
     mirror
 }
 
-/// With HTTP, the backend always gets `authorization`, and an empty list of response headers means all. Source: Gateway API, `HTTPAuthConfig`.
+/// Translates an external authorization filter. With HTTP, the backend always gets `authorization`, and an empty list of response headers means all.
+/// Source: Gateway API, `HTTPAuthConfig`.
 fn external_auth(given: &ExternalAuth, refer: &mut impl FnMut(&Reference) -> Value) -> Value {
     let mut auth =
         json!({"backendRef": refer(&given.backend_ref), "protocol": given.protocol, "requestHeaders": given.grpc.allowed_headers});

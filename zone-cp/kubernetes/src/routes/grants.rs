@@ -1,4 +1,4 @@
-//! Whether an object may refer to one in another namespace. Source: <https://gateway-api.sigs.k8s.io/api-types/referencegrant/>.
+//! Checks whether an object may refer to one in another namespace. Source: <https://gateway-api.sigs.k8s.io/api-types/referencegrant/>.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ impl<'a> Referrer<'a> {
         let (own_kind, own, name) = (self.kind, self.namespace, &named.name);
         let refusal =
             format!("no ReferenceGrant in namespace {namespace} lets {own_kind}s of namespace {own} refer to {kind} {namespace}/{name}");
-        // A ReferenceGrant has no status of its own.
+        // Mention an unreadable ReferenceGrant in the message, because a grant has no status of its own.
         let unreadable = there().find_map(|(grant, spec)| {
             let why = spec.read.as_ref().err()?;
             Some(format!("; ReferenceGrant {grant} cannot be read: {why}"))

@@ -11,7 +11,7 @@ use crate::gateway_api::{
 
 /// Maximum length of a regular expression in a MeshHTTPRoute.
 const MAX_REGEX: usize = 1024;
-/// Maximum length of the literal start that a replacement keeps of a path.
+/// Maximum length of the literal prefix that is kept when an invalid path match is replaced.
 const MAX_LITERAL: usize = 256;
 /// The type of a condition that cannot be read. No MeshHTTPRoute accepts it, so [`widen`] replaces the condition.
 const UNREADABLE: &str = "Unreadable";
@@ -85,7 +85,7 @@ fn grpc_path(given: &GrpcMethod) -> PathMatch {
     let (kind, value) = match (service, method) {
         (Some(service), Some(name)) if is_exact => ("Exact", format!("/{service}/{name}")),
         (Some(service), None) if is_exact => ("PathPrefix", format!("/{service}")),
-        // The exact name of a method has only letters, digits and `_`.
+        // An exact method name needs no escaping, because it has only letters, digits and `_`.
         (service, name) => ("RegularExpression", format!("/{}/{}", group(service), group(name))),
     };
     PathMatch { kind: kind.into(), value }
@@ -140,10 +140,10 @@ fn widen_path(path: &Value) -> Vec<Value> {
     }
     let pattern = path["value"].as_str().unwrap_or_default();
     let start = literal_start(pattern);
-    // The longer of two expressions wins, so the replacement is as long as the original. A path never contains `?`.
+    // Pad the replacement to the original's length, because the longer of two expressions takes precedence. The padding is `?`, which a path never contains.
     let padding = pattern.len().min(MAX_REGEX).saturating_sub(start.len() + "[^]*".len()).max(1);
     let mut paths = vec![json!({"type": "RegularExpression", "value": format!("{start}[^{}]*", "?".repeat(padding))})];
-    // Every prefix wins against every expression, so another route's `/` would still take these requests.
+    // Add a prefix match too. Any prefix takes precedence over any expression, so another route's `/` would otherwise take these requests.
     let prefix = start.trim_end_matches('/');
     if !prefix.is_empty() {
         paths.push(json!({"type": "PathPrefix", "value": prefix}));

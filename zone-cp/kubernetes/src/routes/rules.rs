@@ -16,7 +16,7 @@ pub(crate) const GRPC_ROUTE: &str = "GRPCRoute";
 const TLS_ROUTE: &str = "TLSRoute";
 /// The reason of a condition for a value that Ursa does not support.
 pub(crate) const UNSUPPORTED: &str = "UnsupportedValue";
-/// Maximum characters about one rule in a condition. A route has 16 rules at most, and a message 32,768 characters.
+/// Maximum number of characters about one rule in a condition's message. A route has at most 16 rules, and a message at most 32,768 characters.
 const MAX_PROBLEM: usize = 500;
 
 /// The kind of parent that a route is attached to.
@@ -118,7 +118,8 @@ impl Rules {
         let mut refer = |named: &Reference, gets_calls: bool| {
             backend(named).unwrap_or_else(|why| {
                 let to = nowhere(why.0, &named.name);
-                // Flagger keeps a canary without Pods at weight 0, and a Service is in the mesh only once it has had a Pod.
+                // In the mesh, a missing backend with weight 0 is only a note. Flagger keeps a canary without Pods at weight 0, and a Service joins
+                // the mesh only once it has had a Pod.
                 if gets_calls || self.parent == ParentKind::Gateway || why.0 != "BackendNotFound" {
                     missing.get_or_insert(why);
                 } else if !self.notes.contains(&why.1) {
@@ -165,7 +166,7 @@ impl Rules {
             ParentKind::Gateway => "MeshGateway",
         };
         let spec = json!({"to": [{"targetRef": {"kind": target, "labels": {"a": "b"}}, "rules": [rule]}]});
-        // The message names the fields as the user wrote them.
+        // Shorten the field paths, so that the message names the fields as the user wrote them.
         let within_rule = |text: String| text.replace("to[0].rules[0].default.", "").replace("to[0].rules[0].", "");
         kind.written(&spec).map(drop).map_err(|found| within_rule(found.to_string()))
     }

@@ -23,13 +23,13 @@ pub(crate) struct Services<'a> {
 pub(super) struct Service<'a> {
     pub(crate) resource: &'a Resource,
     spec: MeshService,
-    /// There is a Service of this name, and not only a MeshService.
+    /// Whether the MeshService was generated from a Kubernetes Service.
     is_of_cluster: bool,
 }
 
 impl<'a> Services<'a> {
     pub(crate) fn of(view: &'a View, place: &Installation) -> Self {
-        // Callers reach the Pods of a headless Service at their own addresses, where no route for the Service would apply.
+        // Skip headless Services. Callers reach their Pods at the Pods' own addresses, where no route for the Service would apply.
         let with_address = view
             .list(Kind::MeshService)
             .filter(|service| service.label(labels::WHOLE_HEADLESS).is_none());
@@ -48,8 +48,8 @@ impl<'a> Services<'a> {
         }
     }
 
-    /// Resolves a MeshMultiZoneService, of one mesh if that is known. It needs no ReferenceGrant: it belongs to the whole mesh, and every sidecar can
-    /// call it.
+    /// Resolves a MeshMultiZoneService. If `mesh` is given, only that mesh is searched. It needs no ReferenceGrant: it belongs to the whole mesh, and
+    /// every sidecar can call it.
     pub(crate) fn multi_zone(&self, named: &Reference, mesh: Option<&str>) -> Result<Value, Why> {
         let kind = Kind::MeshMultiZoneService;
         let all = self

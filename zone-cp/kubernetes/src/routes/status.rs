@@ -12,12 +12,12 @@ use crate::gateway_api::{List, Reference};
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Why(pub(crate) &'static str, pub(crate) String);
 
-/// A service or a gateway to which a route is attached, or wants to be.
+/// A service or a gateway that a route names as its parent, with the result of attaching the route.
 #[derive(Debug)]
 pub(crate) struct Parent {
     /// The route's reference to this parent.
     pub(crate) reference: Value,
-    /// `Ok`: the route is attached, and the text names the fields that have no effect.
+    /// Whether the route is attached. The text in `Ok` names the fields that have no effect.
     pub(crate) accepted: Result<String, Why>,
     pub(crate) resolved: Result<(), Why>,
     /// The message about invalid rules. It appears in the status only if the route is accepted.

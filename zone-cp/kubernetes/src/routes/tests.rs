@@ -12,7 +12,7 @@ fn place() -> Installation {
     }
 }
 
-/// `shop/web` with port 80, `shop/next` with port `http`, and `bank/vault`, all of Services.
+/// Returns a store with three MeshServices that were generated from Services: `shop/web` with port 80, `shop/next` with port `http`, and `bank/vault`.
 fn state() -> State {
     let mut state = State::default();
     state.apply(1, &Command::Init { history: HistoryId(1) });
@@ -73,7 +73,7 @@ fn read(route: &DynamicObject, grants: &[&DynamicObject]) -> TranslatedRoute {
     )
 }
 
-/// Reasons of both conditions.
+/// Returns the reasons of the conditions `Accepted` and `ResolvedRefs`.
 fn reasons(route: &DynamicObject, made: &TranslatedRoute) -> [String; 2] {
     let status = made.status(route, "2026-01-01T00:00:00Z").unwrap();
     [0, 1].map(|at| status[0]["conditions"][at]["reason"].as_str().unwrap().to_owned())

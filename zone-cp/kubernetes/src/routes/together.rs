@@ -1,6 +1,6 @@
-//! Combines several routes to one service. Of equal matches the oldest route wins, and an unmatched request gets 404.
-//! Source: Gateway API, `HTTPRouteRule.matches` (`apis/v1/httproute_types.go`). A MeshHTTPRoute does neither: it merges equal matches, and forwards
-//! unmatched requests.
+//! Combines several routes to one service. If routes have equal matches, the oldest route wins, and an unmatched request gets 404. Source: Gateway
+//! API, `HTTPRouteRule.matches` (`apis/v1/httproute_types.go`). A MeshHTTPRoute does neither: it merges equal matches, and forwards unmatched
+//! requests.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 

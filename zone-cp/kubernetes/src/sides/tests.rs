@@ -165,7 +165,7 @@ fn old_news_bring_nothing_back() {
     own.into_iter().for_each(|news| both.hear(news));
     both.write();
     both.check(&[]);
-    // A resource that the global has deleted is not read from the cluster again.
+    // A resource that the global control plane has deleted is not read from the cluster again.
     let news = both.kubectl("g", Some(put("g", Origin::Global, "1")));
     both.hear(news);
     both.write();
@@ -249,7 +249,7 @@ fn a_new_store_takes_everything_and_an_old_one_what_changed() {
     next.write();
     next.check(&["a=1", "b=1", "c=1"]);
 
-    // The same store again, after the cluster went on without it.
+    // Restart with the same store, after the cluster has changed in the meantime.
     let _ = both.kubectl("b", Some(put("b", Origin::Zone, "2")));
     let _ = both.kubectl("c", None);
     let _ = both.kubectl("a", None);

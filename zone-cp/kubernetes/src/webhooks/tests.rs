@@ -144,7 +144,7 @@ async fn replaced_webhooks_come_back_with_an_event() {
     let mut with_other_ca = wanted()["webhooks"].clone();
     with_other_ca[1]["clientConfig"]["caBundle"] = "b2xk".into();
     let only_first = json!([wanted()["webhooks"][0]]);
-    // Just after a periodic check, so that only the watch can notice the changes in time.
+    // Make the changes just after a periodic check, so that only the watch can notice them in time.
     tokio::time::advance(Duration::from_secs(1)).await;
     let begun = Instant::now();
     for broken in [Value::Null, with_other_ca, only_first] {
