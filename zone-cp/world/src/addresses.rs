@@ -25,7 +25,8 @@ impl std::fmt::Display for Socket {
 /// The ingresses of other zones that do not respond.
 pub type Silent = BTreeSet<Socket>;
 
-/// How far away another zone is. There are few steps, because a change replaces Envoy's clusters.
+/// The distance class of another zone, by round-trip time. There are few classes, because a change
+/// of class replaces Envoy's clusters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Distance {
     /// A round trip of up to 30 ms.
@@ -50,10 +51,11 @@ impl Distance {
 /// The zones that are further away than [`Distance::Region`].
 pub type Distances = BTreeMap<Arc<str>, Distance>;
 
-/// Most addresses of one name that become endpoints. A cloud's load balancer has one for each availability zone, and answers with up to eight.
+/// Maximum number of addresses of one name that become endpoints. A cloud load balancer has one
+/// address per availability zone, and its name resolves to at most eight.
 const MAX_ADDRESSES: usize = 8;
 
-/// IP addresses by name.
+/// The resolved IP addresses of DNS names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
     found: BTreeMap<String, Addresses>,
@@ -64,7 +66,8 @@ pub struct Names {
 /// The resolved addresses of one name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// The addresses of the preferred family, never empty: IPv4 if there is one, because some networks have IPv6 addresses but no IPv6 connectivity.
+    /// The addresses of the preferred IP family. The list is never empty. IPv4 is preferred,
+    /// because some networks have IPv6 addresses but no IPv6 connectivity.
     preferred: Vec<IpAddr>,
     /// The addresses of the other IP family.
     others: Vec<IpAddr>,
@@ -101,7 +104,8 @@ impl Names {
         self.found.get(name)?.preferred.first()
     }
 
-    /// Returns all addresses of a name, each with one of the other IP family for clients that can try both.
+    /// Returns the preferred addresses of a name. Each is paired with an address of the other IP
+    /// family, for clients that can try both.
     pub fn all(&self, name: &str) -> impl Iterator<Item = (IpAddr, Option<IpAddr>)> {
         self.found.get(name).into_iter().flat_map(|found| {
             let others = found.others.iter().copied().map(Some).cycle().chain(std::iter::repeat(None));
@@ -114,7 +118,7 @@ impl Names {
         self.missing.contains(name)
     }
 
-    /// Forgets names: those of proxies and ingresses that are not among `wanted`, and the missing ones that are not among `outside`.
+    /// Forgets the resolved names that are not in `wanted`, and the unresolved names that are not in `outside`.
     pub fn keep_only(&mut self, wanted: &BTreeSet<String>, outside: &BTreeSet<String>) {
         self.found.retain(|name, _| wanted.contains(name));
         self.missing.retain(|name| outside.contains(name));

@@ -35,7 +35,7 @@ use crate::{
 /// The state of an identity's certificate authority in this zone.
 #[derive(Clone, Debug)]
 pub enum Authority {
-    /// The identity needs no CA: it names workloads and issues nothing.
+    /// The identity needs no CA, because it only assigns SPIFFE IDs and issues no certificates.
     Unwanted,
     /// This zone is about to generate the CA, for this trust domain.
     Missing(TrustDomain),
@@ -92,7 +92,7 @@ pub enum Step {
 impl Failure {
     /// The reason while Vault or cert-manager has not signed the first CA.
     pub const NOT_SIGNED: &str = "CaNotSigned";
-    /// The reason while an identity waits for its first change since an upgrade: see [`Known::next`].
+    /// The reason for an identity that stays inactive after an upgrade until its spec changes. See [`Known::next`].
     pub const DORMANT: &str = "Dormant";
 
     pub fn provider(message: impl Into<String>) -> Self {
@@ -133,11 +133,11 @@ pub struct Surroundings<'a> {
     pub view: &'a View,
     pub given: &'a Given,
     pub trusts: &'a [Arc<Parsed<MeshTrust>>],
-    /// The merged content of `trusts`.
+    /// The CA certificates of all `trusts`, merged by trust domain.
     pub trusted: &'a Arc<Trusted>,
 }
 
-/// The loaded CA. Checking a key is slow, so it is repeated only when the content changes.
+/// The result of loading a CA. It is cached until the certificate or key changes, because checking a key is slow.
 #[derive(Clone, Debug)]
 enum Found {
     /// The identity needs no CA, or none exists yet.
@@ -153,8 +153,9 @@ enum Found {
 impl Known {
     /// Resolves an identity's authority. `old` is the previous result, which is reused if nothing changed.
     ///
-    /// An identity whose provider an earlier release did not have stays without effect until its spec changes. Otherwise the upgrade alone
-    /// would close the proxies that it selects, if they have no SPIRE agent.
+    /// If an earlier release did not support the identity's provider, the identity stays inactive
+    /// until its spec changes. Otherwise an upgrade would block traffic to the selected proxies
+    /// that have no SPIRE agent.
     pub fn next(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, old: Option<&Self>) -> Self {
         let is_unchanged = |old: &Self| old.authority.is_dormant() && old.identity.spec == identity.resource.spec;
         let found = match old.is_none_or(is_unchanged) && identity::lacked_provider(&identity.resource) {
@@ -250,7 +251,7 @@ fn signed(identity: &Parsed<MeshIdentity>, view: &View) -> Result<Material, Fail
     Ok((pem.clone(), pem))
 }
 
-/// The CA that this zone made.
+/// Reads the CA that this zone generated. Returns `None` if there is none yet.
 fn generated(identity: &Parsed<MeshIdentity>, view: &View) -> Result<Option<Material>, Failure> {
     let (cert, key) = identity::ca_secret_names(identity);
     let secret = |name: &str| {
@@ -261,14 +262,14 @@ fn generated(identity: &Parsed<MeshIdentity>, view: &View) -> Result<Option<Mate
     match (bytes(&cert), bytes(&key)) {
         (Some(cert), Some(key)) => Ok(Some((cert, key))),
         (None, None) if secret(&cert).is_none() && secret(&key).is_none() => Ok(None),
-        // Half a CA is never completed: certificate and key would not belong together.
+        // If only the certificate or only the key exists, do not generate the other part. The two would not match.
         _ => Err(Failure::provider(format!(
             "secrets {cert} and {key} are no complete CA; restore them, or delete both for a new CA"
         ))),
     }
 }
 
-/// The operator's CA.
+/// Reads the certificate and key of a CA that the operator supplied.
 fn given(identity: &Parsed<MeshIdentity>, ca: &Ca, around: &Surroundings<'_>) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     let read = |field: &str, source: &Option<SecureDataSource>| {
         source
@@ -341,7 +342,7 @@ fn authority(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, found: 
         ));
     }
     let Some(ca) = ca else { return Ok(Authority::Missing(domain)) };
-    // Renaming the MeshTrust would take the trust away from every certificate in use.
+    // Refuse a change of the trust domain. It would make all certificates in use untrusted.
     let before = local_trust(around.trusts, identity).map(|trust| trust.spec.trust_domain.as_str());
     if let Some(other) = ca
         .trust_domain()
@@ -384,14 +385,15 @@ fn authority(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, found: 
     Ok(Authority::Untrusted(ca))
 }
 
-/// The MeshTrust that this zone made for an identity: it has the identity's stored name.
+/// Returns the MeshTrust that this zone created for an identity. Both have the same stored name.
 pub fn local_trust<'a>(trusts: &'a [Arc<Parsed<MeshTrust>>], identity: &Parsed<MeshIdentity>) -> Option<&'a Parsed<MeshTrust>> {
     let trust = trusts.iter().find(|trust| trust.resource.name() == identity.resource.name())?;
     is_local(&trust.resource).then_some(trust)
 }
 
-/// Returns a failure if a MeshTrust from the global has the name of this zone's own. One that was created there under the identity's name has the
-/// same stored name in every zone, and this zone must not change it.
+/// Returns a failure if a MeshTrust from the global control plane has the name that this zone needs
+/// for its own MeshTrust. This happens when it was created there under the identity's name. This
+/// zone must not change it.
 pub fn name_taken(trusts: &[Arc<Parsed<MeshTrust>>], identity: &Parsed<MeshIdentity>) -> Option<Failure> {
     let name = identity.resource.name();
     let taken = trusts.iter().find(|t| t.resource.name() == name && !is_local(&t.resource))?;

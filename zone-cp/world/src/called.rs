@@ -1,6 +1,8 @@
-//! Remembers the services that each workload of this zone has called, so that its new instances start with those services.
+//! Remembers the services that each workload of this zone has called, so that its new instances
+//! start with those services.
 //!
-//! The zone's store has one Config for each workload. That kind stays in its zone, and older nodes can read it.
+//! The calls are stored in one Config resource per workload, because Configs are not synced to
+//! other zones and older nodes can read them.
 
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc};
 
@@ -14,9 +16,10 @@ use crate::changes::{Changes, Topic};
 
 /// A service is forgotten after this many days without a call.
 pub const REMEMBERED_DAYS: u64 = 30;
-/// Most services that are remembered for a workload, and most other addresses. Those with the oldest calls are forgotten first.
+/// Maximum number of remembered services per workload. The same limit applies to other addresses.
+/// The least recently called are forgotten first.
 pub const MAX_REMEMBERED: usize = 500;
-/// The start of the names of these Configs.
+/// Name prefix of the Configs that store the calls.
 const PREFIX: &str = "ursa-called";
 
 /// Days since the Unix epoch. A call is stored at most once a day.
@@ -50,13 +53,14 @@ impl WorkloadId {
     }
 }
 
-/// The calls of one workload, each with the day of the last one.
+/// The services and addresses that one workload has called, each with the day of the last call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Called {
     pub workload: WorkloadId,
     /// Services, by their KRIs without a section.
     pub services: BTreeMap<Kri, Day>,
-    /// Cluster IPs at which the mesh has no service. Calls to them then need no control plane either.
+    /// Called cluster IPs that belong to no mesh service. They are remembered so that later calls
+    /// need not wait for the control plane.
     pub addresses: BTreeMap<Ipv4Addr, Day>,
 }
 
@@ -94,7 +98,7 @@ impl Called {
             .any(|day| is_expired(*day, today))
     }
 
-    /// Returns the spec of its Config.
+    /// Returns the spec of the Config that stores these calls.
     pub fn spec(&self) -> Value {
         let stored = Stored {
             workload: self.workload.clone(),
@@ -104,7 +108,7 @@ impl Called {
         json!({"config": json!(stored).to_string()})
     }
 
-    /// Reads a Config. `None` if it is damaged: the workload's calls are then learned again.
+    /// Parses a Config. Returns `None` if it is damaged. The workload's calls are then learned again.
     fn read(config: &Resource) -> Option<Self> {
         let stored: Stored = serde_json::from_str(&config.spec::<Config>().ok()?.config).ok()?;
         let services = stored.services.into_iter().filter_map(|(kri, day)| Some((kri.parse().ok()?, day)));
@@ -147,7 +151,8 @@ impl Memory {
         self.0.values().map(Arc::as_ref)
     }
 
-    /// Reads the Configs with the `touched` names again, or all if that is `None`. A newer day alone is no change for proxies.
+    /// Reloads the Configs named in `touched`, or all Configs if `touched` is `None`. If only the
+    /// day of a call changed, no change is recorded for proxies.
     pub(crate) fn follow(&mut self, view: &View, touched: Option<Vec<Arc<str>>>, changes: &mut BTreeMap<Arc<str>, Changes>) {
         let all = || {
             let stored = view.list(Kind::Config).map(|config| config.name().into());

@@ -1,13 +1,16 @@
-//! The differences between two versions of a mesh, by the topics that configurations and derived resources depend on. The cost of a change then
-//! depends on what it touches, not on the size of the zone.
-//! Invariant: a proxy that read none of the topics of a change would be built the same again (property test in `tests/it/build_worlds.rs`).
+//! Describes the differences between two versions of a mesh as a set of topics. Only the
+//! configurations and derived resources that depend on a changed topic are rebuilt, so the cost
+//! does not grow with the zone.
+//!
+//! Invariant: if a proxy's build read no changed topic, a rebuild would give the same result
+//! (property test in `tests/it/build_worlds.rs`).
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 /// A part of a mesh that a proxy's configuration can depend on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Topic {
-    /// What all proxies of the mesh depend on: identities, trust, addresses of ingresses, policies for everybody.
+    /// The data that all proxies of the mesh depend on: identities, trust, ingress addresses and mesh-wide policies.
     Everything,
     /// Policies that apply to the proxies of one workload.
     Policies(Arc<str>),
@@ -21,9 +24,9 @@ pub enum Topic {
     AnyEndpoint,
     /// This zone's egresses.
     Egresses,
-    /// Which ingresses of this other zone answer.
+    /// The reachability of the ingresses of the named zone.
     Ingresses(Arc<str>),
-    /// The tokens with which egresses call functions.
+    /// The ID tokens that egresses use to call cloud functions.
     IdTokens,
     /// Which destination has this address.
     Address(Ipv4Addr),
@@ -41,9 +44,9 @@ pub enum Topic {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub topics: BTreeSet<Topic>,
-    /// Names of this zone's services whose proxies or resources differ: they may have to be derived again.
+    /// Names of this zone's services whose proxies or resources changed. These services may have to be derived again.
     pub services: BTreeSet<Arc<str>>,
-    /// Some identity, its authority or a trust differs.
+    /// Whether a MeshIdentity, its CA or a MeshTrust changed.
     pub identities: bool,
 }
 

@@ -1,7 +1,8 @@
-//! Chooses the services of a sidecar that gets them on demand: the services that it has requested, that its workload has called, or whose
-//! permissions name it.
+//! Chooses the services for a sidecar in on-demand mode. The sidecar gets a service if it requested
+//! it, if its workload called it before, or if the service's permissions name the sidecar.
 //!
-//! Invariant: a running Envoy loses no service that exists. It asks only once for an address, so its next call would wait in vain. Source: Envoy,
+//! Invariant: an existing service is never removed from a running Envoy. Envoy requests each
+//! address only once, so its next call would wait for an answer that never comes. Source: Envoy,
 //! `addSubscription` in `source/common/upstream/od_cds_api_impl.cc`.
 
 use std::{
@@ -22,26 +23,28 @@ use crate::{
 /// The addresses that one running Envoy has requested, and the services that it has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
-    /// The addresses for which a connection has waited.
+    /// The addresses that Envoy has requested because a connection to them was waiting.
     pub asked: BTreeSet<Ipv4Addr>,
-    /// The addresses whose connections may go on, because Envoy has their listeners or they have no service.
+    /// The addresses whose waiting connections may continue, because Envoy has received their
+    /// listeners or no service has the address.
     pub released: BTreeSet<Ipv4Addr>,
     /// The services that Envoy has, by their KRIs without a section.
     pub kept: BTreeSet<Kri>,
     /// Whether the Envoy has requested too many addresses without a service. From then on, only connections to the exact addresses of services wait.
     pub scans: bool,
-    /// Whether the Envoy once got all services that it may call. It then keeps them all.
+    /// Whether the Envoy has ever received all services that it may call. If so, it keeps all of them.
     pub has_all: bool,
 }
 
 /// The services that a sidecar gets on demand.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chosen {
-    /// By KRI without a section. All of them exist.
+    /// The chosen services, by KRI without a section. Only services that exist are listed.
     pub services: BTreeMap<Kri, ChosenService>,
     /// Addresses that are known to have no service, so that connections to them need not wait.
     pub vacant: BTreeSet<Ipv4Addr>,
-    /// The Pod addresses among the services. A Pod has other ports too, and calls to those must not need the control plane.
+    /// The addresses of the chosen services that are single Pods. Calls to other ports of such a
+    /// Pod must not need the control plane.
     pub pods: BTreeSet<Ipv4Addr>,
 }
 

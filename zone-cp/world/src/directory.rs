@@ -48,10 +48,12 @@ pub const VIRTUAL: [Ipv4Addr; 3] = [
 ];
 /// Length of the prefixes in [`VIRTUAL`].
 pub const VIRTUAL_BITS: u32 = 8;
-/// Number of addresses at each end of a range that are never assigned. Programs connect to one of them to test whether they are redirected.
+/// Number of addresses at each end of a range that are never assigned. Programs connect to such an
+/// address to test whether their traffic is redirected.
 const MARGIN: u32 = 256;
 const USABLE: u32 = (1 << 24) - 2 * MARGIN;
-/// The end of the default hostnames. A sidecar asks the zone for such a name, and never a nameserver.
+/// The suffix of the default hostnames. A sidecar resolves these names through the zone control
+/// plane, never through a nameserver.
 const DOMAIN: &str = ".mesh.local";
 /// Value of `kuma.io/managed-by` on the generators of [`hostname_generator::built_in`].
 pub(crate) const BUILT_IN: &str = "built-in";
@@ -87,7 +89,7 @@ struct Claim {
     created: Timestamp,
     name: Arc<str>,
     kind: Kind,
-    /// The destination's display name. It follows from its name.
+    /// The destination's display name. It is derived from `name`.
     display_name: Arc<str>,
     kri: Arc<Kri>,
 }
@@ -111,14 +113,15 @@ pub struct Directory {
     pods: RedBlackTreeSetSync<Ipv4Addr>,
     /// The hostnames outside of [`DOMAIN`].
     custom: RedBlackTreeSetSync<Arc<str>>,
-    /// The number of changes of destinations with such hostnames.
+    /// Counts the changes of destinations that have a hostname outside of [`DOMAIN`].
     pub(crate) custom_changes: u64,
     /// All records, built on first use.
     all: Arc<OnceLock<Arc<Records>>>,
 }
 
 impl Directory {
-    /// The directory of these destinations, oldest first. Services that have an address keep it.
+    /// Builds a new directory from `destinations`, which must be sorted oldest first. A service
+    /// that already has an address keeps it.
     pub fn next<'a>(&self, zone: &str, generators: Generators, destinations: impl Iterator<Item = &'a Destination>) -> Self {
         let mut next = Self {
             zone: zone.into(),
@@ -222,7 +225,7 @@ impl Directory {
         }
     }
 
-    /// The virtual IP of a destination; the KRI's section is not looked at.
+    /// Returns the virtual IP of a destination. The section of the KRI is ignored.
     pub fn address(&self, kri: &Kri) -> Option<Ipv4Addr> {
         if kri.section.is_empty() {
             return self.addresses.get(kri).copied();
@@ -245,7 +248,7 @@ impl Directory {
         self.taken.keys().copied()
     }
 
-    /// Returns the address of a hostname in lower case.
+    /// Returns the address of a hostname. The hostname must be in lower case.
     pub fn resolve(&self, hostname: &str) -> Option<Ipv4Addr> {
         self.address(&self.owner(hostname)?.kri)
     }
@@ -283,8 +286,9 @@ impl Directory {
         self.records(self.hostnames(destinations).iter(), false)
     }
 
-    /// Returns the records for a resolver that asks the zone for further names. It cannot tell custom names from those of the internet, so it gets
-    /// all of these.
+    /// Returns a partial DNS table, for a resolver that asks the zone about unknown mesh names. The
+    /// table includes all custom hostnames, because the resolver cannot tell them from internet
+    /// names.
     pub fn partial_records<'a>(&self, destinations: impl Iterator<Item = &'a Destination>) -> Records {
         let mut hostnames = self.hostnames(destinations);
         hostnames.extend(self.custom.iter().cloned());
@@ -306,7 +310,8 @@ impl Directory {
     }
 }
 
-/// Returns the cluster IP of a Service in this zone's Kubernetes cluster. Applications call that address anyway.
+/// Returns the cluster IP of a Service in this zone's Kubernetes cluster. It is used as the virtual
+/// IP, because applications already call that address.
 fn of_cluster(resource: &Resource) -> Option<Ipv4Addr> {
     let is_ours = resource.label(labels::MANAGED_BY) == Some(OF_CLUSTER) && is_local(resource);
     let status: MeshServiceStatus = resource.status().ok().filter(|_| is_ours)?;

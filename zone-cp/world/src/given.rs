@@ -38,13 +38,15 @@ impl fmt::Display for Source {
 /// The content of each file or variable, or why it cannot be read.
 pub type Given = BTreeMap<Source, Result<Arc<[u8]>, String>>;
 
-/// JSON Web Key Sets, and discovery documents of issuers, by address.
+/// JSON Web Key Sets and issuers' discovery documents, by URL.
 pub type KeySets = BTreeMap<String, Arc<str>>;
 
-/// By MeshExternalService, the token for a function of Google Cloud Run, or why there is none. A service is absent until Google was asked.
+/// The ID token of each MeshExternalService that is a Google Cloud Run function, or the error. A
+/// service has no entry until its token was requested.
 pub type IdTokens = BTreeMap<ResourceKey, Result<SecretText, String>>;
 
-/// A key or a token. It is not printed, and it is serialised as its hash, so that the version of a configuration changes with it.
+/// A secret key or token. `Debug` hides the value. It is serialised as a hash, so that a new value
+/// changes the version of a configuration.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretText(Arc<str>);
 

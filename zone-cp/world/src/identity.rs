@@ -52,7 +52,8 @@ pub fn spiffe_id(identity: &Parsed<MeshIdentity>, zone: &str, dataplane: &Parsed
     })
 }
 
-/// Whether the path names the workload, so that the proxy's token must be bound to one (Kuma: `pkg/xds/auth/universal/authenticator.go`).
+/// Whether the SPIFFE ID path contains the workload. If so, the proxy's token must be bound to a
+/// workload (Kuma: `pkg/xds/auth/universal/authenticator.go`).
 pub fn uses_workload(identity: &MeshIdentity) -> bool {
     path_template(identity).is_none_or(|path| path.contains(".Workload"))
 }
@@ -64,7 +65,8 @@ pub fn ca_secret_names(identity: &Parsed<MeshIdentity>) -> (String, String) {
     (format!("{name}-root-ca"), format!("{name}-private-key"))
 }
 
-/// The Secret with the CA that Vault or cert-manager has signed. It holds certificates and key, so that both change in one step.
+/// Returns the key of the Secret with the CA that Vault or cert-manager signed. One Secret holds
+/// the certificates and the private key, so that they change atomically.
 pub fn signed_ca_secret(identity: &Parsed<MeshIdentity>) -> Option<ResourceKey> {
     let name = format!("{}-signed-ca", identity.resource.display_name());
     ResourceKey::new(Kind::Secret, identity.resource.mesh(), &name).ok()

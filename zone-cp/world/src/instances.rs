@@ -1,4 +1,5 @@
-//! The ids by which callers in other zones choose an instance of a service behind this zone's ingress ([`ursa_model::instances`]).
+//! Assigns IDs to the instances of a service. Callers in other zones use an ID to choose an
+//! instance behind this zone's ingress ([`ursa_model::instances`]).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,10 +8,12 @@ use ursa_policy::Parsed;
 
 use crate::world::MeshWorld;
 
-/// Attempts to find a free id for an instance. They can all fail only in a service with tens of thousands of instances.
+/// Maximum number of attempts to find a free ID for an instance. All attempts can fail only in a
+/// service with tens of thousands of instances.
 const ATTEMPTS: u8 = 16;
 
-/// Gives each item a different id. An item keeps its id while others come and go, unless their first choices are the same.
+/// Gives each item a unique ID. Adding or removing other items does not change an item's ID, unless
+/// their preferred IDs collide.
 fn assign<'a, T>(named: impl Iterator<Item = (&'a str, T)>) -> BTreeMap<String, T> {
     let mut ids = BTreeMap::new();
     for (name, item) in named {
@@ -27,7 +30,8 @@ pub fn by_id<'a>(mesh: &'a MeshWorld, service: &str) -> BTreeMap<String, &'a Arc
     assign(proxies.map(|proxy| (proxy.resource.name(), proxy)))
 }
 
-/// The labels that list the ready instances of a service of this zone. A service with a single one needs none.
+/// Returns the labels that list the ready instances of a local service. A service with only one
+/// ready instance gets no labels.
 pub fn labels(mesh: &MeshWorld, service: &str) -> Labels {
     let is_ready = |proxy: &Parsed<Dataplane>| proxy.spec.networking.inbound.iter().any(|inbound| inbound.is_ready());
     let ready = by_id(mesh, service).into_iter().filter(|(_, proxy)| is_ready(proxy));

@@ -10,16 +10,22 @@
 //! For Kuma's components, the phase is also stored in Kuma's fields. A starting proxy has `NotReady` inbounds. A draining proxy has `NotReady`
 //! inbounds with `health.ready: false`, and `NotReady` zone listeners.
 //!
-//! Invariants: what the user marked as not ready stays so in every phase, and is never read as a phase. What a phase marked as not ready becomes
-//! ready after it. A proxy that sends its Dataplane supplies the original state. For a manually created Dataplane the state is inferred from the
-//! fields, so only its inbounds are marked. An inbound that was `NotReady` with `health.ready: false` is only `NotReady` afterwards.
+//! Invariants:
+//!
+//! - An inbound that the user marked as not ready stays so in every phase, and is never mistaken
+//!   for a phase.
+//! - An inbound that a phase marked as not ready becomes ready when the phase ends.
+//!
+//! If the proxy sends its own Dataplane, the original state is restored from that. For a manually
+//! created Dataplane it is inferred from the fields, so only the inbounds are marked. An inbound
+//! that was `NotReady` with `health.ready: false` is only `NotReady` afterwards.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use ursa_model::{Kind, Labels, Resource};
 use ursa_state::{Expect, Op, Put};
 
-/// `starting`, `draining`, or `draining.<run>`; a Dataplane without it serves.
+/// Label that stores the phase: `starting`, `draining` or `draining.<run>`. A Dataplane without this label is serving.
 pub const LABEL: &str = "ursa.io/phase";
 /// Value of the label [`LIFECYCLE`]: the proxy registered the Dataplane, which is deleted when its lease expires.
 pub const BY_PROXY: &str = "proxy";
@@ -67,7 +73,8 @@ impl Phase {
                     inbound.insert("state".into(), "NotReady".into());
                     inbound.insert("health".into(), json!({"ready": false}));
                 }
-                // Removing this field keeps the meaning, and distinguishes the inbound from one that a drain marked.
+                // Remove `health`, so that the inbound is not mistaken for one that a drain marked.
+                // The inbound stays not ready.
                 (Self::Draining, "NotReady") if is_off => {
                     inbound.remove("health");
                 }
@@ -115,7 +122,7 @@ pub fn reset(stored: &Value) -> Value {
     canonical(out)
 }
 
-/// Whether this run is the one that asked to drain.
+/// Whether the proxy process with the ID `run` requested the drain.
 pub fn is_drained_by(stored: &Resource, run: &str) -> bool {
     stored
         .label(LABEL)
@@ -127,18 +134,18 @@ pub fn is_by_proxy(stored: &Resource) -> bool {
     stored.label(LIFECYCLE) == Some(BY_PROXY)
 }
 
-/// The labels that listeners and endpoints show.
+/// Returns the labels to put on listeners and endpoints: all except the phase label.
 pub fn shown(stored: &Resource) -> Labels {
     without(&stored.labels)
 }
 
-/// The labels without that of the phase.
+/// Returns a copy of the labels without the phase label.
 pub fn without(labels: &Labels) -> Labels {
     let others = labels.iter().filter(|(key, _)| *key != LABEL);
     others.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// The op that takes a stored Dataplane into a phase, with this spec.
+/// Returns the store operation that sets the phase and spec of a stored Dataplane.
 pub fn mark(stored: &Resource, phase: Phase, run: Option<&str>, spec: Value) -> Op {
     Op::Put(Put {
         key: stored.key.clone(),
@@ -222,7 +229,7 @@ mod tests {
 
     const BROUGHT: [(&str, &str); 1] = [(LIFECYCLE, BY_PROXY)];
 
-    /// Everything that an operator may write about readiness.
+    /// Returns a spec with every combination of readiness fields that an operator can write.
     fn any_readiness() -> Value {
         let mut inbound = vec![json!({"port": 8080, "name": "http"})];
         let (states, healths) = (

@@ -8,7 +8,7 @@ use serde_json::Value;
 /// Key of the node metadata that access logs read: mesh, zone, address, and the KRIs of the Dataplane and Workload.
 pub const PROXY: &str = "ursa.io/proxy";
 
-/// A proxy: Envoy's `Node.id` is `<mesh>.<name>`, split at the first dot.
+/// The ID of a proxy. It is parsed from Envoy's `Node.id`, `<mesh>.<name>`, which is split at the first dot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProxyId {
     pub mesh: Arc<str>,
@@ -42,14 +42,14 @@ pub struct IssuedSvid {
     /// Name of the secret in SDS: the KRI of the MeshIdentity.
     pub secret_name: String,
     pub spiffe_id: String,
-    /// Leaf first, PEM.
+    /// The certificate chain in PEM, with the leaf first.
     pub chain_pem: String,
     pub key_pem: String,
-    /// Serial number in hexadecimal: tells certificates apart without looking at keys.
+    /// The serial number in hexadecimal. Use it to compare certificates without reading their keys.
     pub serial: String,
     /// Fingerprint of the issuing CA.
     pub ca: ursa_pki::trust::Fingerprint,
-    /// Seconds since the Unix epoch.
+    /// The start of the validity period, in seconds since the Unix epoch.
     pub not_before: i64,
     pub not_after: i64,
 }
@@ -101,7 +101,7 @@ impl fmt::Display for ProxyProcess {
 /// Files that an Envoy shares with its sidecar process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Files {
-    /// The folder of their sockets.
+    /// The directory for the Unix sockets of Envoy and the sidecar.
     pub workdir: String,
     /// Certificate and key of the listener for Prometheus.
     pub metrics_certificate: Option<(String, String)>,
@@ -111,9 +111,9 @@ pub struct Files {
 #[derive(Clone, Debug, Default)]
 pub struct NewStream {
     pub peer: ProxyProcess,
-    /// What a zone ingress advertises.
+    /// The public address, if the proxy is a zone ingress.
     pub advertised: Option<Advertised>,
-    /// The workload that the proxy's token is bound to; `None` for a token that fits any.
+    /// The workload that the proxy's token is bound to. `None` if the token is valid for any workload.
     pub workload: Option<Arc<str>>,
     /// Envoy already has a configuration from an earlier stream.
     pub warm: bool,
@@ -128,7 +128,8 @@ pub struct NewStream {
     pub binds_outbounds: bool,
     /// Whether the proxy's listeners get socket options. Envoy refuses to change those of a running listener, so this is decided when Envoy starts.
     pub has_socket_options: bool,
-    /// Whether the sidecar reads the counters of outcomes, and this zone counts calls. Other proxies keep their listeners as they are.
+    /// Whether Envoy should count the outcomes of calls. This is true only if the sidecar reads
+    /// those counters and this zone counts calls, so the listeners of other proxies do not change.
     pub counts_outcomes: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     pub delays_tcp_routes: bool,
@@ -147,7 +148,8 @@ pub struct Stream {
 /// The streams of all connected proxies. A copy is cheap.
 pub type Streams = Arc<RedBlackTreeMapSync<ProxyId, Stream>>;
 
-/// The spec of a Dataplane as its proxy sent it. It is kept as text, which takes a tenth of the memory, and is read once or twice in a proxy's life.
+/// The spec of a Dataplane as its proxy sent it. It is stored as text, because that takes a tenth
+/// of the memory and the spec is rarely read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GivenSpec(Arc<str>);
 

@@ -5,7 +5,8 @@ use ursa_model::{Resource, labels};
 
 use crate::changes::{Changes, Topic};
 
-/// The topics that a build read. It starts with those that every proxy depends on.
+/// The topics that one build of a proxy's configuration read. The set always includes the topics
+/// that every proxy depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reads(BTreeSet<Topic>);
 
@@ -48,7 +49,8 @@ impl Reads {
         }
     }
 
-    /// Records a lookup of destinations by this display name. `None`: a lookup by other labels.
+    /// Records a lookup of destinations by display name. Pass `None` for a lookup by other labels,
+    /// which depends on all destinations.
     pub fn looked_for(&mut self, name: Option<&str>) {
         if !self.0.contains(&Topic::AnyDestination) {
             self.0

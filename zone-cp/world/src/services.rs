@@ -10,10 +10,10 @@ use ursa_model::{
 };
 use ursa_policy::{Destination, Parsed};
 
-/// Label of a Service in a cluster. Its value is the Deployment that a request starts.
+/// Label on a Kubernetes Service. It names the Deployment to scale up from zero when a request arrives.
 const SCALE_FROM_ZERO: &str = "ursa.io/scale-from-zero";
 
-/// The Deployment that a request starts while this service of this zone's cluster has no ready Pod.
+/// Returns the Deployment to scale up when a request arrives and this local Kubernetes service has no ready Pod.
 pub fn scaled_deployment(service: &Resource) -> Option<&str> {
     let is_of_cluster = || is_local(service) && service.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER);
     service.label(SCALE_FROM_ZERO).filter(|name| !name.is_empty() && is_of_cluster())
@@ -39,8 +39,8 @@ pub fn selects(service: &MeshService, dataplane: &Parsed<Dataplane>) -> bool {
     wanted.is_some_and(|wanted| !wanted.is_empty() && dataplane.resource.matches_labels(wanted))
 }
 
-/// Whether a service's proxies accept TLS. Those of another zone always do, because its ingress routes only by SNI. Those of this zone do once all of
-/// them have an identity.
+/// Whether a service's proxies accept TLS. A service in another zone always does, because that
+/// zone's ingress routes only by SNI. A local service does when all its proxies have an identity.
 pub fn takes_tls(service: &Parsed<MeshService>) -> bool {
     let is_ready = || {
         let status = service.resource.status::<MeshServiceStatus>();

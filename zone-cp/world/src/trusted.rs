@@ -6,11 +6,11 @@ use ursa_model::kind::mesh_trust::MeshTrust;
 use ursa_pki::{Bundle, trust};
 use ursa_policy::Parsed;
 
-/// The certificate authorities of a mesh. Invalid certificates are left out here, once for all proxies, because Envoy rejects a whole bundle for
-/// one bad entry.
+/// The CAs that a mesh trusts. Invalid certificates are filtered out here, because Envoy rejects a
+/// whole bundle if one entry is bad.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Trusted {
-    /// PEM by trust domain, never empty.
+    /// The PEM bundle of each trust domain. No bundle is empty.
     pub domains: BTreeMap<String, String>,
     /// The parsed certificates by trust domain.
     pub bundles: BTreeMap<String, Bundle>,

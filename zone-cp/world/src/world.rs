@@ -1,5 +1,6 @@
-//! `World`: the immutable picture of everything that proxies' configuration depends on, at one revision of the zone.
-//! Made from a [`View`] by [`World::next`], which looks only at what changed. No clock, no I/O.
+//! Defines `World`, an immutable snapshot of everything that proxy configuration depends on, at one
+//! revision of the zone. [`World::next`] builds it from a [`View`] and reads only what changed. It
+//! uses no clock and no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -49,8 +50,8 @@ pub use stamps::{Stamp, Stamps};
 /// The inputs of a world other than the store.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
-    /// The streams whose certificates have been issued, if an identity selects their proxy. A stream that is missing here must not be configured
-    /// from this world: without its certificate, the proxy would be told to close its inbounds.
+    /// The streams for which certificate issuance has run. Do not configure any other stream from
+    /// this world: its proxy may have no certificate yet, and would be told to close its inbounds.
     pub seen: Streams,
     /// The resolved IP addresses of the DNS names that proxies and ingresses use as addresses.
     pub names: Arc<Names>,
@@ -62,7 +63,7 @@ pub struct Inputs {
     /// Keys of the issuers that MeshJWT policies name.
     pub key_sets: Arc<KeySets>,
     pub id_tokens: Arc<IdTokens>,
-    /// By MeshIdentity, why Vault or cert-manager has not signed a new CA.
+    /// For each MeshIdentity, the reason why Vault or cert-manager has not signed a new CA.
     pub unsigned: BTreeMap<ResourceKey, String>,
 }
 
@@ -73,11 +74,11 @@ pub struct World {
     /// Sequence number of this world in this process. Several worlds may share a revision, because not all inputs are stored.
     pub number: u64,
     pub zone_revision: u64,
-    /// The store's history. Revisions are comparable only within one history.
+    /// The ID of the store's history. Revisions can be compared only within one history.
     pub history: HistoryId,
     pub global: Option<GlobalRevision>,
     pub meshes: BTreeMap<Arc<str>, Arc<MeshWorld>>,
-    /// What differs from the world before, by mesh.
+    /// The changes since the previous world, by mesh.
     pub changes: BTreeMap<Arc<str>, Changes>,
     pub svids: Arc<Svids>,
     pub inputs: Inputs,
@@ -119,7 +120,7 @@ impl World {
             let name: Arc<str> = mesh.name().into();
             let old = self.meshes.get(&name);
             let of_mesh = touched.as_ref().map(|touched| touched.get(mesh.name()).unwrap_or(&NOTHING));
-            // A newer global may know more values.
+            // An unknown value is not fatal, because a newer global control plane may have written it.
             let offline = OfflineZones::of(&mesh.labels).unwrap_or_else(|why| {
                 problems.push(format!(
                     "{}: the label {OFFLINE_ZONES} {why}; deprioritize applies until then",
@@ -175,7 +176,8 @@ impl World {
         }
     }
 
-    /// Returns what changed since this world, by mesh and kind. `None`: the changes are unknown, or this is the first world.
+    /// Returns the resources that changed since this world, by mesh and kind. Returns `None` if the
+    /// changes are unknown or this is the first world.
     fn touched(&self, view: &View) -> Option<BTreeMap<String, Touched>> {
         if self.zone_revision == 0 || self.history != view.history_id() || view.revision() < self.zone_revision {
             return None;
@@ -202,8 +204,10 @@ impl World {
         self.stream(proxy).is_some_and(|known| known.number >= stream)
     }
 
-    /// Whether the proxy's token allows it a certificate of this identity. If the SPIFFE ID contains the workload, the token must be bound to that
-    /// workload. Tokens are checked when a stream begins, but identities and labels may change later. A proxy that is not connected passes.
+    /// Whether the proxy's token allows it a certificate of this identity. If the SPIFFE ID
+    /// contains the workload, the token must be bound to that workload. Tokens are checked when a
+    /// stream begins, but identities and labels may change later. Returns `true` for a proxy that
+    /// is not connected.
     pub fn is_bound(&self, identity: &MeshIdentity, dataplane: &Resource) -> bool {
         let proxy = ProxyId::new(dataplane.mesh(), dataplane.name());
         match self.stream(&proxy) {
@@ -242,8 +246,9 @@ impl World {
     }
 }
 
-/// Returns the zone's HostnameGenerators, its own and the global's. A control plane that was set up without generators has none stored. The default
-/// ones then apply, until one with such a name exists.
+/// Returns the HostnameGenerators of this zone and of the global control plane. The default
+/// generators are added if none with a default name is stored, as on a control plane that was set
+/// up without them.
 fn generators(view: &View, problems: &mut Vec<String>) -> Generators {
     let read = |resource: &Arc<Resource>| {
         let generator = Parsed::parse(resource.clone());

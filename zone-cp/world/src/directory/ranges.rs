@@ -1,12 +1,16 @@
-//! The address ranges of a Kubernetes cluster in which a sidecar's first connection waits for the zone.
+//! Computes the address ranges of a Kubernetes cluster for on-demand mode. A sidecar's first
+//! connection to an address in these ranges waits for the control plane.
 //!
-//! Every sidecar gets them, so they should be few and seldom change. But no call to the internet or to a Pod outside of the mesh may wait.
+//! Every sidecar gets the ranges, so they should be few and rarely change. They must not include
+//! internet addresses or Pods outside of the mesh.
 
 use std::net::Ipv4Addr;
 
 use super::{Directory, is_virtual};
 
-/// Most cluster IPs that are listed one by one. With more, Services outside of the mesh wait once too, and a new Service wakes no sidecar.
+/// Maximum number of cluster IPs that are listed individually. Above it, ranges are used. A new
+/// Service in a range then causes no sidecar update, but the first call to a non-mesh Service in a
+/// range also waits.
 const MAX_LISTED: usize = 256;
 /// The prefix length of the widest range of cluster IPs. Source: Kubernetes, `--service-cluster-ip-range`, which takes at most 20 bits for hosts.
 const WIDEST: u32 = 12;
@@ -24,7 +28,8 @@ impl Directory {
     }
 }
 
-/// Covers sorted cluster IPs. Each range is the smallest that holds its addresses, so it lies within the cluster's range for Services.
+/// Returns CIDR ranges that cover the sorted cluster IPs. Each range is as small as possible, so it
+/// lies within the cluster's Service range.
 fn cover(addresses: &[Ipv4Addr]) -> Vec<Range> {
     let common_bits = |a: &Ipv4Addr, b: &Ipv4Addr| (a.to_bits() ^ b.to_bits()).leading_zeros();
     let groups = addresses.chunk_by(|a, b| addresses.len() > MAX_LISTED && common_bits(a, b) >= WIDEST);

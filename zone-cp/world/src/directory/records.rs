@@ -1,4 +1,4 @@
-//! A table of hostnames and their addresses, as the resolver beside a proxy takes it.
+//! The table of hostnames and addresses that is sent to a sidecar's DNS resolver.
 
 use std::{net::Ipv4Addr, sync::Arc};
 
@@ -13,9 +13,9 @@ const TTL: u32 = 30;
 pub struct Records {
     /// Hash of the content.
     pub version: Arc<str>,
-    /// Sorted by hostname, each once.
+    /// The records, sorted by hostname and without duplicates.
     pub all: Vec<(Arc<str>, Ipv4Addr)>,
-    /// The mesh has further names below `mesh.local`, for which the resolver asks the zone.
+    /// Whether the mesh has more names under `mesh.local`. The resolver asks the zone control plane for those.
     pub is_partial: bool,
 }
 
@@ -46,7 +46,7 @@ impl Records {
         Self::new(self.all.iter().filter(is_there).cloned(), self.is_partial)
     }
 
-    /// Kuma's form, with the version. Source: Kuma, `pkg/dns/dpapi`.
+    /// Returns the table in Kuma's JSON format, plus the version. Source: Kuma, `pkg/dns/dpapi`.
     pub fn json(&self) -> Value {
         let records = self.all.iter().map(|(name, address)| json!({"name": name, "ips": [address]}));
         let mut table = json!({"version": self.version, "ttl": TTL, "records": records.collect::<Vec<_>>()});

@@ -7,10 +7,11 @@ use ursa_policy::{Destination, Destinations};
 use super::{BUILT_IN, Directory};
 
 impl Directory {
-    /// Status of a destination: what is stored, with its virtual IP, its hostnames, why a generator gives it none, and the services behind it.
+    /// Returns the stored status of a destination, extended by its virtual IP, hostnames, hostname
+    /// generator errors and member services.
     pub fn status(&self, resource: &Resource, destinations: &Destinations) -> Option<Value> {
         let address = self.address(&Kri::of(resource)?)?;
-        // Go writes nested structs even if they are empty.
+        // Include the empty objects, because Kuma's Go code writes nested structs even if they are empty.
         let mut status = resource.status.clone().unwrap_or_else(|| match resource.kind() {
             Kind::MeshService => json!({"tls": {}, "dataplaneProxies": {}}),
             _ => json!({}),
@@ -48,7 +49,8 @@ impl Directory {
                     other.map(|owner| ("Collision", format!("Hostname collision with {}: {}", owner.kind, owner.name)))
                 }
             };
-            // `addresses` and `hostnameGenerators` refer to generators that a client can read.
+            // List built-in generators separately. `addresses` and `hostnameGenerators` may refer
+            // only to generators that a client can read from the API.
             if source.label(labels::MANAGED_BY) == Some(BUILT_IN) {
                 built_in.extend(hostname.ok().filter(|_| refused.is_none()).map(Value::from));
                 continue;

@@ -69,7 +69,7 @@ fn an_address_stays_while_its_service_does() {
     assert_eq!(first >> 24, 241);
     let section = kri(&older).with_section("http");
     assert_eq!(directory.address(&section).map(u32::from), Some(first));
-    // The other one goes, the generators change, and a third comes.
+    // The younger service keeps its address when the older one is deleted and the generators change.
     directory.change(Some(&older), None);
     directory.release(&kri(&older));
     directory = directory.next("east", ordered(Vec::new()), std::iter::empty());

@@ -54,7 +54,8 @@ impl Fields {
     }
 }
 
-/// `aws iam create-access-key` and `aws sts assume-role` put the fields into an object.
+/// Extracts the fields from JSON. The output of `aws iam create-access-key` and
+/// `aws sts assume-role` has them in a nested object.
 fn of_json(json: &Value) -> Vec<(String, String)> {
     let fields = json.get("AccessKey").or(json.get("Credentials")).unwrap_or(json);
     let fields = fields.as_object().into_iter().flatten();
@@ -63,7 +64,7 @@ fn of_json(json: &Value) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Lines of `name = value`. Of several profiles, `[default]` counts.
+/// Parses lines of `name = value`. If the file has several profiles, `[default]` is used.
 fn of_lines(text: &str) -> Vec<(String, String)> {
     let mut profiles: BTreeMap<&str, Vec<(String, String)>> = BTreeMap::new();
     let mut profile = "default";
@@ -118,7 +119,7 @@ fn google(fields: &Fields) -> Option<Credentials> {
 }
 
 fn azure(fields: &Fields) -> Option<Credentials> {
-    // The tenant becomes a part of a path.
+    // Restrict the characters of the tenant, because it becomes part of a URL path.
     let is_name = |tenant: &&str| {
         tenant
             .bytes()

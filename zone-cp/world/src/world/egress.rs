@@ -28,9 +28,9 @@ const POD_LABELS: [(&str, &str); 2] = [
 /// This zone's egress proxies and their SPIFFE IDs.
 #[derive(Clone, Debug, Default)]
 pub struct Egresses {
-    /// Sorted by name.
+    /// The egress proxies, sorted by name.
     pub proxies: Vec<Arc<Parsed<Dataplane>>>,
-    /// The SPIFFE IDs that the egresses may have, sorted. A sidecar accepts no other.
+    /// The SPIFFE IDs that the egresses may have, sorted. Sidecars reject an egress with any other ID.
     pub spiffe_ids: Vec<String>,
 }
 
@@ -55,8 +55,9 @@ impl Egresses {
         })
     }
 
-    /// Returns the labels from which other zones compute the SPIFFE IDs of the serving egresses. There are none if the names do not fit. Of Pods, only
-    /// the namespace and ServiceAccount of the first one are published.
+    /// Returns the labels from which other zones compute the SPIFFE IDs of the serving egresses.
+    /// Returns no labels if the workload names do not fit into a label value. On Kubernetes, only
+    /// the first Pod's namespace and ServiceAccount are published.
     pub fn labels(&self) -> Labels {
         let serving = self.proxies.iter().filter(|proxy| Phase::of(&proxy.resource) == Phase::Serving);
         let all: BTreeSet<&str> = serving.clone().filter_map(|proxy| proxy.resource.label(labels::WORKLOAD)).collect();
@@ -95,11 +96,11 @@ pub fn egress_zone<'a>(mesh: &MeshWorld, service: &'a Parsed<MeshExternalService
     service.resource.label(EGRESS_ZONE).filter(|zone| **zone != *mesh.zone)
 }
 
-/// Returns the SPIFFE IDs of another zone's egresses. That zone publishes their workloads with its ingress addresses. The IDs follow from the mesh's
-/// identities, which are the same in all zones.
+/// Returns the SPIFFE IDs of another zone's egresses. They are computed from the workload names in
+/// that zone's MeshZoneAddresses and from the mesh's identities, which are the same in all zones.
 ///
 /// # Errors
-/// Why they cannot be called.
+/// Returns the reason why the egresses cannot be called.
 pub fn ids_of_other_zone(mesh: &MeshWorld, zone: &str) -> Result<Vec<String>, String> {
     let addresses: Vec<_> = mesh
         .addresses
@@ -135,7 +136,8 @@ pub fn ids_of_other_zone(mesh: &MeshWorld, zone: &str) -> Result<Vec<String>, St
     Ok(ids.into_iter().collect())
 }
 
-/// The ids that the mesh's identities give an egress of another zone, which `address` describes.
+/// Returns the SPIFFE IDs that the mesh's identities give an egress of another zone. `address` is
+/// that zone's MeshZoneAddress.
 fn ids_of(mesh: &MeshWorld, zone: &str, address: &Resource, workload: &str) -> Vec<String> {
     let Ok(key) = ResourceKey::new(Kind::Dataplane, &mesh.mesh, workload) else {
         return Vec::new();
@@ -164,7 +166,7 @@ fn ids_of(mesh: &MeshWorld, zone: &str, address: &Resource, workload: &str) -> V
         resource: Arc::new(resource),
         spec: Dataplane::default(),
     };
-    // A zone's own identity does not apply to the proxies of other zones.
+    // An identity that was created in one zone does not apply to the proxies of other zones.
     let of_zone = mesh
         .identities
         .iter()

@@ -21,17 +21,18 @@ const MAX_CLIENT_SECRET: usize = 1024;
 pub struct GatewaySecrets {
     certificates: BTreeMap<String, Certificate>,
     client_secrets: BTreeMap<String, Result<SecretText, String>>,
-    /// The CAs of providers, in PEM.
+    /// The CA certificates of OpenID Connect providers, in PEM.
     authorities: BTreeMap<String, Result<String, String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Certificate {
-    /// The Secret's content. Checking a key takes a millisecond, so the same content is not read again.
+    /// The Secret's raw content. It is kept to skip parsing when nothing changed, because checking
+    /// a key takes a millisecond.
     source: Result<SecretBytes, String>,
-    /// The last content that could be used, as long as the Secret exists.
+    /// The last valid certificate from this Secret. It is kept as long as the Secret exists.
     read: Result<ServerCertificate, String>,
-    /// Why the present content is not used, if `read` is an earlier one.
+    /// Why the Secret's current content was rejected. It is set when `read` holds an earlier certificate.
     refused: Option<String>,
     /// The first MeshGateway that names the Secret.
     gateway: ResourceKey,
@@ -97,7 +98,8 @@ impl GatewaySecrets {
         all.filter_map(|(name, known)| Some((name.as_str(), &known.gateway, known.read.as_ref().ok()?)))
     }
 
-    /// Why the present content of a Secret is not served, if [`Self::certificate`] returns an earlier one.
+    /// Returns why the current content of a Secret was rejected, if [`Self::certificate`] still
+    /// returns an earlier certificate.
     pub fn refused_renewal(&self, name: &str) -> Option<&str> {
         self.certificates.get(name)?.refused.as_deref()
     }

@@ -1,4 +1,4 @@
-//! Which identities are in force for a proxy.
+//! Decides which MeshIdentities apply to a proxy.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use super::MeshWorld;
 use crate::authority::{Authority, Failure, local_trust};
 
 impl MeshWorld {
-    /// All identities in force that select the proxy, the one that issues first: most labels, then the smallest name.
+    /// Returns the identities that are in force and select the proxy. The first one issues the
+    /// certificate. They are sorted by most selector labels, then by name.
     pub fn identities_of(&self, dataplane: &Parsed<Dataplane>) -> Vec<&Arc<Parsed<MeshIdentity>>> {
         let mut found = selecting(self.identities.iter(), dataplane);
         found.retain(|identity| self.why_not_in_force(identity).is_none());
@@ -30,8 +31,9 @@ impl MeshWorld {
         let Authority::Failed(failure) = self.authority(identity) else {
             return None;
         };
-        // The zone creates an identity's MeshTrust before the first certificate, and keeps it. If the operator creates it, the only evidence
-        // is the stored Secret of a signed CA.
+        // A local MeshTrust shows that the identity may have issued, because the zone creates it
+        // before the first certificate and keeps it. If the operator supplies the MeshTrust, the
+        // only evidence is the Secret of a signed CA.
         let was_never_signed = failure.reason == Failure::NOT_SIGNED;
         let may_have_issued = local_trust(&self.trusts, identity).is_some() || (identity.spec.needs_given_trust() && !was_never_signed);
         (!may_have_issued).then_some(failure)

@@ -31,7 +31,7 @@ impl fmt::Debug for Material {
     }
 }
 
-/// By service name, the material of each external service with TLS or a function, or why it cannot be read.
+/// The TLS material and credentials of each external service that needs them, or the read error, by service name.
 pub type Materials = BTreeMap<Arc<str>, Result<Material, String>>;
 
 pub(super) fn all(services: &ByName<MeshExternalService>, view: &View) -> Materials {

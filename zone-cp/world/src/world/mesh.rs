@@ -57,23 +57,24 @@ pub struct MeshWorld {
     pub egresses: Arc<Egresses>,
     /// The ingress addresses of all zones.
     pub addresses: List<MeshZoneAddress>,
-    /// An identity gets a new pointer when its CA changes, so that comparisons by pointer notice.
+    /// The mesh's identities. An identity gets a new `Arc` when its CA changes, so that pointer
+    /// comparisons detect the change.
     pub identities: List<MeshIdentity>,
     /// The state of each identity's CA in this zone.
     pub authorities: BTreeMap<ResourceKey, Known>,
     pub trusts: List<MeshTrust>,
-    /// Servers that logs and traces go to.
+    /// The OpenTelemetry collectors that receive logs and traces.
     pub collectors: List<MeshOpenTelemetryBackend>,
     pub policies: Policies,
-    /// An index of the services of all kinds. A service is replaced here only if something changed that proxies depend on.
+    /// An index of the services of all kinds. An entry is replaced only when the change matters to proxies.
     pub destinations: Destinations,
     /// An index of the proxies by workload (label `kuma.io/workload`).
     pub by_workload: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
     /// The proxies that each service selects.
     pub selection: Selection,
-    /// The address of each proxy that gives a hostname instead of an IP address, by the name of the proxy.
+    /// The hostname of each proxy whose address is not an IP address, by proxy name.
     pub hostnames: RedBlackTreeMapSync<String, String>,
-    /// The merged content of `trusts`.
+    /// The CA certificates of all `trusts`, merged by trust domain.
     pub trusted: Arc<Trusted>,
     /// The virtual IPs and hostnames of the destinations.
     pub directory: Directory,
@@ -81,12 +82,12 @@ pub struct MeshWorld {
     pub cluster_ranges: Arc<[Range]>,
     /// Whether sidecars get their destinations on demand.
     pub is_on_demand: bool,
-    /// Whether sidecars call only what is listed ([`ursa_model::kind::mesh::is_closed`]).
+    /// Whether sidecars may call only explicitly listed destinations ([`ursa_model::kind::mesh::is_closed`]).
     pub is_closed: bool,
     /// The callers that permissions name. Empty unless sidecars get their destinations on demand.
     pub permitted: Arc<Permitted>,
     pub generators: Generators,
-    /// IP addresses of names.
+    /// The resolved IP addresses of DNS names.
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<Silent>,
@@ -97,13 +98,14 @@ pub struct MeshWorld {
     pub key_sets: Arc<KeySets>,
     pub id_tokens: Arc<IdTokens>,
     pub gateway_secrets: Arc<GatewaySecrets>,
-    /// Rules of these policies and destinations, merged for all proxies.
+    /// A cache of merged policy rules, shared by all proxies.
     pub rules: Arc<SharedRules>,
-    /// A token whose pointer changes whenever anything changes that proxies depend on.
+    /// A change marker. Its pointer changes whenever anything changes that proxies depend on.
     pub as_of: Arc<()>,
-    /// Like `as_of`, but it ignores changes of this zone's proxies, and of policies, which are compared separately.
+    /// A change marker like `as_of`. It ignores changes of this zone's proxies and of policies,
+    /// which are compared separately.
     pub surroundings_as_of: Arc<()>,
-    /// A token like `as_of` for each topic.
+    /// A change marker like `as_of` for each topic.
     pub stamps: Stamps,
     /// Parse errors of the kinds that are parsed as a whole list.
     pub unread: BTreeMap<Kind, Vec<String>>,
@@ -119,12 +121,12 @@ pub(super) static NOTHING: Touched = Touched::new();
 /// A resource before and after a change.
 type Change<T> = (Option<Arc<Parsed<T>>>, Option<Arc<Parsed<T>>>);
 
-/// Whether resources of a kind may differ.
+/// Whether resources of this kind may have changed.
 fn is_touched(kind: Kind, touched: Option<&Touched>) -> bool {
     touched.is_none_or(|touched| touched.contains_key(&kind))
 }
 
-/// Parses the resources of a kind in a mesh, taking over from `old` those that are the same object.
+/// Parses the resources of one kind in a mesh. Unchanged resources are reused from `old`.
 fn list<T: Spec>(view: &View, kind: Kind, mesh: &str, old: &[Arc<Parsed<T>>], unread: &mut Vec<String>) -> List<T> {
     let known = |resource: &Arc<Resource>| {
         let at = old.binary_search_by(|p| p.resource.key.cmp(&resource.key)).ok()?;
@@ -166,7 +168,7 @@ impl MeshWorld {
             && Arc::ptr_eq(&self.generators, generators)
     }
 
-    /// Advances to `view`. `touched` has the resources that changed, or is `None` if any may have.
+    /// Updates the mesh to `view`. `touched` lists the changed resources. If it is `None`, all resources are compared.
     pub(super) fn follow(&mut self, inputs: &Inputs, generators: &Generators, view: &View, touched: Option<&Touched>) -> Changes {
         let mut changes = Changes::default();
         let is_touched = |kind| is_touched(kind, touched);
@@ -176,7 +178,7 @@ impl MeshWorld {
         }
         if !Arc::ptr_eq(&self.silent, &inputs.silent) {
             let was = std::mem::replace(&mut self.silent, inputs.silent.clone());
-            // A new or removed ingress affects all proxies in any case.
+            // Only reachability is compared here. Adding or removing an ingress rebuilds all proxies anyway.
             for address in self.addresses.iter() {
                 let has_changed = |(socket, _): &(_, _)| was.contains(socket) != self.silent.contains(socket);
                 let is_changed = self
@@ -261,7 +263,7 @@ impl MeshWorld {
         changes
     }
 
-    /// Renews the stamps and tokens for these changes.
+    /// Renews the change markers (`stamps`, `as_of`, `surroundings_as_of`) that these changes affect.
     pub(super) fn differs(&mut self, changes: &Changes) {
         self.stamps.follow(changes);
         if !changes.topics.is_empty() {
@@ -302,7 +304,7 @@ impl MeshWorld {
         }
     }
 
-    /// Brings the resources of a kind up to date, and gives those that differ.
+    /// Updates the resources of one kind, and returns those that changed.
     fn update<T: Spec>(
         &mut self,
         view: &View,
@@ -481,7 +483,8 @@ impl MeshWorld {
         out
     }
 
-    /// Whether proxies here can call an external service that is pinned to the egress of another zone. `None` for any other resource.
+    /// Returns the `EgressReachable` condition of an external service that is pinned to another
+    /// zone's egress. Returns `None` for any other resource.
     pub fn egress_condition(&self, resource: &Resource) -> Option<serde_json::Value> {
         let service = self
             .external_services

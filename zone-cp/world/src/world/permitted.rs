@@ -1,7 +1,9 @@
-//! Indexes the MeshTrafficPermissions by the callers that they name, so that a sidecar starts with the services that it is expected to call.
+//! Indexes the MeshTrafficPermissions by the callers that they name, so that a sidecar starts with
+//! the services that it is expected to call.
 //!
-//! This is a guess, and it grants nothing. The proxies of other zones are not known here, so a policy is assumed to apply to the services whose
-//! name is a label value in its target. A policy for the whole mesh names no service.
+//! The index is only a heuristic and grants no access. The proxies of other zones are not known
+//! here, so a policy is assumed to apply to the services whose name is a label value in its target.
+//! A policy for the whole mesh names no service.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -20,7 +22,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Returns the KRIs of the services. A MeshMultiZoneService has no namespace or zone that could differ.
+    /// Returns the KRIs of the matching services. A MeshMultiZoneService matches by name only,
+    /// because it has no namespace or zone.
     pub fn services<'a>(&'a self, destinations: &'a Destinations) -> impl Iterator<Item = Kri> + 'a {
         let fits = |wanted: &Option<String>, found: &String| wanted.as_ref().is_none_or(|wanted| wanted == found);
         let named = destinations
@@ -73,7 +76,7 @@ fn targets(policy: &Policy) -> Vec<Target> {
     let Some(selected) = policy.target.as_ref().and_then(|target| target.labels.as_ref()) else {
         return Vec::new();
     };
-    // The policy of an application's namespace selects only proxies there.
+    // A policy in an application's namespace selects only the proxies in that namespace.
     let is_of_application = policy.resource.label(labels::POLICY_ROLE).is_some_and(|role| role != "system");
     let home = policy.resource.label(labels::K8S_NAMESPACE).filter(|_| is_of_application);
     let target = |name: &String| Target {

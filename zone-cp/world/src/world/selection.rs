@@ -27,7 +27,7 @@ enum Scope {
 }
 
 impl Scope {
-    /// The smallest group that has all proxies of a service.
+    /// Returns the smallest scope that contains all proxies of a service.
     fn of_service(service: &MeshService) -> Self {
         let selector = &service.selector;
         let wanted = selector.dataplane_labels.as_ref().filter(|_| selector.dataplane_ref.is_none());
@@ -38,7 +38,7 @@ impl Scope {
             .unwrap_or(Self::All)
     }
 
-    /// The groups of a proxy, besides [`Scope::All`].
+    /// Returns the scopes that a proxy belongs to, other than [`Scope::All`].
     fn of_proxy(proxy: &Parsed<Dataplane>) -> impl Iterator<Item = Self> + use<> {
         let label = |key| proxy.resource.label(key).map(Arc::from);
         let both = [
@@ -49,7 +49,7 @@ impl Scope {
     }
 }
 
-/// A map keyed by group and name.
+/// A map keyed by scope and name.
 type Scoped<T> = RedBlackTreeMapSync<(Scope, Arc<str>), T>;
 
 fn within<T>(all: &Scoped<T>, scope: Scope) -> impl Iterator<Item = (&Arc<str>, &T)> {
@@ -68,8 +68,8 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Returns the proxies that a service selects, ordered by name; `None` for a service of another zone. The list gets a new pointer whenever one
-    /// of them changes.
+    /// Returns the proxies that a service selects, sorted by name, or `None` for a service of
+    /// another zone. The list gets a new `Arc` whenever one of the proxies changes.
     pub fn behind(&self, service: &str) -> Option<&List<Dataplane>> {
         self.behind.get(service)
     }
@@ -82,7 +82,8 @@ impl Selection {
         near.filter(|(_, service)| selects(&service.spec, proxy)).map(|(name, _)| name)
     }
 
-    /// Applies the creation, change or deletion of a proxy. Returns the names of the services that select it, or did.
+    /// Applies the creation, change or deletion of a proxy. Returns the names of the services that
+    /// select it before or after the change.
     pub(super) fn change_proxy(&mut self, before: Option<&Proxy>, after: Option<&Proxy>) -> Vec<Arc<str>> {
         let Some(name) = before.or(after).map(|proxy| Arc::<str>::from(proxy.resource.name())) else {
             return Vec::new();

@@ -6,12 +6,13 @@ use super::MeshWorld;
 use crate::addresses::Socket;
 
 impl MeshWorld {
-    /// Parses an IP address, or returns the resolved address of a name. `None`: the name is not resolved yet.
+    /// Parses an IP address, or returns the resolved address of a name. Returns `None` if the name is not resolved yet.
     pub fn ip(&self, address: &str) -> Option<IpAddr> {
         address.parse().ok().or_else(|| self.names.get(address).copied())
     }
 
-    /// An address that Envoy takes: an IP address that is not the wildcard, and a port that is not 0.
+    /// Returns a socket address that Envoy accepts. Returns `None` for an unresolved name, a
+    /// wildcard IP or an invalid port such as 0.
     pub fn socket(&self, address: &str, port: u32) -> Option<Socket> {
         let ip = self.ip(address)?;
         let port = u16::try_from(port).ok().filter(|p| *p != 0)?;

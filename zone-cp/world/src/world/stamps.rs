@@ -6,10 +6,11 @@ use rpds::HashTrieMapSync;
 
 use crate::changes::{Changes, Topic};
 
-/// Most topics that have a stamp of their own. Names of deleted services stay, so at this size all stamps begin anew.
+/// Maximum number of topics with their own stamp. At this size all stamps are reset, because the
+/// topics of deleted services are never removed otherwise.
 const MAX_TOPICS: usize = 200_000;
 
-/// Stands for one state of a topic. Stamps of unrelated meshes are never equal.
+/// Identifies one version of a topic. Stamps of unrelated meshes are never equal.
 #[derive(Clone, Debug, Default)]
 pub struct Stamp(Arc<()>);
 
@@ -22,13 +23,14 @@ impl PartialEq for Stamp {
 /// The stamps of one mesh. A copy is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Stamps {
-    /// The stamp of every topic that has not changed since [`Topic::Everything`] did.
+    /// The stamp of all topics that have not changed since the last change of [`Topic::Everything`].
     everything: Stamp,
     changed: HashTrieMapSync<Topic, Stamp>,
 }
 
 impl Stamps {
-    /// Returns a topic's stamp. Topics about single proxies get a new one each time, because no shared result depends on them.
+    /// Returns a topic's stamp. A topic about individual proxies gets a new stamp on every call,
+    /// because no shared result depends on it.
     pub(super) fn get(&self, topic: &Topic) -> Stamp {
         match topic.is_of_proxies() {
             true => Stamp::default(),

@@ -19,8 +19,8 @@ fn only_in<T>(list: &[Arc<Parsed<T>>], other: &[Arc<Parsed<T>>]) -> Vec<Arc<Pars
     list.iter().filter(|one| !other.contains(&Arc::as_ptr(one))).cloned().collect()
 }
 
-/// Whether two services are equal in everything that proxies depend on, except for the state and the instances. These change with every
-/// endpoint, like the counts in the status.
+/// Whether two services are equal for proxies, apart from their state and instance labels. Those
+/// two change with every endpoint, as the counts in the status do.
 fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
     let in_same_state = MeshService {
         state: a.spec.state,
@@ -44,7 +44,7 @@ impl MeshWorld {
         let addresses = |mesh: &Self| [before, after].map(|resource| mesh.directory.address(&Kri::of(resource?)?));
         let earlier = addresses(self);
         let others = self.directory.change(before.map(Arc::as_ref), after.map(Arc::as_ref));
-        // Two services may have one KRI, and then one address.
+        // Two services may share a KRI and so an address. Release the address only when no service has the KRI.
         if let Some(kri) = before
             .and_then(|resource| Kri::of(resource))
             .filter(|kri| self.destinations.get(kri).is_none())
@@ -58,7 +58,8 @@ impl MeshWorld {
         others
     }
 
-    /// Records changes of the directory data that every sidecar has, even one that gets its destinations on demand.
+    /// Records changes of the custom hostnames and cluster ranges. Every sidecar depends on these,
+    /// also in on-demand mode.
     pub(super) fn follow_directory(&mut self, custom_changes: u64, changes: &mut Changes) {
         if self.directory.custom_changes != custom_changes {
             changes.topics.insert(Topic::CustomNames);
@@ -73,7 +74,7 @@ impl MeshWorld {
         }
     }
 
-    /// Applies the Mesh's choice of destinations, and indexes the permissions if they have changed since `before`.
+    /// Applies the Mesh's on-demand setting, and indexes the permissions again if they changed since `before`.
     pub(in crate::world) fn follow_demand(&mut self, is_on_demand: bool, before: Option<&Self>, changes: &mut Changes) {
         let is_switched = std::mem::replace(&mut self.is_on_demand, is_on_demand) != is_on_demand;
         if is_switched {
