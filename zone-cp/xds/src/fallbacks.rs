@@ -7,7 +7,7 @@ use std::{
 
 use crate::snapshot::{ProxySnapshot, Resources, XdsResource, XdsType};
 
-/// The versions that the client rejected in a response of their own, by type and name.
+/// The resource versions that the client rejected when they were sent alone, with their type and name.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(BTreeSet<(XdsType, String, Arc<str>)>);
 

@@ -1,5 +1,5 @@
-//! The interface between the code that serves configurations and the code that makes them. Neither depends on the other, so a change of a policy
-//! does not compile the server again.
+//! The interface between the code that serves configurations and the code that makes them. Neither
+//! depends on the other, so a change of a policy does not recompile the server.
 
 use ursa_model::kind::dataplane::Dataplane;
 use ursa_policy::Shadow;
@@ -9,8 +9,11 @@ use crate::snapshot::ProxySnapshot;
 
 /// Makes the configurations of proxies. Equal worlds give equal versions.
 pub trait Generator: Send + Sync + 'static {
-    /// Builds a proxy's configuration, and returns it with the topics that it depends on. `None`: the world has no such proxy. `before` is its
-    /// previous configuration, used only as a cache. Without a `demand`, the proxy gets all that it may call.
+    /// Builds a proxy's configuration, and returns it with the topics that it depends on. Returns
+    /// `None` if the world has no such proxy.
+    ///
+    /// `before` is the previous configuration and is used only as a cache. If `demand` is `None`,
+    /// the proxy gets every service that it may call.
     fn generate(
         &self,
         world: &World,
@@ -19,15 +22,17 @@ pub trait Generator: Send + Sync + 'static {
         before: Option<&ProxySnapshot>,
     ) -> Option<(ProxySnapshot, Reads)>;
 
-    /// A configuration that is only shown, with or without shadow policies, and with all that the proxy may call. No cache keeps any part of it.
+    /// Builds a configuration for inspection, with every service that the proxy may call. `shadow`
+    /// selects whether shadow policies apply. Nothing is cached.
     fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot>;
 
-    /// A generator with empty caches, for a world that is not served.
+    /// Returns a generator with empty caches. Use it for a world that is not served to proxies.
     fn scratch(&self) -> Box<dyn Generator>;
 
-    /// Adds the listener at which a stock `kuma-dp` asks its Envoy for hostnames and for its settings of metrics. `workdir`: that of `kuma-dp`.
+    /// Adds the listener from which a stock `kuma-dp` reads its hostnames and metrics settings.
+    /// `workdir` is the working directory of `kuma-dp`.
     fn tell_program(&self, snapshot: &mut ProxySnapshot, workdir: &str);
 
-    /// Warnings about inbounds that get no listener, because no application can be behind them.
+    /// Returns warnings about inbounds that get no listener because no application can listen at their address.
     fn inbound_warnings(&self, dataplane: &Dataplane) -> Vec<String>;
 }

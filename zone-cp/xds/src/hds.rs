@@ -1,6 +1,7 @@
-//! Health Discovery Service messages, by which a stock proxy's Envoy checks itself. Pure.
-//! In: the path of Envoy's admin socket. Out: a specifier with one check, `GET /ready` on that socket; and whether a report says that it passed.
-//! A draining kuma-dp makes that page answer 503. Source: Kuma, `pkg/hds`. Probes of workloads (`serviceProbe`) are not handled here.
+//! Health Discovery Service (HDS) messages that make a stock proxy's Envoy check itself. The module does no I/O.
+//!
+//! The only check is `GET /ready` on Envoy's admin socket, which returns 503 while kuma-dp drains.
+//! Workload probes (`serviceProbe`) are not handled here. Source: Kuma, `pkg/hds`.
 
 use envoy_types::pb::{
     envoy::{
@@ -27,7 +28,7 @@ pub use envoy_types::pb::envoy::service::health::v3::{
 
 /// Kuma's name for the check of Envoy itself.
 const ADMIN: &str = "system_envoy_admin";
-/// Interval of checks and reports. A drain must be noticed long before its 30 s are over.
+/// Interval between checks and between reports, in seconds. It must be much shorter than the 30 s that a drain takes.
 const INTERVAL_S: i64 = 1;
 /// Timeout of one check.
 const TIMEOUT_S: i64 = 2;
@@ -56,7 +57,7 @@ pub fn hello(message: &Message) -> Option<Hello> {
     }
 }
 
-/// Whether a report says that Envoy is live. `None` if that is unclear: a check that timed out proves nothing.
+/// Whether a report says that Envoy is live. Returns `None` if the report is inconclusive, for example after a timeout.
 pub fn is_live(message: &Message) -> Option<bool> {
     let Some(RequestType::EndpointHealthResponse(EndpointHealthResponse {
         cluster_endpoints_health, ..

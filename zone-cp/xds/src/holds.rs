@@ -1,6 +1,6 @@
-//! Messages by which an Envoy holds a request until its control plane has started the request's service. They are those of Envoy's external
-//! authorization, whose answer is always "pass" here. Pure.
-//! Source: Envoy, `service/auth/v3/external_auth.proto`.
+//! Messages that make Envoy hold a request until the control plane has scaled the service up from
+//! zero. They use Envoy's external authorization protocol, and the answer always allows the
+//! request. Source: Envoy, `service/auth/v3/external_auth.proto`.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -41,7 +41,7 @@ impl Hold {
     }
 }
 
-/// Lets the request go on.
+/// Returns the answer that lets a held request continue.
 pub fn release() -> Answer {
     Answer {
         status: Some(Status::default()),

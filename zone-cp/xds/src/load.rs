@@ -1,6 +1,7 @@
-//! Messages of Envoy's load reporting service (LRS): how many requests it sent to each cluster. Pure.
-//! Source: Envoy, `api/envoy/service/load_stats/v3/lrs.proto` and `source/common/upstream/load_stats_reporter_impl.cc`. Each message has what was
-//! counted since the one before it. Envoy leaves out the first period of a new cluster.
+//! Messages of Envoy's load reporting service (LRS): how many requests it sent to each cluster.
+//! Pure. Source: Envoy, `api/envoy/service/load_stats/v3/lrs.proto` and
+//! `source/common/upstream/load_stats_reporter_impl.cc`. Each message has the counts since the
+//! previous message. Envoy does not report the first interval of a new cluster.
 
 use envoy_types::pb::{envoy::config::endpoint::v3::UpstreamLocalityStats, google::protobuf::Duration};
 
@@ -9,14 +10,15 @@ pub use envoy_types::pb::envoy::service::load_stats::v3::{
     load_reporting_service_server::{LoadReportingService, LoadReportingServiceServer},
 };
 
-/// What Envoy counted at the endpoints of one cluster in one zone. Each try of a request counts. Without HTTP, a connection is a request that never gets an answer.
+/// Envoy's request counts for the endpoints of one cluster in one zone. Each retry counts as a
+/// request. A TCP connection counts as a request without a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load<'a> {
     pub zone: &'a str,
     pub begun: u64,
     /// Requests that got a status below 500.
     pub succeeded: u64,
-    /// Requests that got another status, or no response.
+    /// Requests that got a status of 500 or above, or no response.
     pub failed: u64,
     /// Requests that are in progress.
     pub active: u64,
@@ -50,7 +52,7 @@ pub fn loads(message: &Message) -> impl Iterator<Item = (&str, Vec<Load<'_>>)> {
     })
 }
 
-/// Asks for a report of all clusters every so many seconds.
+/// Returns the message that asks Envoy to report all clusters at an interval of `seconds`.
 pub fn every(seconds: u64) -> Interval {
     Interval {
         send_all_clusters: true,

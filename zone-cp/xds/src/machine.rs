@@ -55,11 +55,12 @@ pub enum Action {
     Send {
         kind: XdsType,
         response: Box<Response>,
-        /// Resources of the response that the client already held in the same version (see the module's last invariant).
+        /// Number of resources in the response that the client already had in the same version.
+        /// This happens for the endpoints of a changed cluster.
         unchanged: usize,
     },
     Report(Report),
-    /// The client breaks the protocol.
+    /// Close the stream, because the client violated the protocol.
     Close(tonic::Status),
 }
 
@@ -72,7 +73,7 @@ pub enum Report {
         names: Vec<String>,
         message: String,
     },
-    /// The client runs everything of this snapshot that it accepts.
+    /// The client has answered everything in this snapshot. `refused` says whether it rejected any part.
     Settled {
         zone_revision: u64,
         global: Option<GlobalRevision>,
@@ -109,7 +110,7 @@ impl Machine {
         }
     }
 
-    /// The client took everything of the newest snapshot, and refused nothing of it.
+    /// Whether the client has accepted the whole newest snapshot.
     pub fn runs_all(&self) -> bool {
         self.standing == Some(Standing::RunsAll)
     }
@@ -216,7 +217,7 @@ impl Machine {
                 // A repeated subscription by name means that the client wants the resource again.
                 state.known.remove(&name);
             } else {
-                // Shares the text with the resource.
+                // Reuse the resource's name string, to save memory.
                 let resource = self.snapshot.as_ref().and_then(|snapshot| snapshot.of(kind).get(&name));
                 state.names.insert(
                     resource.filter(|r| *r.name == name).map_or_else(|| name.into(), |r| r.name.clone()),
@@ -310,8 +311,9 @@ impl Machine {
             && endpoints.untold(snapshot.of(XdsType::Endpoint)).all(refused)
     }
 
-    /// Whether the snapshot's listeners and routes are in place, so that none refers to a removed cluster. On a new stream of a running Envoy, this
-    /// is known only after its subscriptions have arrived.
+    /// Whether the snapshot's listeners and routes are in place, so that old clusters can be
+    /// removed safely. On a new stream of a running Envoy, this is known only after its
+    /// subscriptions have arrived.
     fn nothing_names_old_clusters(&self, snapshot: &ProxySnapshot) -> bool {
         let (listeners, routes) = (&self.types[&XdsType::Listener], &self.types[&XdsType::Route]);
         listeners.subscribed
@@ -323,7 +325,7 @@ impl Machine {
             && routes.untold(snapshot.of(XdsType::Route)).next().is_none()
     }
 
-    /// The client refused something of this type that the snapshot still holds.
+    /// Whether the client rejected a resource of this type that is still in the snapshot.
     fn refuses_any(&self, kind: XdsType, snapshot: &ProxySnapshot) -> bool {
         self.types[&kind]
             .refused
@@ -331,7 +333,7 @@ impl Machine {
             .any(|(name, version)| snapshot.of(kind).get(name).is_some_and(|r| r.version == *version))
     }
 
-    /// Nothing of this type is unanswered, and nothing is left to send except removals of clusters.
+    /// Whether all responses of this type are answered, and nothing is left to send except cluster removals.
     fn is_settled(&self, kind: XdsType, snapshot: &ProxySnapshot) -> bool {
         let state = &self.types[&kind];
         let owes = state.in_flight.is_some() || state.owes_answer || !state.again_with.is_empty();
@@ -367,7 +369,8 @@ impl Machine {
             part.push((name, version.cloned()));
         }
         if kind == XdsType::Listener {
-            // Send both in one response. Envoy applies removals first, so a listener can take over the address of a removed one.
+            // Send new and removed listeners in one response. Envoy applies removals first, so a
+            // new listener can take over the address of a removed one.
             for name in state.gone(snapshot.of(kind)) {
                 state.known.remove(&name);
                 removed.push((name, None));
@@ -405,7 +408,7 @@ impl Machine {
             let Some(state) = self.types.get_mut(&kind) else { continue };
             state.has_all = false;
             for name in &gone {
-                // A rejection still counts if the same content comes back.
+                // Keep the entry in `refused`, so that rejected content is not sent again if it returns.
                 state.known.remove(name);
             }
             let sent = Sent {

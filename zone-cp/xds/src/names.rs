@@ -3,7 +3,7 @@
 /// Prefix of the names from [`inbound`].
 pub const INBOUND: &str = "self_inbound_dp_";
 
-/// Listener, cluster, routes and statistics of an inbound.
+/// Returns the name of an inbound's listener, cluster, routes and statistics.
 pub fn inbound(section: &str) -> String {
     format!("{INBOUND}{section}")
 }
@@ -11,5 +11,6 @@ pub fn inbound(section: &str) -> String {
 /// Prefix of the listeners that take redirected connections to addresses outside of the mesh.
 pub const OUTBOUND_PASSTHROUGH: &str = "self_transparentproxy_passthrough_outbound_";
 
-/// Prefix of the cluster for which a first connection waits. The connection's IP address follows it.
+/// Name prefix of the on-demand cluster that a first connection waits for. The destination IP
+/// address follows the prefix.
 pub const WANTED: &str = "wanted:";

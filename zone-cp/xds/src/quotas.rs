@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 pub mod cluster;
 
-/// How long Envoy waits for an answer, before it lets the request pass.
+/// How long Envoy waits for the rate limit service before it allows the request.
 pub const PATIENCE: Duration = Duration::from_secs(1);
 /// Key of the descriptor entry that holds the terms.
 pub const KEY: &str = "quota";
@@ -19,7 +19,7 @@ pub struct Terms {
     /// KRI of the policy that sets the rate, and the index of its rule.
     pub policy: String,
     pub rule: usize,
-    /// The caller that this count is for, if a rule names one. Empty: all other callers.
+    /// The caller that is counted, if the rule names one. If it is empty, the counter covers all other callers.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub caller: String,
     pub requests: u32,

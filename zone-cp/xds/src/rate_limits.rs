@@ -1,5 +1,5 @@
-//! Messages of Envoy's rate limit service: a question for each request that a route limits, and the answer. Pure.
-//! Source: Envoy, `service/ratelimit/v3/rls.proto`.
+//! Request and response messages of Envoy's rate limit service. Envoy calls it for each request on
+//! a rate-limited route. Source: Envoy, `service/ratelimit/v3/rls.proto`.
 
 use envoy_types::pb::envoy::{
     config::core::v3::HeaderValue,

@@ -1,12 +1,14 @@
-//! A map by name that is stored as its difference from the resources that many clients share. A client that holds all of them costs one reference,
-//! and finding what it lacks costs only the difference.
-//! Invariant: [`Relative::rebase`] changes the result of no query (property test below).
+//! A map keyed by resource name, stored as its difference from the resources that many clients
+//! share. For a client that has all shared resources, the map is a single reference. Finding what a
+//! client lacks takes time in proportion to the difference.
+//!
+//! Invariant: [`Relative::rebase`] does not change the result of any query (property test below).
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
 use crate::snapshot::{Changes, Common, Name, XdsResource};
 
-/// The map's value for a shared resource.
+/// A value type of a [`Relative`] map. It defines the value that a shared resource has by default.
 pub(super) trait Meaning: Clone + PartialEq {
     fn of(resource: &XdsResource) -> Self;
 
@@ -38,7 +40,7 @@ impl Meaning for Option<Arc<str>> {
 #[derive(Clone, Debug)]
 pub(super) struct Relative<V> {
     common: Arc<Common>,
-    /// The entries that differ from the base. `None`: the name is not in this map.
+    /// The entries that differ from the base. A value of `None` means that the name is absent from this map.
     own: BTreeMap<Name, Option<V>>,
 }
 
@@ -99,7 +101,7 @@ impl<V: Meaning> Relative<V> {
         &self.common
     }
 
-    /// Yields the names at which the map differs from its base. `false`: the name is not in the map.
+    /// Yields each name at which the map differs from its base, and whether the map contains that name.
     pub(super) fn differing(&self) -> impl Iterator<Item = (&Name, bool)> {
         self.own.iter().map(|(name, own)| (name, own.is_some()))
     }
@@ -117,7 +119,7 @@ impl<V: Meaning> Relative<V> {
         self.own.retain(|name, own| common.get(name).map(V::of) != *own);
     }
 
-    /// Changes the base, and adopts the resources that are newer in it.
+    /// Changes the base, and takes the values of new and changed resources from the new base.
     pub(super) fn catch_up(&mut self, common: &Arc<Common>, changes: &Changes) {
         self.own.retain(|name, _| !changes.newer.contains(name));
         self.common = common.clone();

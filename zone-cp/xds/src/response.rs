@@ -1,4 +1,5 @@
-//! A response as its stream keeps it until it is answered: only names and versions. The content is in the shared snapshot.
+//! A delta ADS response that the stream keeps until the client answers. It stores only names and
+//! versions. The content stays in the shared snapshot.
 
 use std::sync::Arc;
 
@@ -10,9 +11,9 @@ use crate::snapshot::{Batch, Name, ProxySnapshot, XdsResource, XdsType};
 /// The names and versions of the resources in a response.
 #[derive(Debug, Default)]
 pub struct Sent {
-    /// The resources that many clients get.
+    /// The shared resources in the response.
     pub(super) batch: Arc<Batch>,
-    /// Names with the versions sent, then those that are removed, without a version.
+    /// The other resources with their versions, followed by the removed names, which have no version.
     pub(super) others: Vec<(Name, Option<Arc<str>>)>,
 }
 
@@ -27,7 +28,7 @@ impl Sent {
 /// A delta ADS response. It holds names and versions, and reads the content from the shared snapshot.
 #[derive(Debug)]
 pub struct Response {
-    /// Everything but the resources.
+    /// The response message without its resources.
     pub head: DeltaDiscoveryResponse,
     pub(super) kind: XdsType,
     pub(super) snapshot: Arc<ProxySnapshot>,

@@ -21,7 +21,7 @@ use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 /// Largest request in bytes: the node's metadata, and the names that it subscribes to.
 const MAX_REQUEST: usize = 4 * 1024 * 1024;
 
-/// Bytes before each message.
+/// Length of the gRPC prefix before each message, in bytes.
 const PREFIX: usize = 5;
 
 /// Size of each piece of a response except the last: one HTTP/2 frame.
@@ -47,8 +47,8 @@ pub trait Response: Send + 'static {
     /// Returns the response without its resources.
     fn head(&self) -> &DeltaDiscoveryResponse;
 
-    /// Returns resource number `at`, counted from 0, encoded as a response with only that resource. `None` after the last. Repeated calls return the
-    /// same.
+    /// Returns the resource at index `at`, encoded as a response that contains only this resource.
+    /// Returns `None` past the end. Repeated calls return the same bytes.
     fn resource(&self, at: usize) -> Option<&[u8]>;
 }
 
@@ -72,7 +72,7 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// The next request; none once the client has ended the stream. Nothing is lost if the future is dropped.
+    /// Returns the next request, or `None` when the client has ended the stream. Cancel-safe.
     pub async fn message(&mut self) -> Result<Option<DeltaDiscoveryRequest>, Status> {
         loop {
             if let Some(request) = self.take()? {
@@ -92,7 +92,7 @@ impl Requests {
         }
     }
 
-    /// The next request, if all of it has come.
+    /// Decodes the next request if it has arrived completely.
     fn take(&mut self) -> Result<Option<DeltaDiscoveryRequest>, Status> {
         let Some((&[compressed, a, b, c, d], rest)) = self.received.split_first_chunk::<PREFIX>() else {
             return Ok(None);
@@ -165,7 +165,7 @@ impl<T: DeltaAds> Service<http::Request<Body>> for Server<T> {
     }
 }
 
-/// All responses, then how the stream ended.
+/// Encodes the responses as body frames, followed by trailers with the stream's final status.
 fn frames<S, R>(responses: S) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>>
 where
     S: Stream<Item = Result<R, Status>> + Unpin,
@@ -196,11 +196,11 @@ where
 /// <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>
 struct Pieces<R> {
     response: R,
-    /// The next piece, as far as it is encoded.
+    /// The already encoded start of the next piece.
     begun: Vec<u8>,
-    /// The next resource.
+    /// Index of the resource to encode next.
     at: usize,
-    /// Number of bytes of that resource that were in earlier pieces.
+    /// Number of bytes of the resource at `at` that earlier pieces contained.
     sent_of_it: usize,
     /// Bytes that are not encoded yet.
     left: usize,
@@ -213,7 +213,7 @@ impl<R: Response> Pieces<R> {
         let length = head.encoded_len() + lengths.sum::<usize>();
         let mut begun = Vec::with_capacity(length.min(PIECE) + PREFIX);
         begun.put_u8(0);
-        // Far below 4 GiB: a proxy has no use for more.
+        // The length fits into a `u32`, because a proxy's configuration is far smaller than 4 GiB.
         begun.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
         head.encode_raw(&mut begun);
         Self {
@@ -247,7 +247,7 @@ impl<R: Response> Pieces<R> {
     }
 }
 
-/// An answer without responses.
+/// Builds an HTTP response that has only a gRPC status and no messages.
 fn refusal(status: &Status) -> http::Response<Body> {
     let mut answer = status.clone().into_http();
     write_message(status, answer.headers_mut());

@@ -1,5 +1,7 @@
-//! One proxy's full configuration, encoded: what a [`crate::Generator`] makes and the xDS machine serves.
-//! Versions are hashes of our own model, never of encoded protobuf, whose maps have no order.
+//! The complete, encoded configuration of one proxy. A [`crate::Generator`] builds it, and the xDS
+//! state machine serves it.
+//!
+//! Versions are hashes of Ursa's own model. Encoded protobuf is not hashed, because its maps have no fixed order.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +26,7 @@ pub use resource::{Encoded, XdsResource};
 pub use resources::Resources;
 pub use settings::Settings;
 
-/// xDS types in the order of make-before-break: what is referred to comes before what refers to it.
+/// The xDS resource types in make-before-break order. Each type comes before the types that refer to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum XdsType {
     Secret,
@@ -62,21 +64,22 @@ impl XdsType {
         }
     }
 
-    /// The client asks for everything (a wildcard) rather than by name.
+    /// Whether the client subscribes to all resources of this type (a wildcard) instead of by name.
     pub fn is_wildcard(self) -> bool {
         matches!(self, Self::Cluster | Self::Listener)
     }
 }
 
-/// The name of a resource. Streams keep many of them: copies share the text.
+/// The name of a resource. Clones share the string, because streams keep many names.
 pub type Name = Arc<str>;
 
 /// By type and name, the replacements to try in order if an Envoy rejects a resource.
 pub type Fallbacks = BTreeMap<(XdsType, String), Vec<XdsResource>>;
 
-/// Makes the endpoints of one proxy again, without the rest of its configuration.
+/// Rebuilds only the endpoints of one proxy.
 pub trait EndpointSource: Send + Sync {
-    /// The endpoints in a later mesh. `None`: more of the configuration differs, such as its warnings.
+    /// Builds the endpoints for a newer version of the mesh. Returns `None` if other parts of the
+    /// configuration changed too, such as its warnings.
     fn endpoints(&self, mesh: &MeshWorld) -> Option<Resources>;
 }
 
@@ -90,27 +93,29 @@ impl fmt::Debug for dyn EndpointSource {
 /// The complete, encoded configuration of one proxy.
 #[derive(Clone, Debug, Default)]
 pub struct ProxySnapshot {
-    /// The zone's revision that it was built from.
+    /// The zone revision that the snapshot was built from.
     pub zone_revision: u64,
-    /// The newest global revision contained in it.
+    /// The newest global revision that the snapshot includes.
     pub global: Option<GlobalRevision>,
     pub resources: BTreeMap<XdsType, Resources>,
     /// Replacements for resources that an Envoy might reject.
     pub fallbacks: Fallbacks,
-    /// Names for the resolver beside the proxy. `None`: its application's connections are not redirected.
+    /// The DNS records for the sidecar's resolver. It is `None` if the application's connections are not redirected.
     pub names: Option<Arc<Records>>,
-    /// The services that the proxy gets on demand. `None`: it has all that it may call.
+    /// The services that the proxy gets on demand. If it is `None`, the proxy has every service that it may call.
     pub chosen: Option<Arc<Chosen>>,
     /// The metrics settings for the sidecar process.
     pub metrics: Arc<Settings>,
     /// A message for each part that could not be built, for the proxy's insight and the log.
     pub warnings: Vec<String>,
-    /// Rebuilds only the endpoints. `None`: they need a full build, as for an ingress or a gateway.
+    /// Rebuilds only the endpoints. It is `None` if an endpoint change needs a full build, as for
+    /// an ingress or a gateway.
     pub endpoint_source: Option<Arc<dyn EndpointSource>>,
 }
 
 impl ProxySnapshot {
-    /// Returns a copy with the endpoints of a later world, in which no other input may have changed. `None` means that a full build is needed.
+    /// Returns a copy with the endpoints of a newer world, or `None` if a full build is needed. The
+    /// caller must ensure that only endpoints have changed.
     pub fn with_endpoints_of(&self, world: &World, mesh: &MeshWorld) -> Option<Self> {
         let endpoints = self.endpoint_source.as_ref()?.endpoints(mesh)?;
         let mut next = Self {

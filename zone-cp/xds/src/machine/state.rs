@@ -9,7 +9,7 @@ use std::{
 use super::super::{relative::Relative, response::Sent};
 use crate::snapshot::{Batch, Changes, Name, Resources, XdsType};
 
-/// A response without an answer.
+/// A response that the client has not yet ACKed or NACKed.
 #[derive(Debug)]
 pub(super) struct InFlight {
     pub(super) nonce: String,
@@ -23,19 +23,21 @@ pub(super) struct TypeState {
     pub(super) subscribed: bool,
     pub(super) wildcard: bool,
     pub(super) names: Relative<()>,
-    /// By name, the version last sent to the client. `None`: it was told that the resource does not exist, or a NACK left its version unknown.
+    /// The version last sent to the client, by resource name. The value is `None` if the client was
+    /// told that the resource does not exist, or if a NACK left its version unknown.
     pub(super) known: Relative<Option<Arc<str>>>,
     /// The changes in the shared resources since the base of `known`.
     ahead: Arc<Changes>,
-    /// By name, the version that the client rejected in a response of its own.
+    /// The versions that the client rejected when they were sent alone, by resource name.
     pub(super) refused: BTreeMap<Name, Arc<str>>,
     /// The rejected listeners whose only problem is a socket in use.
     pub(super) unbound: BTreeSet<Name>,
-    /// By name, the version that was part of a rejected response and must still be sent again.
+    /// The versions that were part of a rejected response and must be sent again to find the bad one, by resource name.
     pub(super) suspects: BTreeMap<Name, Arc<str>>,
     /// The suspects, split into one part per response. Names that are no longer suspects are ignored.
     parts: VecDeque<Vec<Name>>,
-    /// The last response was such a part. New resources go next, so that neither starves the other.
+    /// Whether the last response resent suspects. If so, new resources are sent next, so that
+    /// neither group starves the other.
     probed: bool,
     pub(super) in_flight: Option<InFlight>,
     /// Whether a response is due even if it is empty. A starting Envoy waits for the first response to a wildcard subscription.
@@ -44,16 +46,19 @@ pub(super) struct TypeState {
     pub(super) again: BTreeSet<Name>,
     /// A batch of changed clusters whose endpoints must all be sent again.
     pub(super) again_with: Arc<Batch>,
-    /// Whether the client is known to lack nothing of this type. Any event that may change that must reset it. Most events affect only one type.
+    /// Whether the client is known to have all resources of this type. Reset it on any event that
+    /// may change this. It saves work, because most events affect only one type.
     pub(super) has_all: bool,
 }
 
 impl TypeState {
-    /// Handles a NACK. A resource that was sent alone is marked as rejected. With several, the bad one is unknown: Envoy may have accepted none (if
-    /// one cannot be decoded), or all except those that its message names.
+    /// Handles a NACK. A resource that was sent alone is marked as rejected. If the response had
+    /// several resources, the bad one is unknown. Envoy may have accepted none of them (if one
+    /// cannot be decoded), or all that its error does not name.
     ///
-    /// So they are sent again in parts: first those that the message does not name, then each named one. Without names, the two halves are sent. Each
-    /// part is smaller than the whole, whatever the message says, so this terminates.
+    /// The resources are then sent again in parts: first those that the error does not name, then
+    /// each named one alone. If the error names none or all of them, the set is split in half.
+    /// Every part is smaller than the whole, so the search ends.
     pub(super) fn refuse(&mut self, kind: XdsType, sent: &Sent, message: &str) {
         let resources: Vec<(Name, Arc<str>)> = sent.iter().filter_map(|(n, v)| Some((n.clone(), v?.clone()))).collect();
         for (name, _) in &resources {
@@ -105,8 +110,8 @@ impl TypeState {
         if self.ahead.is_empty() {
             self.known.rebase(common);
         }
-        // A client with a wildcard or no subscription has named few resources. Stored as a difference from the shared set, its names would list all
-        // the others.
+        // Rebase `names` only for a subscription by name. In other cases the set is almost empty,
+        // so its difference from the shared set would list nearly every resource.
         if self.subscribed && !self.wildcard {
             self.names.rebase(common);
         }
@@ -120,8 +125,9 @@ impl TypeState {
         self.has_all && !self.owes_answer && self.ahead.is_empty() && self.again_with.is_empty() && self.suspects.is_empty()
     }
 
-    /// Returns the batch that this client gets like many others: all changed shared resources, or the endpoints of all changed shared clusters. It is
-    /// empty if this client's state differs; each resource is then checked separately.
+    /// Returns the shared batch that this client needs: all changed shared resources, or the
+    /// endpoints of all changed shared clusters. Returns an empty batch if the client's state does
+    /// not match. Each resource is then checked separately.
     pub(super) fn batch(&mut self, available: &Resources) -> Arc<Batch> {
         let (ahead, clusters) = (mem::take(&mut self.ahead), mem::take(&mut self.again_with));
         let common = available.common();
@@ -134,7 +140,8 @@ impl TypeState {
         if ahead.is_empty() && !clusters.is_empty() {
             let endpoints = common.among(&clusters);
             if self.lacks_all(&endpoints, available) {
-                // The remaining endpoints belong to this client alone.
+                // The endpoints that are not in the shared batch are specific to this client, and
+                // are sent individually.
                 let are_all = endpoints.len() == clusters.len();
                 self.send_again(clusters.names().filter(|cluster| !are_all && !endpoints.contains(cluster)));
                 return endpoints;
@@ -159,7 +166,7 @@ impl TypeState {
         self.has_all &= self.again.is_empty();
     }
 
-    /// Queues the listeners whose socket was in use again, each for its own response.
+    /// Queues a retry of the listeners whose socket was in use. Each is sent in a separate response.
     pub(super) fn retry(&mut self) {
         self.has_all &= self.unbound.is_empty();
         for name in mem::take(&mut self.unbound) {
@@ -199,7 +206,7 @@ impl TypeState {
 
     /// Names that the client holds and that are not available any more.
     pub(super) fn gone(&self, available: &Resources) -> Vec<Name> {
-        // Every other known name is in the shared set, and so is available.
+        // Only these names need a check. Every other known name is in the shared set, so it is available.
         let names = self.known.differing().map(|(name, _)| name).chain(&self.ahead.gone);
         let held = names.filter(|name| self.known.contains(name) && !available.contains_key(name));
         held.collect::<BTreeSet<&Name>>().into_iter().cloned().collect()
@@ -212,8 +219,9 @@ impl TypeState {
         names.filter(|name| !self.known.contains(name) && available.contains_key(name))
     }
 
-    /// Returns the names whose newest version the client lacks and has not rejected, sorted. Removals are not included: the client itself
-    /// unsubscribes from unused named resources, and the machine removes the others in their turn.
+    /// Returns the sorted names whose newest version the client lacks and has not rejected.
+    /// Removals are not included: the client unsubscribes from unused named resources, and the
+    /// machine removes wildcard resources separately.
     pub(super) fn missing(&self, available: &Resources) -> Vec<Name> {
         let names: BTreeSet<&Name> = self.lacking(available).collect();
         names.into_iter().cloned().collect()
@@ -225,7 +233,7 @@ impl TypeState {
     }
 
     fn find_lacking<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
-        // The client has subscribed to all other shared resources, and holds them.
+        // Only these names need a check. The client has subscribed to all other shared resources and has them.
         let known = self.known.differing().map(|(name, _)| name).chain(self.ahead.newer.names());
         let asked = self.names.differing().map(|(name, _)| name);
         let names = known.chain(asked).chain(available.own().keys()).chain(&self.again);

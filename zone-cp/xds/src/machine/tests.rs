@@ -3,7 +3,7 @@
 use super::*;
 use crate::snapshot::{Batch, Resources, XdsResource};
 
-/// A hundred resources of each type, all in common with other clients.
+/// Builds a snapshot with a hundred resources of each type, all shared with other clients.
 fn snapshot(versions: [&str; 5]) -> Arc<ProxySnapshot> {
     Arc::new(of_versions(versions))
 }
@@ -38,7 +38,7 @@ fn answer(kind: XdsType, response: &Response) -> Event {
     })
 }
 
-/// Accepts every response, and gives the lists in them that are shared with other clients.
+/// Acknowledges every response, and returns the shared batches that the responses contained.
 fn accept(machine: &mut Machine, event: Event) -> Vec<(XdsType, Arc<Batch>)> {
     let (mut events, mut batches) = (vec![event], Vec::new());
     while let Some(event) = events.pop() {

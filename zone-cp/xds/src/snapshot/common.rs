@@ -36,7 +36,7 @@ pub struct Changes {
 pub struct Batch(Vec<(Name, XdsResource)>);
 
 impl Common {
-    /// What changed since `earlier`.
+    /// Returns the changes from `earlier` to this set.
     pub fn since(&self, earlier: &Arc<Self>) -> Arc<Changes> {
         static NOTHING: LazyLock<Arc<Common>> = LazyLock::new(Arc::default);
         static UNCHANGED: LazyLock<Arc<Changes>> = LazyLock::new(Arc::default);
@@ -57,7 +57,7 @@ impl Common {
 
     fn compare(&self, earlier: &Self) -> Changes {
         let (mut newer, mut came, mut gone) = (Vec::new(), Vec::new(), Vec::new());
-        // Both are in the order of their names.
+        // Both maps are sorted by name, so one pass compares them.
         let mut earlier = earlier.iter().peekable();
         for (name, resource) in self.iter() {
             while let Some((other, _)) = earlier.next_if(|(other, _)| *other < name) {

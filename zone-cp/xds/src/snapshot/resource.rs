@@ -29,7 +29,7 @@ pub struct Encoded {
     pub name: Name,
     /// Hash of the resource's plan, as 16 hexadecimal digits.
     pub version: Arc<str>,
-    /// The protobuf message (the value of its `Any`): a part of `as_sent`.
+    /// The encoded protobuf message inside the `Any`. It is a slice of `as_sent`.
     pub bytes: Bytes,
     as_sent: Bytes,
 }
@@ -63,7 +63,8 @@ impl XdsResource {
         }))
     }
 
-    /// A response with nothing but this resource. Messages that are encoded one after the other are read as one, which has the resources of all.
+    /// Returns an encoded response that contains only this resource. Such responses can be
+    /// concatenated, because protobuf reads them as one message with all their resources.
     /// <https://protobuf.dev/programming-guides/encoding/#last-one-wins>
     pub fn as_sent(&self) -> &[u8] {
         &self.as_sent
@@ -76,7 +77,7 @@ impl XdsResource {
         let begins = (2..bytes.len()).filter(|at| bytes[*at..].starts_with(b"kri_"));
         begins.filter_map(|at| {
             let length = match (usize::from(bytes[at - 2]), usize::from(bytes[at - 1])) {
-                // No KRI has 512 bytes, and each has more than three.
+                // A KRI has between 4 and 511 bytes, so a last length byte below 4 means a two-byte length.
                 (low @ 128.., high @ ..4) => low - 128 + high * 128,
                 (_, length) => length,
             };

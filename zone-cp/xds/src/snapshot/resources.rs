@@ -1,4 +1,5 @@
-//! The resources of one type that a proxy is served: its own, and those that it has in common with others, to which it only refers.
+//! The resources of one type that are served to a proxy. The proxy's own resources are stored here,
+//! and shared ones are only referenced.
 
 use std::{collections::BTreeMap, ops::Index, sync::Arc};
 
@@ -78,7 +79,7 @@ impl<N: Into<Name>> FromIterator<(N, XdsResource)> for Resources {
     }
 }
 
-/// Panics where there is no such resource.
+/// Panics if the resource does not exist.
 impl<N: AsRef<str> + ?Sized> Index<&N> for Resources {
     type Output = XdsResource;
 

@@ -23,7 +23,8 @@ impl Settings {
         }
     }
 
-    /// Kuma's form, with the version. Source: Kuma, `pkg/plugins/policies/meshmetric/dpapi/api.go`.
+    /// Returns the settings in Kuma's JSON format, plus the version. Source: Kuma,
+    /// `pkg/plugins/policies/meshmetric/dpapi/api.go`.
     pub fn json(&self) -> Value {
         let metrics = match &self.content {
             // Without a MeshMetric, send an empty object.
