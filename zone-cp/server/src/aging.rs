@@ -1,4 +1,5 @@
-//! Warns about a CA that has passed half of its lifetime, and about a gateway's certificate that expires soon: at the first check, and then once a day.
+//! Warns when a CA has passed half of its lifetime, or a gateway certificate expires soon. Each
+//! warning is repeated once a day.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -11,7 +12,7 @@ use ursa_zone_world::{authority::Authority, world::World};
 /// How long before its expiry a gateway's certificate causes a warning. A working renewal replaces a 90-day certificate earlier, when 30 days are left.
 const WARN_BEFORE: Duration = Duration::days(14);
 
-/// The time of the last warning for each CA, and for each certificate of a gateway by its Secret and expiry.
+/// Remembers when each CA and each gateway certificate was last warned about.
 #[derive(Debug, Default)]
 pub struct Aging {
     authorities: BTreeMap<Fingerprint, OffsetDateTime>,
@@ -19,7 +20,7 @@ pub struct Aging {
 }
 
 impl Aging {
-    /// The warnings that are due.
+    /// Returns the warnings that are due now.
     pub fn look(&mut self, world: &World, now: OffsetDateTime) -> Vec<Report> {
         let mut reports = self.old_authorities(world, now);
         reports.extend(self.expiring_certificates(world, now));
@@ -56,7 +57,7 @@ impl Aging {
         {
             let Authority::Ready(ca) = mesh.authority(identity) else { continue };
             let (begin, end) = ca.validity();
-            // The zone renews a CA of Vault or cert-manager itself, at half of its life.
+            // The zone itself renews a CA from Vault or cert-manager at half of its lifetime. Warn only if that fails.
             let unsigned = world.inputs.unsigned.get(&identity.resource.key);
             let is_renewed = unsigned.is_none() && identity.spec.signed_ca().is_some();
             if now - begin < end - now || is_renewed || self.authorities.contains_key(&ca.fingerprint()) {

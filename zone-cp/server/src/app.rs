@@ -64,7 +64,7 @@ const MONITORING: u16 = 5676;
 /// Maximum size of a health report in bytes. The first one contains the Envoy node's metadata.
 const MAX_HDS_MESSAGE: usize = 4 * 1024 * 1024;
 
-/// The parts that `main` supplies, so that a change of them does not compile this crate.
+/// The components that `main` supplies. They are passed in so that changing them does not recompile this crate.
 #[derive(Clone)]
 pub struct Parts {
     /// Makes the configurations of proxies.
@@ -73,10 +73,10 @@ pub struct Parts {
     pub gui: GuiFiles,
 }
 
-/// Runs until told to stop.
+/// Runs the zone control plane until it is told to stop.
 ///
 /// # Errors
-/// Why the program cannot start, and how to fix that.
+/// Fails if the program cannot start. The error says how to fix the cause.
 pub fn run(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         log_effective(&config);
@@ -250,7 +250,7 @@ async fn serve(
     Ok(())
 }
 
-/// Starts the tasks around the zone's traffic: alarms, history and metrics.
+/// Starts the tasks for traffic alarms, traffic history and traffic metrics.
 fn count_traffic(host: &Host, zone: &ZoneName, settings: &Settings, worlds: watch::Receiver<Arc<World>>) -> Result<Traffic> {
     let traffic = Traffic::new(zone.clone(), settings, host.plane.store.local().cloned());
     if settings.prometheus {
@@ -277,15 +277,15 @@ struct Proxies {
     /// Receives the proxies' traffic reports.
     traffic: Traffic,
     zone_acks: Option<Arc<dyn OtherZones>>,
-    /// Where rate limits of all zones are counted.
+    /// Counts requests for the rate limits that all zones share.
     quotas: Option<Arc<dyn Quotas>>,
     in_pods: bool,
     scaler: Option<Scaler>,
-    /// Further routes.
+    /// Additional HTTP routes to serve.
     more: axum::Router,
 }
 
-/// The data-plane server.
+/// Starts the data-plane server.
 async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxies: Proxies) -> Result<()> {
     let Proxies {
         store,
@@ -409,7 +409,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
             nodes: Arc::new(move || standby::hosts(&nodes)),
         }))
         .layer(axum::middleware::from_fn_with_state(clocks, clocks::compare));
-    // Envoys started from a stock bootstrap offer TLS 1.2.
+    // Allow TLS 1.2, because Envoys with a stock bootstrap offer only that version.
     host.serve_https("dp-server", address, router, &["h2", "http/1.1"], Versions::Tls12AndTls13)
         .await
 }
@@ -421,7 +421,7 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
         address => (address.ip(), MONITORING).into(),
     };
     let address = match &config.monitoring {
-        // Prometheus finds Pods by itself.
+        // In Kubernetes, Prometheus discovers Pods itself, so no server is needed.
         None if config.kubernetes.enabled => return Ok(()),
         None => usual,
         Some(listen) => listen.address,
@@ -434,7 +434,7 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
                 serve::http(listener, router, Limits::default(), serving, cancel)
             });
         }
-        // The default port is optional, and proxies do not need it.
+        // Only warn if the default port cannot be bound. The operator did not ask for it, and proxies do not need it.
         Err(error) if config.monitoring.is_none() => {
             warn!(%address, %error, "cannot listen for Prometheus service discovery; set monitoring.address to another address");
         }

@@ -21,7 +21,8 @@ pub struct Config {
     /// Directory in which this node stores its data. Default `/var/lib/ursa/zone-cp`.
     pub data_dir: PathBuf,
     pub node: Node,
-    /// The other nodes of this zone, which share its store. One is active, the others stand by. Unset: there is only this one.
+    /// The other nodes of this zone, which share its store. One node is active, and the others are
+    /// on standby. If unset, the zone has a single node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Cluster>,
     pub global: Global,
@@ -44,7 +45,8 @@ pub struct Config {
     pub tls: Tls,
     pub encryption: Encryption,
     pub telemetry: telemetry::Config,
-    /// What `GET /` reports as version; kumactl compares it with its own. Empty: our own.
+    /// The version that `GET /` reports. kumactl compares it with its own version. If empty, the
+    /// default version is reported.
     pub reported_version: String,
     /// How long running requests and streams may take to end at shutdown. Default 10s.
     #[serde(with = "humantime_serde")]
@@ -55,8 +57,9 @@ pub struct Config {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Global {
-    /// `host:port` of each global node, also as a URL (`grpcs://`, `https://`). Which one comes first depends on the zone's name; the others
-    /// are tried as soon as it fails.
+    /// `host:port` of each global node. A URL (`grpcs://`, `https://`) is also accepted. The zone's
+    /// name decides which node is tried first. If that node fails, the others are tried
+    /// immediately.
     pub addresses: Vec<String>,
     /// The CA of the global's server certificates, PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -137,7 +140,7 @@ impl Config {
         Ok(self)
     }
 
-    /// Where the nodes of the global are, each as `host:port`.
+    /// Returns the `host:port` of each node of the global control plane.
     pub fn global_nodes(&self) -> Vec<String> {
         self.global.addresses.iter().filter_map(|address| host_port(address)).collect()
     }

@@ -1,7 +1,11 @@
-//! The registry of connected proxies, their streams and their progress. A proxy's newer stream wins, so that a half-open connection cannot lock it
-//! out. If two proxies compete for one name, the current one stays after [`MAX_SWAPS`] swaps within [`SWAP_WINDOW`].
-//! In: streams that begin and end, the topics that they read, what their Envoys accepted, and new worlds. Out: the connected proxies, wake-ups for
-//! affected streams, each proxy's hostnames, and a wait until all proxies run a revision.
+//! The registry of connected proxies, their streams and their progress.
+//!
+//! A new stream of a proxy replaces the old one, so that a half-open connection cannot lock the
+//! proxy out. If two processes compete for one name, the connected one keeps it after [`MAX_SWAPS`]
+//! swaps within [`SWAP_WINDOW`].
+//!
+//! The registry also wakes the streams that a new world affects, tracks each proxy's hostnames, and
+//! lets callers wait until all proxies run a revision.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -63,13 +67,13 @@ struct StreamState {
     ended: CancellationToken,
     /// Envoy has accepted its listeners.
     serving: AtomicBool,
-    /// The proxy has said that it stops, and was not drained because no other can take its calls.
+    /// Whether the proxy announced that it will stop, but was not drained because no other proxy can take its calls.
     stops: AtomicBool,
     /// Notified when a new world affects the proxy.
     news: Notify,
     /// The part of the configuration that must be rebuilt.
     stale: Mutex<Stale>,
-    /// The zone revision and global revision before the first change that made it stale.
+    /// The last zone and global revisions at which the configuration was still up to date.
     current_until: Mutex<Option<(u64, Option<GlobalRevision>)>>,
     /// The revisions that Envoy has not answered yet.
     reached: watch::Sender<Reached>,
@@ -79,7 +83,7 @@ struct StreamState {
     metrics: watch::Sender<Option<Arc<Settings>>>,
     /// The proxy's newest configuration, or `None` before the first is built.
     served: Mutex<Option<Arc<ProxySnapshot>>>,
-    /// The listener for Envoy's admin interface, once somebody has needed it.
+    /// The listener for Envoy's admin interface. It is created on first use.
     admin_listener: Mutex<Option<Arc<AdminListener>>>,
 }
 
@@ -107,7 +111,7 @@ impl Connection {
         self.state.serving.load(Ordering::Acquire)
     }
 
-    /// Records that the proxy stops in order without a drain, as the last one of a service does.
+    /// Records that the proxy stops gracefully without a drain. The last proxy of a service does this.
     pub fn announce_stop(&self) {
         self.state.stops.store(true, Ordering::Release);
     }
@@ -131,7 +135,7 @@ impl Connection {
 /// All connected proxies. Cloning is cheap.
 pub type Connected = Arc<RedBlackTreeMapSync<ProxyId, Connection>>;
 
-/// Shared registry.
+/// The registry of connected proxies. Clones share the state.
 #[derive(Clone, Debug, Default)]
 pub struct Connections(Arc<Inner>);
 
@@ -149,7 +153,7 @@ struct Inner {
     /// The streams that were notified of a world since the global revision last changed.
     told: Mutex<Streams>,
     contests: Mutex<Contests>,
-    /// The calls that the store must still learn of.
+    /// The workloads' calls that have not been stored yet.
     calls: Mutex<BTreeMap<WorkloadId, Called>>,
     /// Notified when a stream begins to serve, and when there are new `calls`.
     hint: Notify,
@@ -167,7 +171,8 @@ pub struct Applied {
     pub behind: Vec<ProxyId>,
 }
 
-/// Keeps a proxy registered; dropping it unregisters this stream (and never a newer one).
+/// A guard that keeps a stream registered. Dropping it unregisters this stream, but never a newer
+/// stream of the same proxy.
 #[derive(Debug)]
 pub struct Registration {
     connections: Connections,
@@ -188,13 +193,14 @@ impl Connections {
     /// Returns the connected proxies, their streams for a world, and the proxies whose stream began or ended since the last call. Only one task may
     /// call this.
     pub(crate) fn look(&self, connected: &mut watch::Receiver<Connected>) -> (Connected, WorldStreams, BTreeSet<ProxyId>) {
-        // Read under the lock that guards their changes, so that all three agree.
+        // Hold the watch channel's lock while reading, so that the three results are consistent.
         let now = connected.borrow_and_update();
         let moved = mem::take(&mut *self.0.moved.lock());
         (now.clone(), self.0.streams.lock().clone(), moved.into_iter().collect())
     }
 
-    /// Wakes the streams that read something that changed in a new world, and those of `others`. The world must already be readable.
+    /// Wakes the streams that depend on a change in the new world, and the streams of the proxies
+    /// in `others`. Call it only after the world is visible to the streams.
     pub(crate) fn publish(&self, world: &World, others: impl IntoIterator<Item = ProxyId>) {
         let revision = world.zone_revision;
         let mut concerned = self.0.interests.lock().publish(world.number, &world.changes);
@@ -211,7 +217,8 @@ impl Connections {
         let before = self.0.published.send_replace((revision, world.global)).1;
         let mut told = self.0.told.lock();
         if before != world.global {
-            // These streams got their change shortly before the global revision that it belongs to.
+            // Wake these streams again so that they report the new global revision. They got the
+            // change itself shortly before that revision was recorded.
             for state in mem::take(&mut *told).into_values() {
                 state.news.notify_one();
             }
@@ -231,26 +238,28 @@ impl Connections {
         *self.0.published.borrow()
     }
 
-    /// Whether a stream from `host` may speak for the proxy: the proxy is either not connected, or connected from that host.
+    /// Whether a stream from `host` may act for the proxy. It may if the proxy is not connected, or
+    /// is connected from the same host.
     pub fn is_of_host(&self, proxy: &ProxyId, host: Option<IpAddr>) -> bool {
         let connected = self.0.connected.borrow();
         connected.get(proxy).is_none_or(|c| c.new.peer.address.map(|a| a.ip()) == host)
     }
 
-    /// Refusals of proxies and their reasons, each logged once a minute.
+    /// Returns the throttle that limits log lines about refused proxies to one per minute for each proxy and reason.
     pub fn refusals(&self) -> &Throttle {
         &self.0.refusals
     }
 
-    /// Completes when, since the last call completed, some stream began to serve or a workload called something new. Cancel-safe.
+    /// Waits until a stream begins to serve or a workload calls something new. Events since the
+    /// previous call count too. Cancel-safe.
     pub async fn served(&self) {
         self.0.hint.notified().await;
     }
 
-    /// Whether this peer may take the proxy's name now. Changes nothing.
+    /// Checks whether this peer may use the proxy's name now, without registering it.
     ///
     /// # Errors
-    /// [`Contested`]: another process has the name and keeps it.
+    /// Returns [`Contested`] if another process keeps the name.
     pub fn check(&self, proxy: &ProxyId, peer: &ProxyProcess) -> Result<(), Box<Contested>> {
         match self.now().get(proxy) {
             Some(incumbent) => self.0.contests.lock().check(proxy, &incumbent.new.peer, peer),
@@ -258,10 +267,10 @@ impl Connections {
         }
     }
 
-    /// Registers a stream and ends an older one of the same proxy.
+    /// Registers a stream, and ends any older stream of the same proxy.
     ///
     /// # Errors
-    /// [`Contested`]: another process has the name and keeps it.
+    /// Returns [`Contested`] if another process keeps the name.
     pub fn register(&self, proxy: ProxyId, new: NewStream) -> Result<Registration, Box<Contested>> {
         if let Some(incumbent) = self.now().get(&proxy) {
             self.0.contests.lock().swap(&proxy, &incumbent.new.peer, &new.peer)?;
@@ -297,8 +306,8 @@ impl Connections {
         })
     }
 
-    /// Waits until every proxy that is connected now runs this revision of the zone, has refused part of it, or has left; at most for
-    /// `limit`.
+    /// Waits up to `limit` until every currently connected proxy has applied this zone revision,
+    /// rejected part of it, or disconnected.
     pub async fn applied(&self, revision: u64, limit: Duration) -> Applied {
         let connected = self.now();
         let all = async {
@@ -333,7 +342,7 @@ impl Connections {
 }
 
 impl Registration {
-    /// Whether the proxy has said that it stops in order without a drain.
+    /// Whether the proxy announced that it stops gracefully without a drain.
     pub fn has_announced_stop(&self) -> bool {
         self.state.stops.load(Ordering::Acquire)
     }
@@ -389,7 +398,8 @@ impl Registration {
         mem::take(&mut self.state.stale.lock())
     }
 
-    /// Returns the zone revision and global revision up to which nothing has affected the configuration, if a change has affected it since.
+    /// Returns and clears the last zone and global revisions at which the configuration was up to
+    /// date. Returns `None` if no change has affected it since the last call.
     pub(crate) fn take_current_until(&self) -> Option<(u64, Option<GlobalRevision>)> {
         self.state.current_until.lock().take()
     }

@@ -1,8 +1,10 @@
-//! ID tokens for functions of Google Cloud Run. This control plane signs with the service account's key and exchanges that for a token, which
-//! egresses get as a secret. Envoy cannot do this itself.
+//! Gets ID tokens for Google Cloud Run functions. The control plane signs an assertion with the
+//! service account's key and exchanges it for a token, because Envoy cannot do that. Egresses get
+//! the token as a secret.
 //!
-//! Invariant: a token stays until there is a newer one or it has expired, even if its key changes.
-//! Source: <https://cloud.google.com/iam/docs/create-short-lived-credentials-direct>, and `IDTokenCredentials` in Google's `google-auth` library.
+//! Invariant: a token is kept until it is replaced or expires, even if the account's key changes.
+//! Source: <https://cloud.google.com/iam/docs/create-short-lived-credentials-direct>, and
+//! `IDTokenCredentials` in Google's `google-auth` library.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -54,7 +56,7 @@ struct Request {
 
 struct Service {
     request: Request,
-    /// When to ask; `None` while Google is being asked.
+    /// When to request the next token. It is `None` while a request is running.
     due: Option<Deadline>,
     backoff: Backoff,
     /// When the token expires.
@@ -64,7 +66,7 @@ struct Service {
 
 type Answer = (ResourceKey, Request, Result<SecretText, String>);
 
-/// Keeps a token for each MeshExternalService that is such a function.
+/// Keeps a valid ID token for each MeshExternalService that is a Google Cloud Run function.
 pub struct Renewer {
     post: Post,
     services: BTreeMap<ResourceKey, Service>,
@@ -133,7 +135,7 @@ impl Renewer {
         }
     }
 
-    /// Returns when Google has answered for a service; never when there is none. Cancel-safe.
+    /// Waits until Google answers a token request. Never completes if there is no such function. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
             for (key, service) in &mut self.services {

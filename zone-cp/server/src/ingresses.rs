@@ -1,7 +1,10 @@
-//! Probes the ingresses of other zones, so that a failed zone does not break calls from this one. The global cannot know this, because a zone works
+//! Probes the ingresses of other zones, so that a failed zone does not break calls from this zone.
+//! The global control plane cannot tell whether a zone has failed, because a zone keeps working
 //! without it.
-//! In: the worlds, and which zones' endpoints the connected proxies have. Out: [`Silent`] and [`Distances`] for the next world, an event and a metric.
-//! A probe opens a TCP connection to the address that proxies use, and sends nothing. `zone-cp/envoy/src/endpoints/remote.rs` uses the result.
+//!
+//! A probe opens a TCP connection to the address that proxies use, and sends nothing. The results
+//! are [`Silent`] and [`Distances`] for the next world, an event and a metric.
+//! `zone-cp/envoy/src/endpoints/remote.rs` uses them.
 
 use std::{collections::BTreeSet, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -57,7 +60,7 @@ impl Reachability {
         self.0.subscribe()
     }
 
-    /// Returns whether anything has changed. A part that is the same keeps its pointer.
+    /// Publishes new results, and returns whether they changed. An unchanged part keeps its `Arc`.
     fn publish(&self, silent: Silent, distances: Distances) -> bool {
         fn update<T: PartialEq>(known: &mut Arc<T>, now: T) -> bool {
             let differs = **known != now;
@@ -153,7 +156,8 @@ impl Prober {
                     }
                 };
                 let is_look = matches!(event, Event::Wanted(_));
-                // An ingress that stopped in an orderly way has withdrawn its address. It is gone, not unreachable.
+                // Refresh the ingress list before counting the failure. An ingress that stopped
+                // gracefully has withdrawn its address, and must not be reported as unreachable.
                 if matches!(event, Event::Missed(_)) {
                     probes.handle(self.look(), Instant::now(), rand::random());
                 }
@@ -172,8 +176,8 @@ impl Prober {
         })
     }
 
-    /// Returns one probe for each zone whose distance is not known, so that the first call to it has the right timeouts. `running` probes of this kind
-    /// are under way.
+    /// Returns one probe for each zone of unknown distance, so that the first call to that zone has
+    /// the right timeouts. `running` is the number of such probes in progress.
     fn measure_new_zones(&self, distances: &mut ZoneDistances, running: usize) -> Vec<Probe> {
         let world = self.worlds.borrow().clone();
         let all: Vec<_> = spanning(&world).flat_map(ingresses_of).collect();
@@ -215,7 +219,7 @@ async fn due(at: Option<Instant>) {
     }
 }
 
-/// The ingresses of the other zones whose services some connected proxy has endpoints for.
+/// Returns the ingresses to probe: those of the zones in which a connected proxy has endpoints.
 fn wanted(world: &World, connections: &Connections) -> Ingresses {
     let mut wanted = Ingresses::new();
     for (name, mesh) in &world.meshes {
@@ -228,7 +232,7 @@ fn wanted(world: &World, connections: &Connections) -> Ingresses {
     wanted
 }
 
-/// The meshes with a MeshMultiZoneService. Only its timeouts depend on the distance.
+/// Returns the meshes that have a MeshMultiZoneService. Only the timeouts of such services depend on the distance.
 fn spanning(world: &World) -> impl Iterator<Item = &MeshWorld> {
     let meshes = world.meshes.values().map(|mesh| -> &MeshWorld { mesh });
     meshes.filter(|mesh| !mesh.multi_zone_services.is_empty())
@@ -263,7 +267,7 @@ type Probe = BoxFuture<'static, (Socket, Arc<str>, Option<Duration>)>;
 fn probe(socket: Socket, ingress: Ingress) -> Probe {
     Box::pin(async move {
         let mut took = connect_time(&socket, &ingress).await;
-        // A lost packet or a busy machine may have caused the delay.
+        // Measure a slow ingress twice, because a lost packet or a busy machine may have caused the delay.
         if let Some(first) = took.filter(|first| Distance::of(*first) > Distance::Region) {
             took = Some(first.min(connect_time(&socket, &ingress).await.unwrap_or(first)));
         }
@@ -271,7 +275,7 @@ fn probe(socket: Socket, ingress: Ingress) -> Probe {
     })
 }
 
-/// The time after which one of an ingress' addresses accepts a connection, if one does.
+/// Returns how long it takes to connect to any address of an ingress, or `None` if no address accepts in time.
 async fn connect_time(socket: &Socket, ingress: &Ingress) -> Option<Duration> {
     let addresses = [Some(socket.ip), ingress.other.filter(|ip| can_be_probed(*ip))];
     let connect = |ip: IpAddr| -> BoxFuture<'static, io::Result<TcpStream>> { Box::pin(TcpStream::connect((ip, socket.port))) };

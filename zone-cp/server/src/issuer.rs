@@ -1,8 +1,10 @@
-//! Issues a certificate to every connected proxy that a MeshIdentity selects, and renews it at two thirds of its life.
-//! In: the world with the identities' CAs, the connected proxies, and the time. Out: each proxy's certificate, and the time of the next renewal.
-//! A pass checks only the proxies that a change affects, and those whose certificate is due.
-//! Invariant: a proxy loses its certificate only when no identity issues one for it. It keeps it while its identity cannot issue, and while a new CA
-//! is still spreading. Keys exist only in memory, so a restart issues new certificates.
+//! Issues a certificate to every connected proxy that a MeshIdentity selects, and renews it at two
+//! thirds of its lifetime. A pass checks only the proxies that a change affects or whose
+//! certificate is due.
+//!
+//! A proxy loses its certificate only when no identity issues one for it. It keeps the certificate
+//! while its identity cannot issue, and while a new CA is still being distributed. Keys exist only
+//! in memory, so a restart issues new certificates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,10 +30,10 @@ const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 const MIN_EXPIRY: Duration = Duration::from_secs(10);
 /// Delay before a failed renewal is retried.
 const RETRY: time::Duration = time::Duration::seconds(30);
-/// Delay before proxies switch to a new CA. Its MeshTrust reaches other proxies and zones a moment after this control plane, and until then they
-/// would reject its certificates.
+/// Delay before proxies switch to a new CA. Other proxies and zones get its MeshTrust slightly
+/// later than this control plane, and would reject its certificates until then.
 const SPREAD: time::Duration = time::Duration::seconds(10);
-/// No certificate is renewed sooner than this after it was issued, however little of its CA's life is left.
+/// Minimum time between issuing and renewing a certificate, even if its CA is about to expire.
 const MIN_RENEWAL: time::Duration = time::Duration::seconds(1);
 
 /// The inputs of a certificate. It is reissued when any of them changes.
@@ -74,7 +76,7 @@ enum DesiredSvid {
 /// Issues and renews the certificates of the connected proxies.
 #[derive(Debug, Default)]
 pub struct Issuer {
-    /// Since when each CA can issue, as far as this process has seen.
+    /// When this process first saw each CA ready to issue.
     known_since: BTreeMap<Fingerprint, OffsetDateTime>,
     issued: BTreeMap<ProxyId, Entry>,
     /// The proxies with a certificate, sorted by renewal time.
@@ -199,7 +201,7 @@ impl Issuer {
         Some((*next - now).try_into().unwrap_or(Duration::ZERO))
     }
 
-    /// Takes note of the authorities that can issue.
+    /// Records the CAs that are ready to issue, and since when.
     fn notice(&mut self, world: &World, now: OffsetDateTime) {
         let known = world.meshes.values().flat_map(|mesh| mesh.authorities.values());
         let ready = known.filter_map(|known| match &known.authority {

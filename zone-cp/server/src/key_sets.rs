@@ -1,9 +1,10 @@
-//! Fetches the keys of the token issuers that MeshJWT policies name by URL, so that proxies need no connection to an issuer. It also fetches the
-//! discovery documents of the issuers at which browsers log in.
+//! Fetches the keys of the token issuers that MeshJWT policies name by URL, so that proxies need no
+//! connection to an issuer. It also fetches the discovery documents of the issuers that browsers
+//! log in to.
 //!
-//! In: the URLs that a world's policies name. Out: the key set at each, and a wake-up when one changes.
-//! Invariants: a fetched set stays until there is a newer one, even across a restart (`file`), so an unreachable issuer locks nobody out. The same
-//! keys always give the same text, because a changed text closes connections at the proxies.
+//! A key set is kept until a newer one is fetched, even across a restart (`file`), so an
+//! unreachable issuer locks nobody out. The same keys always give the same text, because a changed
+//! text closes connections at the proxies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,22 +28,23 @@ use ursa_model::{
 use ursa_runtime::{error::Chain, fs, lease::Deadline, tls, web::Web};
 use ursa_zone_world::{given::KeySets, world::World};
 
-/// Polling interval. Some issuers (Keycloak) sign with a new key at once, and those tokens get 401 until the key is fetched. Envoy does not report
-/// unknown keys, so polling is needed. Each document has a few KiB.
+/// Polling interval. It is short because some issuers (Keycloak) sign with a new key immediately,
+/// and those tokens get 401 until the key is fetched. Polling is needed because Envoy does not
+/// report unknown keys. Each document has only a few KiB.
 const REFRESH: Duration = Duration::from_secs(10);
-/// If an issuer's keys are known, its failure is reported only after this time.
+/// How long fetches may fail before this is reported, if the issuer's keys were fetched before.
 const PATIENCE: Duration = Duration::from_secs(5 * 60);
 const AT_ONCE: usize = 8;
 /// Maximum number of URLs to fetch. Further ones get no keys, and the affected proxies report that.
 const MAX_ADDRESSES: usize = 1_000;
 const MAX_FILE: u64 = 64 << 20;
 
-/// Gets the document at an address.
+/// Fetches the document at a URL.
 pub type Fetch = Arc<dyn Fn(String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
 type Round = Vec<(String, Result<String, String>)>;
 
-/// An address that gives no keys.
+/// The error of a URL that cannot be fetched, and since when it fails.
 struct Failure {
     why: String,
     since: Instant,
@@ -123,7 +125,8 @@ impl Fetcher {
         lasting.map(|(_, failure)| format!("the keys of a MeshJWT cannot be fetched: {}", failure.why))
     }
 
-    /// Returns when [`Fetcher::sets`] or [`Fetcher::problems`] changed; never when no policy names an address. Cancel-safe.
+    /// Waits until [`Fetcher::sets`] or [`Fetcher::problems`] changes. Never completes if no policy
+    /// names a URL. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
             let running = match &mut self.running {
@@ -203,7 +206,8 @@ fn endpoints(document: String) -> Result<String, String> {
     Ok(read.to_string())
 }
 
-/// The keys of a set, in a fixed order and with nothing but what Envoy reads. Source: Envoy, `source/common/jwt/jwks.cc`.
+/// Validates a key set, sorts its keys, and keeps only the fields that Envoy reads. Source: Envoy,
+/// `source/common/jwt/jwks.cc`.
 fn checked(document: String) -> Result<String, String> {
     const READ: [&str; 8] = ["kty", "kid", "alg", "crv", "x", "y", "n", "e"];
     if !mesh_jwt::has_key(&document) {

@@ -1,7 +1,9 @@
-//! Deletes the Dataplane of a disconnected proxy, which removes it from the endpoints.
-//! In: the zone's Dataplanes and the connected proxies. Out: deletes, and an event for each lost proxy.
-//! Invariant: a Dataplane is deleted because its proxy is gone, never because this control plane, its machine or the network was down. A proxy that
-//! left in an orderly way is removed at once, any other after a lease. Tests: `tests/it/leases.rs`.
+//! Deletes the Dataplane of a disconnected proxy, which removes the proxy from the endpoints. A
+//! proxy that stopped gracefully is removed immediately. Any other proxy is removed when its lease
+//! expires, and an event reports it as lost.
+//!
+//! Invariant: a Dataplane is deleted only because its proxy is gone, never because this control
+//! plane, its machine or the network was down. Tests: `tests/it/leases.rs`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,11 +24,13 @@ use ursa_zone_world::{
 
 use crate::connections::Connected;
 
-/// How long a Dataplane outlives its proxy's connection, and this process' start.
+/// How long a Dataplane is kept after its proxy disconnects, or after this process starts.
 pub const LEASE: Duration = Duration::from_secs(60);
-/// The lease while many proxies are disconnected. They then have a common cause, and reconnect only as fast as this control plane admits them.
+/// The lease that applies while many proxies are disconnected. It is longer because such an outage
+/// has a common cause, and proxies reconnect only as fast as the control plane admits them.
 pub const LEASE_OF_MANY: Duration = Duration::from_secs(600);
-/// "Many" means more than this number, and more than a fifth of the zone's proxies.
+/// [`LEASE_OF_MANY`] applies when more than this number of proxies, and more than a fifth of the
+/// zone's proxies, are disconnected.
 const MANY: usize = 10;
 
 /// Tracks the disconnected proxies, and decides when their Dataplanes are deleted.
@@ -40,7 +44,8 @@ pub(crate) struct Leases {
     anew: Instant,
     /// Earliest start of a [`LEASE_OF_MANY`].
     longest_anew: Instant,
-    /// Many proxies were disconnected at the last pass. Those that still are get a full lease from now on.
+    /// Whether many proxies were disconnected at the last pass. When that ends, the proxies that
+    /// are still disconnected get a full new lease.
     were_many: bool,
     events: Recorder,
 }
@@ -55,7 +60,8 @@ struct Away {
 }
 
 impl Away {
-    /// Whether the run that left had requested the drain. For a stock proxy, the drain alone decides.
+    /// Whether the disconnected process had requested the drain itself. For a stock proxy, which
+    /// has no run ID, any drain counts.
     fn left_in_order(&self, stored: &Resource) -> bool {
         let drained = || Phase::of(stored) == Phase::Draining;
         match self.left.as_ref().map(|peer| peer.instance.as_deref()) {
@@ -79,11 +85,14 @@ impl Leases {
         }
     }
 
-    /// Returns deletes for the Dataplanes whose proxy left in an orderly way or whose lease expired. `touched` has the proxies whose Dataplane or
-    /// connection changed since the last pass.
+    /// Returns deletes for the Dataplanes whose proxy stopped gracefully or whose lease expired.
+    /// `touched` has the proxies whose Dataplane or connection changed since the last pass.
     ///
-    /// A proxy gets a full lease when it is first seen disconnected, also after a start. Leases pause while no proxy is connected: then this control
-    /// plane is cut off, or nobody needs the update. They restart when the first proxy returns, and when the disconnected ones are no longer many.
+    /// A proxy gets a full lease when it is first seen disconnected, also after this process starts.
+    ///
+    /// Leases are suspended while no proxy is connected, because then either this control plane is
+    /// cut off or nobody needs the update. They restart when the first proxy returns, and when the
+    /// number of disconnected proxies is no longer high.
     pub(crate) fn expired<'a>(&mut self, view: &View, connected: &Connected, touched: impl IntoIterator<Item = &'a ProxyId>) -> Vec<Op> {
         let now = Instant::now();
         let mut ops = Vec::new();
@@ -117,7 +126,8 @@ impl Leases {
         if nobody {
             self.longest_anew = now;
         }
-        // After a restart all proxies are disconnected, and this runs for each that returns.
+        // Skip the scan if no lease can have expired. After a restart all proxies are disconnected,
+        // and this code runs once for each proxy that returns.
         let may_have_ended = self.away.iter().take_while(|_| self.earliest() <= now);
         let ended = may_have_ended.filter(|(proxy, away)| self.end(away) <= now && !self.in_order.contains(proxy));
         for (proxy, in_order) in self
@@ -158,7 +168,8 @@ impl Leases {
         (self.anew + LEASE).min(self.longest_anew + LEASE_OF_MANY)
     }
 
-    /// Returns the time until the next lease expires. While many proxies are disconnected, returns the time until one can.
+    /// Returns the time until the next lease expires. While many proxies are disconnected, returns
+    /// the time until the earliest possible expiry.
     pub(crate) fn next(&self) -> Option<Duration> {
         let now = Instant::now();
         if self.were_many && self.earliest() > now {
@@ -169,7 +180,8 @@ impl Leases {
     }
 }
 
-/// Describes a lost proxy. The message has the details, because the Dataplane is deleted. `ursa_diagnosis::LostProxy` reads it.
+/// Builds the event message for a lost proxy. It includes the workload and address, because the
+/// Dataplane is deleted. `ursa_diagnosis::LostProxy` parses this message.
 fn lost(dataplane: &Resource) -> String {
     let workload = dataplane.label(labels::WORKLOAD).map(|workload| format!(" of workload {workload}"));
     let address = dataplane.spec["networking"]["address"]

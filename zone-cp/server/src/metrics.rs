@@ -35,7 +35,8 @@ pub struct XdsMetrics {
 }
 
 impl XdsMetrics {
-    /// Registers all metrics. Counters start at zero, because a missing series looks like one that is not counted.
+    /// Registers all metrics. Counters are created at zero, because a missing series would look
+    /// like a metric that is not collected.
     pub fn register(&self, registry: &mut Registry) {
         for kind in XdsType::ALL {
             let label = TypeLabel { type_url: kind.type_url() };

@@ -1,8 +1,9 @@
-//! Tells Prometheus where the proxies of this zone are: Kuma's Monitoring Assignment Discovery Service, which `kuma_sd_configs` asks.
+//! Serves Kuma's Monitoring Assignment Discovery Service (MADS), from which Prometheus'
+//! `kuma_sd_configs` discovers this zone's proxies.
 //!
-//! In: the client's name and the version that it has. Out: the proxies that a MeshMetric exposes to it, once they change; 304 after `fetch-timeout`.
-//! Disconnected proxies are listed too, so that Prometheus sees them fail.
-//! Sources: Kuma, `pkg/mads/v1`; Prometheus, `discovery/xds/kuma.go`.
+//! A long poll returns the proxies that a MeshMetric exposes to the client as soon as they change,
+//! or 304 after `fetch-timeout`. Disconnected proxies are listed too, so that Prometheus sees them
+//! fail. Sources: Kuma, `pkg/mads/v1`; Prometheus, `discovery/xds/kuma.go`.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -49,7 +50,7 @@ pub fn router(worlds: watch::Receiver<Arc<World>>) -> Router {
         .with_state(worlds)
 }
 
-/// Fields that we read of xDS' `DiscoveryRequest`, in both forms of protobuf's JSON.
+/// The fields of an xDS `DiscoveryRequest` that are used here. Both snake_case and camelCase names are accepted.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Request {
@@ -107,7 +108,7 @@ async fn other_than(mut worlds: watch::Receiver<Arc<World>>, request: &Request) 
             return json!({"version_info": version, "resources": assignments, "type_url": TYPE_URL, "nonce": version});
         }
         next.passed().await;
-        // The sender lives as long as this program serves.
+        // Ignore the error, because the channel's sender lives as long as the program serves requests.
         let _changed = worlds.changed().await.is_ok();
     }
 }

@@ -1,8 +1,9 @@
-//! Counts the requests that MeshGlobalRateLimit limits: Envoy's rate limit service, beside ADS.
-//! In: one request from a proxy for each limited request ([`Terms`]). Out: whether it may pass.
+//! Envoy's rate limit service for MeshGlobalRateLimit, served on the ADS port. A proxy calls it
+//! with the [`Terms`] for each limited request, and learns whether the request is allowed.
 //!
-//! The zone takes its part of a shared quota from the global in advance ([`stock`]), so a request seldom waits. While the global is unreachable, the
-//! zone keeps its last share. While this control plane is unreachable, Envoy lets requests pass, and seldom asks
+//! The zone reserves its part of a shared quota from the global control plane in advance
+//! ([`stock`]), so a request rarely waits. While the global is unreachable, the zone keeps its last
+//! share. While this control plane is unreachable, Envoy allows all requests and rarely calls it
 //! ([`ursa_zone_xds::quotas::cluster`]).
 
 use std::{
@@ -62,7 +63,7 @@ pub struct RateLimiter {
 
 struct Inner {
     registrar: Registrar,
-    /// `None`: the zone has no global control plane.
+    /// The client for quotas at the global control plane. It is `None` if the zone has no global.
     global: Option<Arc<dyn Quotas>>,
     began: Instant,
     stocks: Mutex<Stocks>,
@@ -73,7 +74,7 @@ struct Inner {
     away: AtomicBool,
     trusted: Mutex<HashMap<[u8; 32], Instant>>,
     requests: Family<Label, Counter>,
-    /// The policies that have a count of their own.
+    /// The policies that have their own metric label.
     counted: Mutex<HashSet<String>>,
 }
 
@@ -166,7 +167,7 @@ impl RateLimiter {
 }
 
 impl Inner {
-    /// Milliseconds since the start.
+    /// Returns the milliseconds since this limiter was created.
     fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }

@@ -1,6 +1,7 @@
-//! Turns each revision of the zone's store into the [`World`] from which proxies are configured, and stores the derived resources. Other inputs are
-//! the connected proxies, the reachable zones and certificate renewals. Invariant: the world is published before anything is proposed, so derived
-//! resources never delay a change.
+//! Turns each revision of the zone's store into the [`World`] from which proxies are configured,
+//! and stores the derived resources. Other inputs are the connected proxies, the reachable zones
+//! and certificate renewals. Invariant: the world is published before the derived resources are
+//! written, so derived resources never delay a change.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
@@ -53,7 +54,8 @@ pub struct Reconciler {
     pub issuer_keys: Option<PathBuf>,
     /// Asks Vault or cert-manager for a CA.
     pub sign: Sign,
-    /// Tells whether the other zones have a new root. `None` without a global control plane.
+    /// Reports whether the other zones have a new root certificate. It is `None` if the zone has no
+    /// global control plane.
     pub other_zones: Option<Arc<dyn OtherZones>>,
 }
 
@@ -202,7 +204,7 @@ impl Reconciler {
             let set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);
             match self.store.propose(set).await {
                 Ok(applied) => {
-                    // What was refused is derived again from the next view, if it is still wanted then.
+                    // A refused op is derived again from the next view, if it is still needed.
                     for result in &applied.results {
                         if let OpResult::Refused(why) = result {
                             warn!(zone = %self.zone, %why, "a derived resource was refused");

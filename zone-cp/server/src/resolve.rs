@@ -1,8 +1,11 @@
-//! Resolves the DNS names of Dataplanes and zone ingresses, as Kuma does, because Envoy is given only IP addresses.
-//! In: the names in a world, and a resolver. Out: an IP address for each name, one of the other family if it has both, and a wake-up on a change. A
-//! zone egress resolves external servers itself, so for those the only result is whether they resolve.
+//! Resolves the DNS names of Dataplanes and zone ingresses, because Envoy is given only IP
+//! addresses. A name gets addresses of both IP families if it has both. The names of external
+//! servers are only checked, because a zone egress resolves them itself.
+//!
 //! Invariant: a name that stops resolving keeps its last address, so a DNS outage removes no endpoint.
-//! Kuma takes the smallest address as text, keeps it for 10 s, and does not tell the families apart (`pkg/xds/topology/dataplanes.go`).
+//!
+//! Kuma also resolves such names. It takes the address that sorts first as text, caches it for 10
+//! s, and ignores the IP family (`pkg/xds/topology/dataplanes.go`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -109,7 +112,8 @@ impl Resolver {
             .map(|(name, why)| format!("the name {name} does not resolve: {why}"))
     }
 
-    /// Returns when [`Resolver::names`] or [`Resolver::problems`] changed; never when no name is wanted. Cancel-safe.
+    /// Waits until [`Resolver::names`] or [`Resolver::problems`] changes. Never completes if there
+    /// is no name to resolve. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
             let running = match &mut self.running {
@@ -177,7 +181,7 @@ async fn resolve(lookup: Lookup, name: &str) -> Result<Addresses, String> {
     }
 }
 
-/// Every address of a world that is no IP address.
+/// Returns the addresses of proxies and ingresses that are DNS names instead of IP addresses.
 fn names_in(world: &World) -> BTreeSet<String> {
     let of_mesh = |mesh: &Arc<ursa_zone_world::world::MeshWorld>| {
         let proxies = mesh.hostnames.values().map(String::as_str);

@@ -1,7 +1,9 @@
-//! Starts a Service of the cluster that has no Pod when a request for it arrives. The proxy holds the request until it gets the answer.
-//! In: an authorization request from a proxy for each held request ([`Hold`]). Out: one replica for the Deployment, events, and the answer once
-//! proxies have the endpoint.
-//! Invariant: however many requests wait, a service has one start at a time. `deploy/kubernetes/check-docs.sh` shows it in a cluster.
+//! Scales a Kubernetes Service up from zero Pods when a request for it arrives. The proxy holds the
+//! request and sends an authorization call ([`Hold`]). The control plane sets the Deployment to one
+//! replica, records events, and answers when the proxies have the endpoint.
+//!
+//! Invariant: only one start runs per service, however many requests wait.
+//! `deploy/kubernetes/check-docs.sh` tests this in a cluster.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -28,10 +30,10 @@ const APPLIED: Duration = Duration::from_secs(2);
 /// After a failed start, requests are not held for this long: callers of a broken service get their error at once.
 const PAUSE: Duration = Duration::from_secs(30);
 
-/// Gives the Deployment with this namespace and name one replica if it has none, and says whether it had none.
+/// Scales the Deployment with this namespace and name to one replica if it has none. Returns whether it was scaled.
 pub type Scale = Arc<dyn Fn(&str, &str) -> BoxFuture<'static, Result<bool, String>> + Send + Sync>;
 
-/// The gRPC service that proxies ask.
+/// The gRPC service that proxies call to hold a request while its service starts.
 pub struct Holds {
     pub registrar: Registrar,
     pub starter: Starter,
@@ -59,11 +61,12 @@ pub struct Starter {
     pub events: Recorder,
     pub tasks: Tasks,
     pub scale: Scale,
-    /// A token for each service that is starting or has just failed to. It is cancelled when the held requests may continue.
+    /// A token for each service that is starting or has just failed to start. It is cancelled when
+    /// the held requests may continue.
     pub starts: Arc<Mutex<HashMap<ResourceKey, CancellationToken>>>,
 }
 
-/// A service that may be started.
+/// A service that can be scaled up from zero.
 struct Scaled {
     key: ResourceKey,
     namespace: String,
@@ -71,7 +74,8 @@ struct Scaled {
 }
 
 impl Starter {
-    /// Completes when each service runs, or has failed to start. Names of other services are ignored.
+    /// Waits until each service of the hold runs or has failed to start. Services that do not scale
+    /// from zero are ignored.
     pub async fn hold(&self, hold: &Hold) {
         let world = self.worlds.borrow().clone();
         let scaled = hold.services.iter().filter_map(|name| {
@@ -122,9 +126,9 @@ impl Starter {
         }
     }
 
-    /// Returns a revision of the zone in which the service runs.
+    /// Starts the service, waits until it is available, and returns that zone revision.
     async fn start(&self, service: &Scaled) -> Result<u64, String> {
-        // The route of the proxy may be a moment behind.
+        // The service may already be available, because the proxy's route can be slightly out of date.
         let is_needed = !is_available(&self.worlds.borrow(), &service.key);
         if is_needed && (self.scale)(&service.namespace, &service.deployment).await? {
             let message = format!("a request scaled the Deployment {} from 0 to 1", service.deployment);

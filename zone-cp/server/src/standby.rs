@@ -23,20 +23,22 @@ use ursa_store::{MemberChange, Role, Store};
 
 use self::relay::Relay;
 
-/// The task that ends when another node is active.
+/// Name of the task that ends the run when another node becomes active.
 const ACTIVE: &str = "active";
-/// How long a group may lack a leader before its active node becomes a standby. It is much longer than an election, and shorter than a proxy's
-/// timeout. Nodes that are far apart wait three election timeouts.
+/// How long the Raft group may have no leader before the active node becomes a standby. It is much
+/// longer than an election, and shorter than a proxy's timeout. If three election timeouts are
+/// longer, as for distant nodes, those apply instead.
 const LEADERLESS: Duration = Duration::from_secs(5);
 /// Timeout of one attempt to become a voter. The node copies all data first.
 const VOTE: Duration = Duration::from_secs(30);
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// Waits until this node is active and has all acknowledged writes. A single node is active at once. A standby counts as ready, so `serving` is
-/// dropped, and a new guard is returned.
+/// Waits until this node is active and has all acknowledged writes. A single node is active immediately.
+///
+/// A standby node reports ready, so `serving` is dropped while it waits. The caller then gets a new guard.
 ///
 /// # Errors
-/// The store has stopped, or the program was asked to stop.
+/// Fails if the store has stopped, or the program was asked to stop.
 pub async fn turn(host: &Host, ports: &[SocketAddr], serving: ReadinessGuard) -> Result<ReadinessGuard> {
     let store = &host.plane.store;
     if store.peers().is_none() {
@@ -84,7 +86,7 @@ pub async fn turn(host: &Host, ports: &[SocketAddr], serving: ReadinessGuard) ->
     }
 }
 
-/// Makes a node that has joined a voter, as soon as it has all data.
+/// Promotes this node from learner to voter as soon as it has all data.
 async fn vote(store: &Store) {
     let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
     let (mut leader, mut told) = (store.leader(), String::new());
@@ -111,12 +113,12 @@ async fn vote(store: &Store) {
             _ if status.voters.iter().any(|group| group.contains(&status.node_id)) => return,
             _ => {}
         }
-        // A node that joins learns of a leader first.
+        // Retry early if the leader changes, because a joining node first has to learn who the leader is.
         let _ = within(backoff.next_delay(), leader.changed()).await;
     }
 }
 
-/// Ends the process' present run when another node is active.
+/// Starts a task that ends the current run when another node becomes active.
 pub fn keep(host: &Host) {
     let store = host.plane.store.clone();
     if store.peers().is_none() {
@@ -155,7 +157,8 @@ pub fn stands_by(status: &ExitStatus) -> bool {
     matches!(&status.reason, StopReason::Ended { task } if task == ACTIVE) && status.still_running.is_empty() && !status.forced
 }
 
-/// Returns the hosts of all nodes that share the store, as they reach each other. It is empty for a single node.
+/// Returns the hosts of all nodes that share the store, taken from their Raft addresses. The list
+/// is empty for a single node.
 pub fn hosts(store: &Store) -> Vec<String> {
     if store.peers().is_none() {
         return Vec::new();

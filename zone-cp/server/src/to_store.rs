@@ -48,7 +48,8 @@ impl Propose for ToStore {
     }
 }
 
-/// Returns the number of resources that were not stored, and reports with the reasons. A common reason gives one report.
+/// Returns the number of resources that were not stored, and events with the reasons. If the whole
+/// changeset failed, there is only one event.
 fn not_stored(keys: &[ResourceKey], answer: &Result<Applied, String>) -> (u64, Vec<Report>) {
     let report = |subject: Subject, why: &str| Report::new(Reason::ResourceNotStored, subject, format!("it could not be stored: {why}"));
     match (answer, keys) {

@@ -52,15 +52,15 @@ pub use settings::Settings;
 
 /// Seconds of history from which alarms learn their baseline at startup.
 const RECALLED: u64 = 70 * 60;
-/// How often the saver looks whether a minute is over.
+/// How often the saving task checks whether a minute has ended.
 const SAVE: Duration = Duration::from_secs(5);
-/// Longest time for an answer from the history. The global control plane waits a second longer.
+/// Timeout for reading the history. The global control plane waits one second longer.
 const READ: Duration = Duration::from_secs(9);
 /// Maximum number of listeners or routes in one response that are searched for their target services. A larger change usually touches those services
 /// directly.
 const MAX_FOLLOWED: usize = 64;
 
-/// The calls of one zone. Clones share them.
+/// Collects the call counts of one zone. Clones share the state.
 #[derive(Clone)]
 pub struct Traffic {
     zone: ZoneName,
@@ -68,7 +68,7 @@ pub struct Traffic {
     lookout: Arc<Mutex<Lookout>>,
     archive: Arc<Archive>,
     is_enabled: bool,
-    /// The last minutes are being saved: a report that came now would be lost.
+    /// Set at shutdown while the last minutes are saved. Reports are then refused, because they would be lost.
     is_closed: Arc<AtomicBool>,
 }
 
@@ -76,7 +76,7 @@ fn seconds() -> u64 {
     Timestamp::now().0 / 1000
 }
 
-/// What an Envoy cluster leads to; `None` if that is no service of the mesh.
+/// Returns the mesh service behind an Envoy cluster, or `None` if the cluster is not a service of this mesh.
 fn service(cluster: &str, mesh: &str) -> Option<Callee> {
     let kri: Kri = cluster.parse().ok()?;
     let kind = kri.kind()?;
@@ -90,7 +90,8 @@ fn service(cluster: &str, mesh: &str) -> Option<Callee> {
     })
 }
 
-/// Returns the revisions that led to `new` from a zone revision and a global revision. Without a newer global revision, the change was made in this zone.
+/// Returns the range of revisions between the given zone and global revisions and the snapshot
+/// `new`. If the global revision is unchanged, the change was made in this zone.
 pub fn revision(zone: &str, (zone_revision, global): (u64, Option<GlobalRevision>), new: &ProxySnapshot) -> Revision {
     match (global, new.global) {
         (before, Some(global)) if before != Some(global) => Revision {
@@ -108,7 +109,7 @@ pub fn revision(zone: &str, (zone_revision, global): (u64, Option<GlobalRevision
     }
 }
 
-/// The services that the proxies of a workload take calls for.
+/// Returns the services that select the proxies of a workload.
 fn services_of(world: &World, mesh: &str, workload: &str) -> Vec<Callee> {
     let Some(mesh) = world.mesh(mesh) else { return Vec::new() };
     let Some(proxy) = mesh.by_workload.get(workload).and_then(|proxies| proxies.iter().next()) else {
@@ -125,7 +126,7 @@ fn services_of(world: &World, mesh: &str, workload: &str) -> Vec<Callee> {
     ours.filter_map(|service| Kri::of(&service.resource)).map(callee).collect()
 }
 
-/// The other zones of which no ingress answers this control plane's probes, each with its mesh.
+/// Returns the mesh and name of each zone whose ingresses all fail this control plane's probes.
 fn unreachable_zones(world: &World) -> Vec<(String, String)> {
     let mut unreachable = Vec::new();
     for mesh in world.meshes.values().filter(|mesh| !mesh.silent.is_empty()) {
@@ -168,8 +169,11 @@ impl Traffic {
         }
     }
 
-    /// Counts a proxy's validated report, but only calls to services that its configuration has. Returns the number of reporting proxies. `None`:
-    /// the proxy has no configuration yet or this control plane is stopping, and the proxy must send the report again.
+    /// Counts a proxy's validated report, and returns the number of reporting proxies. Calls to
+    /// services that are not in the proxy's configuration are ignored.
+    ///
+    /// Returns `None` if the proxy has no configuration yet or the control plane is stopping. The
+    /// proxy must then send the report again.
     pub fn take(&self, dataplane: &Resource, identity: Option<String>, connection: &Connection, report: &Report) -> Option<usize> {
         let served = connection.served()?;
         let source = Source {
@@ -177,7 +181,7 @@ impl Traffic {
             identity,
             has_outcomes: connection.new.counts_outcomes,
         };
-        // A port whose routes all lead nowhere has a listener and no cluster.
+        // Check listeners too. A port whose routes all lack a backend has a listener but no cluster.
         let is_served = |name: &str| {
             [XdsType::Cluster, XdsType::Listener]
                 .iter()
@@ -185,7 +189,7 @@ impl Traffic {
         };
         let called = |name: &str| is_served(name).then(|| service(name, &report.mesh))?;
         let mut ledger = self.ledger.lock();
-        // Read under the lock: the saver sets it before it takes the last minutes.
+        // Read the flag under the ledger's lock. The saving task sets it before it takes the last minutes.
         if self.is_closed.load(Ordering::Acquire) {
             return None;
         }
@@ -193,7 +197,7 @@ impl Traffic {
         Some(ledger.reporters())
     }
 
-    /// Notes that a proxy was sent these resources of `served` because of a change.
+    /// Records that a change caused these resources of `served` to be sent to a proxy.
     pub fn touched<'a>(
         &self,
         proxy: &ProxyId,
@@ -257,7 +261,8 @@ impl Traffic {
         Ok(Window { zone, ..window })
     }
 
-    /// The answer from memory. It covers no time before the start of this process, which would look like a time without calls.
+    /// Answers from memory. The window is cut at the start of this process, because earlier time
+    /// would look like a period without calls.
     fn recent(&self, query: &Query) -> Window {
         let (now, ledger, wanted) = (seconds(), self.ledger.lock(), |edge: &Edge| query.wants(edge));
         let mut window = match query.ago {
@@ -268,7 +273,7 @@ impl Traffic {
         window
     }
 
-    /// Shows the counts of all calls beside the other metrics of this control plane.
+    /// Registers the call counts as Prometheus metrics of this control plane.
     pub fn register(&self, registry: &mut Registry) {
         registry.register_collector(Box::new(Calls(self.ledger.clone())));
     }
@@ -288,7 +293,7 @@ impl Traffic {
         }
     }
 
-    /// Saves each minute when it is over, and the rest when cancelled.
+    /// Saves the counts of each minute when it ends. When cancelled, saves the remaining counts and returns.
     pub async fn save(self, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(SAVE, &cancel);
         let (mut saved, mut has_failed) = (0, false);
@@ -323,7 +328,7 @@ impl Traffic {
             }
         };
         let now = seconds();
-        // Without the history, alarms learn from the next two minutes. The saver reports the disk error.
+        // Ignore a read error. Alarms then learn from the next two minutes, and the saving task reports the disk error.
         let watches = self.archive.minutes(now.saturating_sub(RECALLED), HashMap::new(), learn).await;
         for (edge, watch) in watches.unwrap_or_default() {
             let edge = Arc::new(edge);

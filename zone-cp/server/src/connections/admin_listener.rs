@@ -1,9 +1,12 @@
-//! Reaches the Envoy admin interface of a proxy that does not forward admin requests itself, such as a stock `kuma-dp`. The first request adds a
-//! listener at the proxy's address, which stays as long as the proxy's stream.
-//! In: an admin request. Out: Envoy's response.
-//! Invariant: only this process can connect, by mutual TLS with a CA that exists only in its memory. Only [`PATHS`] are reachable.
+//! Reaches the Envoy admin interface of a proxy that does not forward admin requests itself, such
+//! as a stock `kuma-dp`. The first request adds a listener at the proxy's address. The listener
+//! stays until the proxy's stream ends.
 //!
-//! The port must be reachable from here, as under a Kuma control plane. Source: Kuma, `pkg/xds/generator/admin_proxy_generator.go`.
+//! Invariant: only this process can connect, by mutual TLS with a CA that exists only in its
+//! memory. Only [`PATHS`] are reachable.
+//!
+//! The control plane must be able to reach the listener's port, as with Kuma. Source: Kuma,
+//! `pkg/xds/generator/admin_proxy_generator.go`.
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -81,7 +84,7 @@ impl Authority {
 /// An Envoy listener that gives this process access to the proxy's admin interface, and the client for it.
 pub struct AdminListener {
     at: SocketAddr,
-    /// Version of the xDS resources. Each admin listener has its own.
+    /// Version of the listener's xDS resources. It is different for each admin listener.
     version: Arc<str>,
     listener: Value,
     tls: Arc<ClientConfig>,
@@ -227,7 +230,7 @@ impl AdminListener {
             let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await.map_err(text)?;
             Ok::<_, String>((status, body.to_bytes()))
         };
-        // Once the connection has ended, the answer resolves by itself.
+        // Keep waiting after the connection ends. `answer` then completes with the response or an error.
         let driver = async {
             let _ended = connection.await;
             std::future::pending::<()>().await;

@@ -13,7 +13,7 @@ use ursa_zone_world::{
 use super::Connections;
 
 impl Connections {
-    /// Notes calls of a workload. Those that the store has with the same day cause no write.
+    /// Queues a workload's calls for storing. A call that is already stored with the same day is skipped.
     pub(crate) fn note_calls(&self, world: &World, mut calls: Called) {
         if let Some(stored) = world.memory.get(&calls.workload.config_name()) {
             calls.services.retain(|kri, day| stored.services.get(kri) != Some(day));
@@ -25,7 +25,8 @@ impl Connections {
         }
     }
 
-    /// Notes the calls in a proxy's traffic report. A proxy does not ask for a service that it has, so only this shows that it still calls it.
+    /// Queues the calls in a proxy's traffic report for storing. A proxy does not request a service
+    /// twice, so only its reports show that the service is still in use.
     pub(crate) fn note_report(&self, world: &World, dataplane: &Resource, chosen: &Chosen, report: &Report) {
         let used = report
             .clusters

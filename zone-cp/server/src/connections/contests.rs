@@ -1,5 +1,5 @@
-//! Handles two proxies that claim one name. The newer one wins, but only a limited number of times in a period. Otherwise both would keep losing
-//! their streams.
+//! Handles two proxies that claim the same name. The newer proxy wins, but only a limited number of
+//! times per period. Otherwise both would keep losing their streams.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -9,7 +9,8 @@ use std::{
 use tokio::time::Instant;
 use ursa_zone_world::proxy::{ProxyId, ProxyProcess};
 
-/// Maximum number of times within [`SWAP_WINDOW`] that a proxy may take the name of a connected one. After that, the connected one stays.
+/// Maximum number of times within [`SWAP_WINDOW`] that a proxy may take the name of a connected
+/// proxy. After that, the connected proxy keeps the name.
 pub const MAX_SWAPS: usize = 3;
 /// The period in which [`MAX_SWAPS`] counts. Zones that claim the same name have the same limit.
 pub const SWAP_WINDOW: Duration = Duration::from_secs(60);
@@ -49,7 +50,7 @@ impl Swaps {
 }
 
 impl Contests {
-    /// Whether a newcomer may take the name of the one that is connected.
+    /// Checks whether a new proxy may take the name of the connected proxy.
     pub(super) fn check(&mut self, proxy: &ProxyId, incumbent: &ProxyProcess, newcomer: &ProxyProcess) -> Result<(), Box<Contested>> {
         self.contest(proxy, incumbent, newcomer).map(drop)
     }

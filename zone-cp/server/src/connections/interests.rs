@@ -1,5 +1,6 @@
-//! Indexes streams by the topics that their configurations depend on, so that a change wakes only the affected ones.
-//! Invariant: every change of a topic that a stream has read wakes the stream, even a change that came during the read.
+//! Indexes streams by the topics that their configurations depend on, so that a change wakes only
+//! the affected ones. Invariant: a stream is woken by every change of a topic that it read, even if
+//! the change happened during its build.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -9,7 +10,8 @@ use ursa_zone_world::changes::{Changes, Topic};
 
 use super::{Stale, StreamState};
 
-/// Number of recent changes kept for builds in progress. A build that takes longer is always repeated.
+/// Number of recent worlds whose changes are kept for builds in progress. A build that falls
+/// further behind is always repeated.
 const REMEMBERED: usize = 256;
 
 /// Streams by their number.
@@ -22,7 +24,8 @@ pub(super) type Concerned = BTreeMap<u64, (Arc<StreamState>, Stale)>;
 #[derive(Debug, Default)]
 pub(super) struct Interests {
     meshes: HashMap<Arc<str>, OfMesh>,
-    /// Number of the newest world that all affected streams were notified of. The revision would not do: some inputs change without a new revision.
+    /// Number of the newest world that all affected streams were notified of. The revision cannot
+    /// be used here, because some inputs change without a new revision.
     published: u64,
 }
 
@@ -37,7 +40,8 @@ struct OfMesh {
 }
 
 impl Interests {
-    /// Records the topics that a stream read in the world with this number. Returns what is already stale.
+    /// Records the topics that a stream read from world number `built`. Returns the part of its
+    /// configuration that newer worlds have already made stale.
     pub(super) fn note(&mut self, mesh: &Arc<str>, stream: (u64, &Arc<StreamState>), read: BTreeSet<Topic>, built: u64) -> Stale {
         let (stream, state) = stream;
         let published = self.published;
@@ -68,7 +72,7 @@ impl Interests {
         }
     }
 
-    /// The streams that the changes of a new world concern.
+    /// Records the changes of a new world, and returns the streams that they affect.
     pub(super) fn publish(&mut self, world: u64, changes: &BTreeMap<Arc<str>, Changes>) -> Concerned {
         let mut concerned = Concerned::new();
         for (mesh, changes) in changes.iter().filter(|(_, changes)| !changes.topics.is_empty()) {

@@ -1,4 +1,5 @@
-//! The hostnames and metrics settings for a proxy's sidecar process. They belong to the proxy's stream, because Envoy must have the listeners first.
+//! Provides the hostnames and metrics settings for a proxy's sidecar process. They are tracked per
+//! stream, because the sidecar may get them only after Envoy has the matching listeners.
 
 use std::sync::Arc;
 use ursa_zone_world::directory::Records;
@@ -7,7 +8,8 @@ use ursa_zone_xds::snapshot::Settings;
 use super::{Connection, Registration};
 
 impl Connection {
-    /// Waits until the version of the hostnames that Envoy has listeners for differs from `known`. `None`: the stream ended first.
+    /// Waits until Envoy has listeners for hostnames with a version other than `known`, and returns
+    /// them. Returns `None` if the stream ends first.
     pub async fn names_other_than(&self, known: Option<&str>) -> Option<Arc<Records>> {
         let mut names = self.state.names.subscribe();
         let differ = |names: &Option<Arc<Records>>| names.as_ref().is_some_and(|names| Some(names.version.as_ref()) != known);
@@ -17,7 +19,7 @@ impl Connection {
         }
     }
 
-    /// Waits until the version of the metrics settings differs from `known`. `None`: the stream ended first.
+    /// Waits for metrics settings with a version other than `known`. Returns `None` if the stream ends first.
     pub async fn metrics_other_than(&self, known: Option<&str>) -> Option<Arc<Settings>> {
         let mut metrics = self.state.metrics.subscribe();
         let differ = |metrics: &Option<Arc<Settings>>| metrics.as_ref().is_some_and(|metrics| Some(metrics.version.as_ref()) != known);

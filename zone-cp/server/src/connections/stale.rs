@@ -7,11 +7,12 @@ use ursa_zone_world::changes::Topic;
 pub(crate) enum Stale {
     #[default]
     Nothing,
-    /// Only its endpoints, up to the world with this number.
+    /// Only the endpoints must be rebuilt. `world` is the number of the newest world that changed them.
     Endpoints {
         world: u64,
     },
-    /// The whole configuration, but only because the proxy or its workload has called another service. No alarm may blame that on a change.
+    /// The whole configuration must be rebuilt, but only because the proxy or its workload called a
+    /// new service. Alarms must not treat this as a configuration change.
     Destinations,
     All,
 }

@@ -1,6 +1,7 @@
-//! MeshZoneAddresses of this zone: each connected zone ingress that advertises an address gets one. Pure.
-//! A manually created one of the same name wins. A derived one is owned by the ingress' Dataplane, so it is deleted with that, not when a stream
-//! ends.
+//! Derives a MeshZoneAddress for each connected zone ingress that advertises an address. A manually
+//! created address with the same name takes precedence.
+//!
+//! A derived address is owned by the ingress' Dataplane. It is deleted with the Dataplane, not when the stream ends.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -103,7 +104,7 @@ fn is_of_cluster(world: &World, address: &Resource) -> bool {
     address.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER) && address.zone() == Some(world.zone.as_str())
 }
 
-/// Returns the op that replaces the derived labels of an address, or `None` if it has these.
+/// Returns the op that replaces the derived labels of an address, or `None` if they are up to date.
 fn with_labels(stored: &Resource, derived: Labels) -> Option<Op> {
     let mut labels = stored.labels.clone();
     labels.retain(|key, _| !DERIVED_LABELS.contains(&key.as_str()));

@@ -12,7 +12,8 @@ use ursa_zone_world::{
     world::World,
 };
 
-/// Returns the ops that add new `calls` to the memory. With `sweeps`, they also remove all calls that are too old, or whose mesh is gone.
+/// Returns the ops that store new `calls`. If `sweeps` is set, the ops also remove all expired
+/// calls and the calls of deleted meshes.
 pub fn ops(world: &World, calls: &[Called], today: Day, sweeps: bool) -> Vec<Op> {
     let is_due = |called: &&Called| called.has_expired_calls(today) || world.mesh(&called.workload.mesh).is_none();
     let due = sweeps.then(|| world.memory.iter().filter(is_due)).into_iter().flatten();

@@ -1,7 +1,11 @@
-//! Reads the certificates and keys that MeshIdentities name in this control plane's files and environment variables.
-//! In: the identities of a view. Out: the contents, and a wake-up when a file changes.
-//! Invariants: a file that hangs delays the caller once, for at most [`PATIENCE`]. A change applies only after two reads agree: a half-written
-//! certificate, or one whose key is not written yet, would stop the traffic of every proxy that needs it.
+//! Reads the certificates and keys that MeshIdentities take from this control plane's files and
+//! environment variables, and polls the files for changes.
+//!
+//! A read that hangs delays the caller only once, for at most [`PATIENCE`].
+//!
+//! A change applies only after two reads return the same content. Otherwise a half-written
+//! certificate, or a certificate without its new key, would stop the traffic of every proxy that
+//! needs it.
 
 use std::{io::ErrorKind, path::Path, sync::Arc, time::Duration};
 
@@ -19,7 +23,7 @@ use ursa_zone_world::given::{Given, Source};
 const REFRESH: Duration = Duration::from_secs(10);
 /// Delay before the read that confirms a change.
 const SETTLE: Duration = Duration::from_secs(1);
-/// Read timeout. A slower file is on an unreachable file system.
+/// Timeout for reading a file. After it, the file system is assumed to be unreachable.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// Maximum file size, which is also the limit of a Secret.
 const MAX_BYTES: u64 = 1024 * 1024;
@@ -140,7 +144,7 @@ fn read_now(place: &Source) -> Result<Arc<[u8]>, String> {
             }
             fs::read_bounded(Path::new(path), MAX_BYTES).map(Into::into).map_err(words)
         }
-        // The identity names the variable, so it cannot be part of the configuration.
+        // Read the variable directly. Its name comes from the MeshIdentity, so the configuration loader cannot know it.
         Source::Variable(name) => std::env::var_os(name)
             .map(|value| value.into_encoded_bytes().into())
             .ok_or_else(|| "it is not set where this control plane runs".to_owned()),

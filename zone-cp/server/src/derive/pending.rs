@@ -1,5 +1,5 @@
-//! Derives resources incrementally, only for what changed since the last pass. The result must equal that of [`crate::reconcile::derive`], and an
-//! occasional full pass checks that.
+//! Derives resources incrementally, only for what changed since the last pass. An occasional full
+//! pass checks that the result equals that of [`crate::reconcile::derive`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,9 +27,10 @@ type Service = (Arc<str>, Arc<str>);
 /// The services, workloads and proxies whose derived resources may be out of date.
 #[derive(Default)]
 pub(crate) struct Pending {
-    /// Services that may not match their proxies. One that needed an op stays until a later pass finds that it matches.
+    /// Services that may not match their proxies. A service that needed an op stays here until a
+    /// later pass finds it up to date.
     services: BTreeSet<Service>,
-    /// Workloads that may have changed since the last pass. They have the names of their services.
+    /// Workloads that may have changed since the last pass. A workload has the same name as its service.
     workloads: BTreeSet<Service>,
     /// Meshes whose services are all pending already. It is cleared at the end of [`Pending::note`].
     whole: BTreeSet<Arc<str>>,

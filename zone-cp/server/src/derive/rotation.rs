@@ -1,8 +1,11 @@
-//! This zone's part in a CA rotation: it makes the next CA, trusts it, issues with it, and removes the old root, each when the CaRotation says so.
+//! Performs this zone's steps of a CA rotation, as the CaRotation resource directs: generate the
+//! next CA, trust it, issue with it, and remove the old root. Each reconciler pass returns the ops
+//! of one step.
 //!
-//! In: the CaRotation of an identity, and the Secrets of its CA. Out: the ops of one step; the next pass finds the next step.
-//! Invariants: a CA issues only if the global control plane names its fingerprint. A root is removed only if a rotation has made or replaced it.
-//! All state is in Secrets, so a restart loses nothing.
+//! Invariants:
+//! - A CA issues only if the global control plane names its fingerprint.
+//! - A root is removed only if a rotation created or replaced it.
+//! - All state is in Secrets, so a restart loses nothing.
 
 use std::sync::Arc;
 
@@ -36,7 +39,7 @@ pub(crate) fn fingerprint(ca: &CertificateAuthority) -> String {
     own.unwrap_or_else(|| ca.fingerprint()).to_string()
 }
 
-/// One Secret of a CA, which may not exist.
+/// The key of one CA Secret, and the stored Secret if it exists.
 struct Slot {
     key: Option<ResourceKey>,
     stored: Option<Arc<Resource>>,
@@ -111,7 +114,7 @@ impl Secrets {
         self.old_roots.stored.is_some()
     }
 
-    /// Notes the present root as an old one, and copies the next CA over the present one.
+    /// Returns the ops that record the current root as old, and replace the current CA with the next CA.
     fn replace(&self, world: &World, rotation: &str) -> Vec<Op> {
         let mut ops = Vec::new();
         if self.cert.made_by() != Some(rotation) {
@@ -131,7 +134,7 @@ impl Secrets {
     }
 }
 
-/// The ops of this zone's next step; empty if it has to wait, or if there is no rotation.
+/// Returns the ops of this zone's next rotation step. There are none if the zone must wait or no rotation is running.
 pub fn wanted(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, view: &View, now: OffsetDateTime) -> Vec<Op> {
     let key = ResourceKey::new(Kind::CaRotation, &mesh.mesh, identity.resource.display_name()).ok();
     let rotation = key.and_then(|key| view.get(&key)?.spec::<CaRotation>().ok());
@@ -148,7 +151,7 @@ pub fn wanted(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, 
     };
     match secrets.next() {
         Some(next) if secrets.made_by() == Some(next.rotation) => secrets.delete_next(),
-        // Only the certificate was replaced.
+        // The certificate was replaced but the key was not. Finish the replacement.
         Some(next) if secrets.cert.made_by() == Some(next.rotation) => secrets.replace(world, next.rotation),
         Some(next) if prepares && next.rotation == rotation.id => match rotation.issuing.get(zone) {
             Some(trusted) if *trusted == fingerprint(&next.ca) => {

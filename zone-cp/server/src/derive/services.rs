@@ -30,12 +30,12 @@ use ursa_zone_world::{
 /// Value of the label `kuma.io/managed-by` on a derived MeshService.
 pub const MANAGED_BY: &str = "meshservice-generator";
 
-/// A service without proxies stays this long, Unavailable, before it is removed: a redeployment must not make other zones
-/// forget it.
+/// How long a service without proxies stays Unavailable before it is deleted. The delay keeps other
+/// zones from dropping the service during a redeployment.
 const GRACE_MS: u64 = 3_600_000;
 
-/// Returns the ops that make a mesh's derived MeshServices match its Dataplanes; none if they already do. `routes_lanes`: the ingresses
-/// can route to single instances.
+/// Returns the ops that make a mesh's derived MeshServices match its Dataplanes. `routes_lanes`
+/// says whether the ingresses can route to individual instances.
 pub fn wanted(world: &World, mesh: &MeshWorld, routes_lanes: bool, now: Timestamp, problems: &mut Vec<String>) -> Vec<Op> {
     let ops = names(mesh)
         .into_iter()
@@ -58,7 +58,7 @@ pub fn wanted_of(
     problems: &mut Vec<String>,
 ) -> Option<Op> {
     let stored = mesh.services.get(name).filter(|service| is_local(&service.resource));
-    // A list that is published stays up to date while an ingress reconnects.
+    // Once the instance list is published, keep updating it, even while an ingress reconnects.
     let is_listed = stored.is_some_and(|service| service.resource.labels.keys().any(|key| instances::is_label(key)));
     let instances = match routes_lanes || is_listed {
         true => ursa_zone_world::instances::labels(mesh, name),
@@ -133,8 +133,9 @@ fn has_name(inbound: &Inbound, port: &Port) -> bool {
     !inbound.name.is_empty() && inbound.name == port.name && inbound.protocol() == port.app_protocol
 }
 
-/// Chooses a port's `targetPort`. Several proxies on one machine need different numbers, so the name is preferred, unless that would miss an inbound
-/// that has the number under another name.
+/// Chooses a port's `targetPort`. It is the port's name if proxies use different port numbers, as
+/// they must on one machine. It stays the number if the name would miss an inbound that has this
+/// number under another name.
 fn target(port: &Port, dataplanes: &[&Arc<Parsed<Dataplane>>]) -> TargetPort {
     let inbounds = || dataplanes.iter().flat_map(|d| &d.spec.networking.inbound);
     let is_elsewhere = inbounds().any(|i| i.port != port.port && has_name(i, port));
@@ -162,7 +163,7 @@ fn service(
     instances: Labels,
     problems: &mut Vec<String>,
 ) -> Option<Op> {
-    // The stored ports stay while some proxy still has them; otherwise the first proxy decides.
+    // Keep the stored ports while any proxy still has them. Otherwise use the ports of the first proxy.
     let ports_of = |d: &Parsed<Dataplane>| -> Vec<Port> { d.spec.networking.inbound.iter().map(port).collect() };
     let by_number = |port: &Port| Port {
         target_port: Some(TargetPort::Number(port.port)),
@@ -290,10 +291,12 @@ fn state<'a>(mut dataplanes: impl Iterator<Item = &'a Arc<Parsed<Dataplane>>>) -
 }
 
 fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<Dataplane>>], all_have_identity: bool) -> MeshServiceStatus {
-    // A one-way latch while an identity exists: a proxy that joins without a certificate must not turn TLS off for the others.
+    // Once TLS is ready, it stays ready while the mesh has an identity. A new proxy without a
+    // certificate must not turn TLS off for the others.
     let latched = old.tls.status == Some(TlsReadiness::Ready) && !mesh.identities.is_empty();
     let mut status = old.clone();
-    // Count Dataplanes, not connections: connections change with every stream, and each change would cost a log entry.
+    // Count Dataplanes, not connections. Connections change with every stream, and each change
+    // would be a write to the store's log.
     let ready = dataplanes
         .iter()
         .filter(|d| d.spec.networking.inbound.iter().all(|i| i.is_ready()))

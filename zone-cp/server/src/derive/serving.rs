@@ -22,8 +22,9 @@ pub(crate) fn advertised<'a>(
     serving.map(|(proxy, _, advertised)| (proxy.clone(), advertised)).collect()
 }
 
-/// Whether all ingresses of a mesh listen and are connected, so that they get the filter chains for lanes at once. Until then other zones must not
-/// learn of instances.
+/// Whether all serving ingresses of a mesh are connected and listening. Only then do they get the
+/// per-instance filter chains (lanes) immediately, so only then may instances be published to other
+/// zones.
 pub(crate) fn routes_lanes(mesh: &MeshWorld, connected: &Connected) -> bool {
     let mut in_use = ingresses(mesh, connected, Phase::Serving).peekable();
     in_use.peek().is_some() && in_use.all(|connection| connection.is_some_and(Connection::is_serving))
@@ -46,9 +47,12 @@ fn phase_of(world: &World, proxy: &ProxyId) -> Option<Phase> {
     Some(Phase::of(&dataplane.resource))
 }
 
-/// Returns the ops that mark Dataplanes as ready: their proxy has accepted its listeners, or the drain was requested by another run. The latter
-/// happens when a late drain request arrives while the new run is reconnecting. A run that requested the drain itself stays draining. For a stock
-/// proxy, Envoy's health decides.
+/// Returns the ops that put Dataplanes into the phase Serving. This applies to a starting proxy
+/// that has accepted its listeners.
+///
+/// It also applies to a draining proxy if another run requested the drain, which happens when a
+/// late drain request arrives while the new run reconnects. A run that requested its own drain
+/// stays draining. For a stock proxy, Envoy's health check decides.
 pub(crate) fn served<'a>(world: &World, connected: impl Iterator<Item = (&'a ProxyId, &'a Connection)>) -> Vec<Op> {
     let mut ops = Vec::new();
     for (proxy, connection) in connected.filter(|(_, c)| c.is_serving()) {

@@ -1,7 +1,11 @@
-//! Derives resources from the CAs of a zone's identities. A generated CA is stored with key, certificate and MeshTrust in one changeset. An
-//! operator's CA gets its MeshTrust. Every identity gets a status that says whether it issues.
-//! The CA's Secrets have no owner: its certificates outlive the MeshIdentity, so it must not be deleted with it.
-//! Source: Kuma, `pkg/core/resources/apis/meshidentity/status/updater.go`, whose conditions these are.
+//! Derives Secrets, MeshTrusts and statuses from the CAs of a zone's identities.
+//!
+//! A generated CA's key, certificate and MeshTrust are stored in one changeset. An operator's CA
+//! gets only a MeshTrust. Every identity gets a status that says whether it issues certificates.
+//!
+//! The MeshIdentity does not own the CA's Secrets. Issued certificates outlive the identity, so the
+//! CA must not be deleted with it. Source of the conditions: Kuma,
+//! `pkg/core/resources/apis/meshidentity/status/updater.go`.
 
 use std::sync::Arc;
 
@@ -42,14 +46,15 @@ pub fn wanted(
         Authority::Unwanted | Authority::Spire => Ok(None),
         Authority::Missing(domain) => generate(world, mesh, identity, domain, now, &mut ops).map(Some),
         Authority::Untrusted(ca) | Authority::Ready(ca) => {
-            // Publish even a CA that is not valid now. It then no longer counts as new, so proxies do not wait for it in plaintext.
+            // Publish the CA even if it is not valid now. The identity is then in force, so its
+            // proxies do not continue in plaintext.
             ops.extend(publish(world, mesh, identity, ca));
             ca.check_time(now)
                 .map(|()| Some(ca.clone()))
                 .map_err(|why| Failure::provider(why.to_string()))
         }
         Authority::Failed(failure) if failure.reason == Failure::NOT_SIGNED => match unsigned {
-            // The first request is on its way.
+            // The first signing request is still in progress.
             None => return ops,
             Some(why) => Err(Failure {
                 message: format!("{failure}: {why}"),
@@ -70,15 +75,15 @@ pub fn wanted(
             identity.resource.key
         ));
     }
-    // The stored status keeps an identity dormant across a restart.
+    // Do not overwrite the status of a dormant identity. That status keeps the identity dormant after a restart.
     if !mesh.authority(identity).is_dormant() {
         ops.extend(status(identity, &outcome, unsigned));
     }
     ops
 }
 
-/// Generates a CA, and adds the ops that store it. It does so even if a MeshTrust of the global has the name of this zone's, because the operator
-/// then needs the certificate.
+/// Generates a CA, and adds the ops that store it. The CA is stored even if a global MeshTrust has
+/// taken the name of this zone's MeshTrust, because the operator needs the certificate to fix that.
 fn generate(
     world: &World,
     mesh: &MeshWorld,
@@ -134,8 +139,8 @@ pub(crate) fn secret(world: &World, key: ResourceKey, pem: &[u8], expect: Expect
     })
 }
 
-/// The op that brings the roots of a CA into this zone's MeshTrust for the identity. Other roots stay: their
-/// certificates may still be in use.
+/// Returns the op that adds a CA's roots to this zone's MeshTrust for the identity. Other roots are
+/// kept, because their certificates may still be in use.
 pub(crate) fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, ca: &CertificateAuthority) -> Option<Op> {
     if !identity.spec.creates_trust() || name_taken(&mesh.trusts, identity).is_some() {
         return None;
@@ -154,7 +159,8 @@ pub(crate) fn publish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIde
     put_trust(world, mesh, identity, &spec)
 }
 
-/// The op that removes these roots from this zone's MeshTrust for the identity. `None`: it has none of them.
+/// Returns the op that removes these roots from this zone's MeshTrust for the identity, or `None`
+/// if it contains none of them.
 pub(super) fn unpublish(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, roots: &Bundle) -> Option<Op> {
     let stored = &local_trust(&mesh.trusts, identity)?.spec;
     let is_among = |bundle: &CaBundle| {

@@ -1,6 +1,7 @@
-//! Workloads of this zone: one for each value of the label `kuma.io/workload` of a mesh's Dataplanes. Pure.
-//! They are observed, not stored: who is connected changes with every stream.
-//! Source: Kuma, `pkg/core/resources/apis/workload/{generate/generator.go,status/updater.go}`.
+//! Workloads of this zone: one for each value of the label `kuma.io/workload` of a mesh's
+//! Dataplanes. Pure. Workloads are kept in the observed tier instead of the store, because their
+//! connection counts change with every stream. Source: Kuma,
+//! `pkg/core/resources/apis/workload/{generate/generator.go,status/updater.go}`.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::connections::Connected;
 /// Value of the label `kuma.io/managed-by` on Workloads.
 const GENERATOR: &str = "workload-generator";
 
-/// Numbers of a workload's proxies; `None`: it has no Dataplane.
+/// Counts a workload's proxies. Returns `None` if the workload has no Dataplane or an invalid name.
 pub fn count(world: &World, mesh: &Arc<str>, name: &str, connected: &Connected) -> Option<DataplaneProxies> {
     let dataplanes = world.mesh(mesh).and_then(|mesh| mesh.by_workload.get(name));
     // A workload whose name is invalid for a MeshService gets no Workload either. The reason is reported with the service.
@@ -34,7 +35,8 @@ pub fn count(world: &World, mesh: &Arc<str>, name: &str, connected: &Connected) 
     Some(proxies)
 }
 
-/// Returns the observation for a workload with these proxies, or `None` if there is nothing to show.
+/// Returns the observation that updates a Workload, or that deletes it if `proxies` is `None`.
+/// Returns `None` if the name is invalid.
 pub fn seen(world: &World, mesh: &Arc<str>, name: &str, proxies: Option<DataplaneProxies>) -> Option<Observation> {
     let key = ResourceKey::new(Kind::Workload, mesh, name).ok()?;
     let Some(proxies) = proxies else {

@@ -1,5 +1,5 @@
-//! Decides whether a proxy may have its configuration. The same check runs twice: at `POST /bootstrap`, so that the operator sees a refusal, and when
-//! Envoy opens its stream, which enforces it.
+//! Decides whether a proxy may get its configuration. The check runs at `POST /bootstrap`, so that
+//! the operator sees a refusal. It runs again when Envoy opens its stream, where it is enforced.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::{
 /// Checks a proxy's token against the Dataplane that it sends, and against the one that is stored under its name.
 ///
 /// # Errors
-/// Why the token does not let this proxy in.
+/// Returns the reason why the proxy is refused.
 pub(super) fn authenticate(
     view: &View,
     tokens: &Tokens,
@@ -52,7 +52,8 @@ pub(super) fn authenticate(
     Ok(claims)
 }
 
-/// Whether the refusal may go away by itself: keys arrive from the global, and a Dataplane is deleted some time after its proxy leaves.
+/// Whether the refusal may be temporary. A signing key may still arrive from the global control
+/// plane, and an old Dataplane is deleted some time after its proxy disconnects.
 pub(super) fn may_pass(denied: &Denied) -> bool {
     matches!(
         denied,

@@ -84,7 +84,7 @@ impl DeltaAds for AdsServer {
         let server = self.clone();
         self.tasks.spawn("ads-stream", OnExit::Ignore, move |cancel| async move {
             if let Err(status) = server.answer(requests, &responses, token, address, cancel).await {
-                // The client may have left already. Then nobody needs the reason.
+                // Ignore a send error, which only means that the client has disconnected.
                 let _ = responses.send(Err(status)).await;
             }
         });
@@ -127,7 +127,8 @@ impl AdsServer {
         let span = info_span!("ads", %proxy);
         let subscription = format!("{:032x}", rand::random::<u128>());
         self.insights.connected(&proxy, &subscription, meta.version, &meta.all.take());
-        // Ursa's sidecars ask this control plane for these settings, not their Envoy.
+        // Only a stock kuma-dp reads hostnames and metrics settings from its Envoy. Ursa's sidecars
+        // ask the control plane.
         let told_at = meta.files.filter(|_| meta.instance.is_none());
         let on_demand = meta.is_on_demand.then(OnDemand::default);
         let stream = StreamTask::new(self, &proxy, responses, &registration, told_at, on_demand);
@@ -147,7 +148,7 @@ impl AdsServer {
             Err(status) => status.message(),
         };
         let ended = report(&proxy, Reason::ProxyDisconnected, format!("its configuration stream ended: {why}"));
-        // Only Ursa's sidecar announces that it will stop.
+        // Warn about a lost stream only for Ursa's sidecar, because other sidecars never announce a stop.
         let is_lost = matches!(result, Ok(Left::Lost)) && is_ours;
         self.events.record(if is_lost { ended.warning() } else { ended });
         result.map(|_| ())
@@ -158,7 +159,8 @@ impl AdsServer {
         self.events.record(report(proxy, reason, message));
     }
 
-    /// Logs and reports a refusal, at most once a minute for the same reason. An Envoy retries every other second without end.
+    /// Logs a refusal and records an event, at most once a minute per node and reason. A refused
+    /// Envoy retries every two seconds for ever.
     fn refused(&self, node: &str, address: Option<SocketAddr>, status: &Status) {
         let reason = status.message();
         let Some(before) = self.connections.refusals().pass(&format!("{node}\n{reason}")) else {
@@ -232,7 +234,7 @@ impl AdsServer {
                 admission::authenticate(&view, &self.registrar.tokens, &registered, token, OffsetDateTime::now_utc()).map_err(refuse)?;
             new.workload = Some(claims.workload.as_str()).filter(|w| !w.is_empty()).map(Into::into);
             if meta.advertised.is_some() && !auth::may_advertise(&claims) {
-                // In a cluster the address is that of the Service in front of it.
+                // Do not warn in Kubernetes, where the zone's address comes from the ingress' Service.
                 if !self.registrar.in_pods {
                     warn!(%proxy, "its token does not let it publish an address of the zone: the token needs the tag kuma.io/listener-zoneingress: enabled");
                 }
@@ -270,7 +272,7 @@ fn report(proxy: &ProxyId, reason: Reason, message: String) -> events::Report {
 enum Left {
     /// The proxy left in an orderly way, for this reason.
     Orderly(&'static str),
-    /// The proxy had not said that it would stop.
+    /// The stream ended without a drain or an announced stop.
     Lost,
 }
 
@@ -279,7 +281,7 @@ fn from(address: Option<SocketAddr>) -> String {
     address.map(|address| format!(" from {}", address.ip())).unwrap_or_default()
 }
 
-/// A proxy that may have a stream.
+/// A proxy that was authenticated and may open a stream.
 struct Admitted {
     proxy: ProxyId,
     meta: metadata::NodeMetadata,

@@ -74,7 +74,7 @@ impl Tokens {
         Ok(claims)
     }
 
-    /// Checks that a token belongs to the proxy's mesh. It is for a proxy whose Dataplane is not stored yet.
+    /// Checks only that a token belongs to the proxy's mesh. Use it when the proxy's Dataplane is not stored yet.
     pub fn is_of_mesh(&self, proxy: &ProxyId, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
         self.claims(proxy, token, now).map(drop)
     }
@@ -111,9 +111,12 @@ impl Tokens {
         Ok(valid.claims)
     }
 
-    /// Returns verifiers for the keys of a mesh, and for the keys that this zone used before it had a global. Both sets use the same serial numbers,
-    /// and the zone's old tokens stay valid. Revocations are in a Secret of the mesh, and in practice also in a GlobalSecret of the same name. Each
-    /// list applies to all keys.
+    /// Returns two verifiers: for the mesh's current keys, and for the keys that this zone used
+    /// before it joined a global control plane. The old tokens stay valid, and the two key sets use
+    /// the same serial numbers.
+    ///
+    /// Revocations are read from a Secret of the mesh and from a GlobalSecret of the same name.
+    /// Each revocation list applies to all keys.
     fn verifiers(&self, mesh: &str) -> [Arc<Verifier<DataplaneClaims>>; 2] {
         let (view, family) = (self.views.borrow().clone(), Family::dataplane(mesh));
         let prefixes = ["", KEPT_PREFIX];
@@ -157,8 +160,9 @@ pub fn may_advertise(claims: &DataplaneClaims) -> bool {
     has_tag(claims, labels::LISTENER_ZONE_INGRESS)
 }
 
-/// Whether a token lets its proxy register itself as an egress: it must carry the tag `kuma.io/listener-zoneegress: enabled`. Otherwise any sidecar
-/// could read what all others send to external servers.
+/// Whether a token lets its proxy register itself as an egress: it must carry the tag
+/// `kuma.io/listener-zoneegress: enabled`. Otherwise any sidecar could read the traffic that other
+/// proxies send to external servers.
 pub fn may_be_egress(claims: &DataplaneClaims) -> bool {
     has_tag(claims, labels::LISTENER_ZONE_EGRESS)
 }
@@ -200,7 +204,8 @@ fn check_bounds(claims: &DataplaneClaims, proxy: &ProxyId, resource: &Resource) 
     Ok(())
 }
 
-/// Whether the identity that selects the proxy asks for a workload, and the token is bound to it.
+/// If the proxy's SPIFFE ID contains the workload, checks that the Dataplane has a workload label
+/// and the token is bound to a workload.
 fn check_workload(claims: &DataplaneClaims, mesh: Option<&MeshWorld>, dataplane: &Parsed<Dataplane>) -> Result<(), Denied> {
     let workload = dataplane.resource.label(labels::WORKLOAD);
     let chosen = mesh.and_then(|m| m.identities_of(dataplane).first().copied().cloned());
@@ -269,7 +274,7 @@ mod tests {
         let before = write(&mut state, 2, &[(name, key.private_pem().as_bytes())]);
         let name = "dataplane-token-revocations-default".to_owned();
         let after = write(&mut state, 3, &[(name, issued.jti.as_bytes())]);
-        // Only its labels are read.
+        // Any resource can stand in for the Dataplane, because only its labels are read.
         let stored = before.iter().next().unwrap();
         let views = watch::Sender::new(before.clone());
         let tokens = Tokens::new(views.subscribe());

@@ -1,6 +1,10 @@
-//! `POST /bootstrap`: the static configuration that a proxy's Envoy starts with. Source: Kuma, `pkg/xds/bootstrap`.
-//! It already reports any reason to refuse the proxy, because a refused stream is visible only to Envoy. Settings that will not work are listed in
-//! `warnings`, and `isSidecar` says that two workers are enough. Both are Ursa extensions that kuma-dp ignores.
+//! `POST /bootstrap` returns the static configuration that a proxy's Envoy starts with. Source:
+//! Kuma, `pkg/xds/bootstrap`.
+//!
+//! It also reports any reason to refuse the proxy, because only Envoy would see a refused stream.
+//!
+//! The response has two Ursa extensions, which kuma-dp ignores. `warnings` lists settings that will
+//! not work, and `isSidecar` says that two worker threads are enough.
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
@@ -42,7 +46,7 @@ pub struct Bootstrap {
     pub generator: Arc<dyn Generator>,
     /// Whether proxies must report their calls.
     pub counts_calls: bool,
-    /// Refusals are logged once a minute each.
+    /// Limits the log to one line per minute for each refusal.
     pub refusals: Throttle,
     /// Records refusals as events.
     pub events: Recorder,
@@ -51,13 +55,14 @@ pub struct Bootstrap {
     /// Names and addresses in that certificate.
     pub sans: Arc<[String]>,
     pub port: u16,
-    /// The hosts of all nodes that share the zone's store; empty if there is one.
+    /// Returns the hosts of all nodes that share the zone's store. The list is empty for a single node.
     pub nodes: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
 }
 
 impl Bootstrap {
-    /// Returns the hosts for a proxy that called `host`: that host first, then all other nodes. Each forwards to the active node (`standby.rs`),
-    /// whose certificate names one of them.
+    /// Returns the control plane hosts for a proxy that called `host`: that host first, then all
+    /// other nodes. Every node forwards to the active node (`standby.rs`), whose certificate
+    /// contains one of these hosts.
     fn hosts(&self, host: &str) -> Vec<String> {
         let others = (self.nodes)().into_iter().filter(|other| other != host);
         iter::once(host.to_owned()).chain(others).collect()
@@ -129,7 +134,7 @@ struct Flow {
 }
 
 impl Request {
-    /// Converts the redirection into a Dataplane's settings. `None`: nothing is redirected.
+    /// Converts the redirection into a Dataplane's transparent proxy settings. Returns `None` if nothing is redirected.
     fn transparent_proxying(&self) -> Option<TransparentProxying> {
         let Redirection { ip_family_mode, redirect } = self.dataplane_config.as_ref()?;
         let port = |flow: &Flow| if flow.enabled { u32::from(flow.port) } else { 0 };
@@ -151,7 +156,8 @@ struct MetricsResources {
     key_path: String,
 }
 
-/// A sidecar with this feature shows a refusal to its operator. Any other gets a bootstrap, as from Kuma, and its Envoy is refused when it connects.
+/// Feature flag of a sidecar that can show a refusal to its operator. Other sidecars get a
+/// bootstrap anyway, as with Kuma, and their Envoy is refused when it connects.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
 
 /// Builds the router for `POST /bootstrap`.

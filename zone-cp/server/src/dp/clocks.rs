@@ -30,7 +30,8 @@ impl Clocks {
     }
 }
 
-/// A middleware that records an event if the sender's clock is wrong. Only requests that succeed count, so a stranger causes none.
+/// A middleware that records an event if the sender's clock is wrong. Only successful requests are
+/// checked, so an unauthenticated client cannot cause events.
 pub(crate) async fn compare(State(clocks): State<Clocks>, request: Request, next: Next) -> Response {
     let theirs = request
         .headers()

@@ -11,11 +11,18 @@
 //! POST /drain                                                    200 {"revision": 17, "applied": true, "proxies": 3, "behind": []}
 //! {"mesh": "default", "name": "backend-1", "dataplaneToken": "ey..", "instance": "6f.."}
 //! ```
-//! For an ingress the answer has `"elsewhere": {"confirmed": true}` if the global confirms. If the global is unreachable or a zone does not report,
-//! the answer comes at the timeout, and says so.
-//! `POST /drain?keep_last=true`: if no other proxy can take the calls, this one is not withdrawn and serves until it stops. The answer has `"last":
-//! true`.
-//! 401: the token is not the proxy's. 404: no such Dataplane. 409: another run of this proxy is connected, which this one must not drain.
+//! For an ingress, the answer has `"elsewhere": {"confirmed": true}` if the global control plane
+//! confirms that the other zones have the change. If the global is unreachable or a zone does not
+//! report, the answer comes at the timeout and gives the reason.
+//!
+//! With `POST /drain?keep_last=true`, a proxy is not withdrawn if no other proxy can take its
+//! calls. It then serves until it stops, and the answer has `"last": true`.
+//!
+//! Errors:
+//!
+//! - 401: the token is not valid for the proxy.
+//! - 404: the Dataplane does not exist.
+//! - 409: another run of this proxy is connected, and the caller must not drain it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,9 +58,11 @@ use crate::connections::{Connection, Connections};
 
 /// Largest request, in bytes: two names and a token.
 const MAX_BODY: usize = 64 * 1024;
-/// Maximum wait for the other proxies and zones. A slower one is stuck, and the draining proxy keeps serving for a while anyway.
+/// Maximum wait for the other proxies and zones to apply the drain. Anything slower is assumed to
+/// be stuck, and the draining proxy keeps serving for a while anyway.
 const MAX_WAIT: Duration = Duration::from_secs(5);
-/// How long the last proxy of a workload waits for another that is about to serve. An Envoy takes its listeners in tens of milliseconds.
+/// How long the last proxy of a workload waits for a replacement that is starting. An Envoy accepts
+/// its listeners within tens of milliseconds.
 const MAX_SUCCESSION: Duration = Duration::from_secs(2);
 /// The query string of a proxy that understands `last` in the answer. Older proxies send none.
 const KEEP_LAST: &str = "keep_last=true";
@@ -65,7 +74,7 @@ const MAX_NAMED: usize = 10;
 pub struct Drain {
     pub registrar: Registrar,
     pub connections: Connections,
-    /// `None`: there are no other zones.
+    /// Waits for confirmations from other zones. It is `None` if the zone has no global control plane.
     pub zone_acks: Option<Arc<dyn OtherZones>>,
 }
 
@@ -86,9 +95,9 @@ struct Request {
 struct Answer {
     /// The revision of the zone's store from which the proxy gets no new traffic.
     revision: u64,
-    /// Every proxy of the zone runs that revision.
+    /// Whether every proxy of the zone has applied `revision`.
     applied: bool,
-    /// Number of proxies that run it.
+    /// Number of proxies that have applied `revision`.
     proxies: usize,
     /// Some of the proxies that have not answered.
     behind: Vec<String>,
@@ -98,7 +107,7 @@ struct Answer {
     /// For an ingress: whether the other zones have the change.
     #[serde(rename = "elsewhere", skip_serializing_if = "Option::is_none")]
     zone_acks: Option<Others>,
-    /// No other proxy can take its calls, so it is not withdrawn.
+    /// Whether the proxy stays in service because no other proxy can take its calls.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     last: bool,
 }
@@ -163,7 +172,7 @@ impl Drain {
         };
         self.check_run(&proxy, &asking)?;
         self.let_a_successor_begin(&proxy, stored).await;
-        // Meanwhile the next run may have connected.
+        // Check again, because a new run of the proxy may have connected during the wait.
         self.check_run(&proxy, &asking)?;
         let view = self.registrar.view();
         if keeps_last && !has_other(&view, &self.connections.now(), &proxy, stored) {
@@ -240,8 +249,9 @@ impl Drain {
         }
     }
 
-    /// Waits for a successor that is about to serve. A rolling restart stops a proxy as soon as the previous replacement considers itself ready.
-    /// Withdrawing it before that replacement is known to serve would leave no endpoint for a moment.
+    /// Waits for a replacement proxy that is about to serve. A rolling restart stops a proxy as
+    /// soon as the previous replacement reports ready, which can be before the zone knows that it
+    /// serves. Draining at that moment would briefly leave no endpoint.
     async fn let_a_successor_begin(&self, proxy: &ProxyId, stored: &Resource) {
         let connected = self.connections.now();
         let others = || connected.iter().filter(|(p, _)| p.mesh == proxy.mesh && p.name != proxy.name);
@@ -264,7 +274,7 @@ impl Drain {
             phases().any(|p| p == Phase::Serving) || phases().all(|p| p != Phase::Starting)
         };
         let mut views = self.registrar.views.clone();
-        // After a timeout there is no successor, and the proxy stops anyway.
+        // On a timeout, continue without a replacement. The proxy stops in any case.
         let _late = within(MAX_SUCCESSION, views.wait_for(settled)).await.is_err();
     }
 }

@@ -1,8 +1,9 @@
-//! Health discovery (HDS), by which a stock kuma-dp signals a drain. On SIGTERM it makes its Envoy's `/ready` fail and waits, and Envoy reports that
-//! here. Ursa's sidecars call [`super::drain`] instead.
-//! In: reports of an Envoy about itself. Out: its Dataplane marked as draining, and back if it recovers.
-//! Invariant: only a change from live to not live counts: a proxy that starts is not live either, and one late answer proves nothing.
-//! Source: Kuma, `pkg/hds`.
+//! Serves health discovery (HDS), by which a stock kuma-dp signals a drain. On SIGTERM, kuma-dp
+//! makes Envoy's `/ready` fail, and Envoy reports that here. The Dataplane is then marked as
+//! draining until Envoy recovers. Ursa's sidecars call [`super::drain`] instead.
+//!
+//! Only a change from live to not live starts a drain. A starting proxy is not live either, and a
+//! check that times out is ignored. Source: Kuma, `pkg/hds`.
 
 use std::net::IpAddr;
 
@@ -59,7 +60,7 @@ impl HdsServer {
         }
         let mut live = None;
         loop {
-            // The end of this stream means nothing. The ADS stream shows whether the proxy left.
+            // The end of this stream does not mean that the proxy has left. Only the ADS stream decides that.
             let Ok(Some(report)) = reports.message().await else { return Ok(()) };
             match (live, hds::is_live(&report)) {
                 (_, Some(_)) if !self.connections.is_of_host(&proxy, peer) => {

@@ -1,5 +1,6 @@
-//! Records the DataplaneInsights of this zone's proxies in the observed tier. Connects, disconnects, refusals and certificates are written at once.
-//! Counters change with every response, so each second only those of [`FLUSHED`] proxies are written.
+//! Records the DataplaneInsights of this zone's proxies in the observed tier. Connects,
+//! disconnects, refusals and certificates are written at once. Counters change with every response,
+//! so they are written for at most [`FLUSHED`] proxies per second.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -24,8 +25,9 @@ use ursa_zone_xds::snapshot::XdsType;
 
 /// How often changed counters are written. Nothing waits for them.
 const FLUSH: Duration = Duration::from_secs(1);
-/// Maximum number of proxies whose counters one flush writes, longest waiting first. Each write also goes to the global, and after a policy for
-/// 10,000 proxies these writes must not delay the policy itself.
+/// Maximum number of proxies whose counters are written in one flush, oldest change first. Each
+/// write is also sent to the global control plane. The limit keeps these writes from delaying a
+/// policy change that affects 10,000 proxies.
 const FLUSHED: usize = 500;
 /// Number of insights written under one lock. Streams that update counters wait for that lock.
 const TOGETHER: usize = 25;
@@ -78,7 +80,7 @@ pub struct Insights {
     observed: Observed,
     zone: ZoneName,
     instance: Arc<str>,
-    /// The store's views. An insight copies its names from its Dataplane there.
+    /// The store's views, from which an insight copies the display name and labels of its Dataplane.
     views: watch::Receiver<View>,
 }
 
@@ -184,15 +186,15 @@ impl Insights {
 
     /// Changes the insight of a proxy, and writes it at once.
     fn write(&self, proxy: &ProxyId, change: impl FnOnce(&mut Entry, Timestamp)) {
-        // Written under the lock, here and below: otherwise an older state could be written over a newer one, and a proxy that left
-        // would show as online.
+        // Write while holding the lock, here and in `flush_some`. Otherwise an older state could
+        // overwrite a newer one, and a disconnected proxy would show as online.
         let mut inner = self.inner.lock();
         let (entry, now) = (inner.entries.entry(proxy.clone()).or_default(), Timestamp::now());
         change(entry, now);
         self.observed.apply(now, self.observation(entry, proxy));
     }
 
-    /// Writes the counters that waited longest. Returns whether more wait.
+    /// Writes the counters that have waited longest. Returns whether more are waiting.
     fn flush_some(&self) -> bool {
         let mut inner = self.inner.lock();
         let mut batch = Vec::new();
@@ -321,7 +323,7 @@ mod tests {
         assert_eq!(subscriptions(&refusing)[0].rejected(), Some("1"));
         assert_eq!(refusing.spec["metadata"]["workdir"], "/tmp");
 
-        // Neither has a Dataplane. Only the one without a stream is forgotten.
+        // Neither proxy has a Dataplane. Only the disconnected proxy is forgotten.
         insights.disconnected(&proxies[0], "1");
         insights.forget_gone(&view);
         assert!(stored(&proxies[0]).is_none() && stored(&proxies[1]).is_some());

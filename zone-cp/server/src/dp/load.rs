@@ -1,6 +1,6 @@
-//! Load reporting (LRS), by which the Envoy of a stock kuma-dp reports its calls. It counts calls and failures, but no latency, bytes or 4xx
-//! statuses. Ursa's sidecar reports more ([`super::traffic`]).
-//! In: Envoy's reports. Out: the same counts as for any other proxy.
+//! Serves load reporting (LRS), by which the Envoy of a stock kuma-dp reports its calls. The
+//! reports are counted like those of Ursa's sidecar ([`super::traffic`]), but have only calls and
+//! failures: no latency, bytes or 4xx statuses.
 
 use tonic::{Request, Response, Status, Streaming};
 use ursa_runtime::tasks::Tasks;
@@ -19,9 +19,11 @@ use super::{
 
 /// Largest message, in bytes. Each has the node with its metadata, and the names of all clusters.
 const MAX_MESSAGE: usize = 4 * 1024 * 1024;
-/// Factor between Envoy's report interval and that of Ursa's sidecars. Envoy's messages are large: 60 KB or more.
+/// How many times longer Envoy's report interval is than that of Ursa's sidecars. It is longer
+/// because Envoy's messages have 60 KB or more.
 const SLOWER: u64 = 5;
-/// Shortest and longest pause, in seconds. After 30 s without a report, a proxy's connections no longer count as open.
+/// Minimum and maximum report interval, in seconds. It must stay below 30 s, after which a proxy's
+/// connections no longer count as open.
 const PAUSE: (u64, u64) = (10, 25);
 
 /// Serves the streams of load reports.
@@ -62,7 +64,8 @@ impl LoadServer {
         };
         let (mut next, mut asked) = (Some(first), None);
         while let Some(message) = next {
-            // An Envoy that gets no answer sends nothing more. One whose stream is refused logs that every 5 s.
+            // If counting is off, keep the stream open and do not answer. Envoy then sends nothing
+            // more. A refused stream would make it log an error every 5 s.
             if self.reports.traffic.is_enabled() {
                 report.number += 1;
                 report.clusters = self.clusters(&proxy, &message);
@@ -74,7 +77,7 @@ impl LoadServer {
                 }
             }
             drop(message);
-            // The end of this stream means nothing. The ADS stream shows whether the proxy left.
+            // The end of this stream does not mean that the proxy has left. Only the ADS stream decides that.
             next = messages.message().await.unwrap_or(None);
         }
         Ok(())

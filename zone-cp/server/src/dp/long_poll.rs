@@ -15,7 +15,7 @@ use ursa_zone_world::proxy::ProxyId;
 use super::auth::Denied;
 use crate::connections::Connections;
 
-/// How long a request is held at most. Shorter than a minute, after which firewalls forget a silent connection.
+/// Maximum duration of a long poll. It is below one minute, after which some firewalls drop an idle connection.
 pub(super) const HOLD: Duration = Duration::from_secs(55);
 
 /// Parses a request. The error is the response to send.

@@ -90,7 +90,7 @@ async fn answer(State(lookup): State<Lookup>, body: Bytes) -> Response {
     Json(Records::new(record.into_iter(), false).json()).into_response()
 }
 
-/// Builds the event for first calls that the zone has not served in time. `None` if there are no `services`.
+/// Builds the event for first calls that the zone did not serve in time. Returns `None` if `services` is empty.
 pub(super) fn missed_calls(proxy: &ProxyId, services: impl Iterator<Item = String>, cause: &str) -> Option<Report> {
     let services = Some(listed(services)).filter(|services| !services.is_empty())?;
     let message = format!(

@@ -17,13 +17,16 @@ const CUT: &str = "ursa.io/cut";
 pub(super) const INSTANCE: &str = "ursa.io/instance";
 /// Key in the dynamic metadata: the address at which other zones reach this ingress.
 pub(super) const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
-/// Feature of a proxy whose Envoy listens at virtual IPs, as nothing redirects connections to it. Source: Kuma, `pkg/core/xds/types/features.go`.
+/// Feature flag of a proxy without traffic redirection, whose Envoy binds the virtual IPs directly.
+/// Source: Kuma, `pkg/core/xds/types/features.go`.
 const BINDS_OUTBOUNDS: &str = "feature-bind-outbounds";
-/// Key in the node metadata of an Envoy whose listeners get socket options from its start. The value numbers the set of options.
+/// Node metadata key that marks an Envoy whose listeners have had socket options since it started.
+/// The value is the version of the option set.
 pub(super) const SOCKET_OPTIONS: &str = "ursa.socketOptions";
 /// Key in the node metadata of an Envoy whose bootstrap has the runtime flag `tcp_proxy_delay_route_selection`.
 pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
-/// Key in the node metadata of an Envoy that gets its destinations on demand. It is decided at Envoy's start: a running one would lose listeners.
+/// Node metadata key that marks an Envoy in on-demand mode. The mode is fixed when Envoy starts,
+/// because switching a running Envoy would remove listeners.
 pub(super) const ON_DEMAND: &str = "ursa.onDemand";
 /// Longest id of a run, in bytes.
 const MAX_INSTANCE: usize = 128;
@@ -144,7 +147,7 @@ fn is_envoy_1_40(version: &DpVersion) -> bool {
     numbers.map_while(|number| number.parse().ok()).take(2).collect::<Vec<u32>>() >= vec![1, 40]
 }
 
-/// Deepest nesting that is shown; a client cannot make us recurse further.
+/// Maximum nesting depth of the metadata that is kept. It limits the recursion that a client can cause.
 const MAX_DEPTH: usize = 16;
 
 /// Converts to JSON. Omits what does not fit into `left` bytes, and marks the omission.

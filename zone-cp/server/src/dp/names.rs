@@ -7,7 +7,8 @@
 //! POST /names                                                                           200 {"version": "9f..", "ttl": 30, "records": [
 //! {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "version": "77.."}           {"name": "backend.svc.mesh.local", "ips": ["241.7.9.4"]}]}
 //! ```
-//! 304: nothing changed for [`HOLD`], or this control plane ends; ask again. 401: the token is not the proxy's.
+//! The answer is 304 if nothing changed for [`HOLD`] or the control plane is stopping. The client
+//! then asks again. The answer is 401 if the token is not valid for the proxy.
 
 use axum::{
     Extension, Json, Router,
@@ -83,7 +84,7 @@ async fn handle(topic: Topic, State(names): State<Names>, Extension(Ending(endin
         Err(answer) => return answer,
     };
     let answer = tokio::select! {
-        // The client's retry reaches the next control plane.
+        // The control plane is stopping. The client retries and reaches the next one.
         () = ending.cancelled() => return StatusCode::NOT_MODIFIED.into_response(),
         answer = within(HOLD, names.changed(topic, &request)) => answer,
     };
@@ -109,7 +110,7 @@ impl Names {
             let view = self.registrar.view();
             let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).ok();
             let Some((connection, stored)) = connection.zip(key.and_then(|key| view.get(&key).cloned())) else {
-                // The sender lives as long as this program serves.
+                // This cannot fail, because `connections` owns the channel's sender.
                 let _changed = connected.changed().await.is_ok();
                 continue;
             };

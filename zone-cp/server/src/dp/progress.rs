@@ -12,8 +12,9 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsType},
 };
 
-/// First and longest delay before a listener whose socket was in use is sent again. It needs a timer, because nothing signals that another process
-/// freed a port. The proxy's other updates do not wait.
+/// Minimum and maximum delay before a listener whose socket was in use is sent again. A timer is
+/// needed, because nothing signals that another process has freed a port. Other updates of the
+/// proxy are not delayed.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// Maximum number of resource names in an event.
@@ -48,7 +49,7 @@ pub(super) struct Progress {
     /// The types of which Envoy has accepted a response, on this stream or an earlier one.
     pub(super) accepted: BTreeSet<XdsType>,
     pub(super) asked_for_secrets: bool,
-    /// Newest revision of the zone that this stream was told of, or that changes nothing for it.
+    /// The newest zone revision that this stream has processed, including revisions that did not affect it.
     pub(super) revision: u64,
     pub(super) serving: bool,
     /// Envoy's last rejection message, by type.

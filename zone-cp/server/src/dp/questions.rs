@@ -8,7 +8,8 @@
 //! 200 {"id": "9f..", "method": "GET", "path": "/stats?usedonly", "limit": 33554432}
 //! POST /answers/9f..?status=200    Envoy's answer, as it is
 //! ```
-//! 304: no question for [`HOLD`], a newer request of the same proxy, or this control plane ends. 401: the token is not the proxy's.
+//! The answer is 304 if no question came within [`HOLD`], a newer poll of the same proxy arrived,
+//! or the control plane is stopping. It is 401 if the token is not valid for the proxy.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -45,27 +46,28 @@ const MAX_BODY: usize = 64 * 1024;
 /// The status and body from Envoy, or from its sidecar on Envoy's behalf.
 type EnvoyReply = (StatusCode, Bytes);
 
-/// Matches questions with the proxies that poll for them, and answers with their askers. Clones share the state.
+/// Passes Envoy admin requests (questions) to the sidecars that poll for them, and passes the
+/// answers back to the callers. Clones share the state.
 #[derive(Clone, Default)]
 pub struct Desk(Arc<Mutex<Waiting>>);
 
 #[derive(Default)]
 struct Waiting {
-    /// The newest request of each proxy.
+    /// The newest waiting long poll of each proxy.
     proxies: BTreeMap<ProxyId, oneshot::Sender<Asked>>,
     questions: BTreeMap<ProxyId, VecDeque<Asked>>,
-    /// The waiting askers, by question ID.
+    /// The callers that wait for an answer, by question ID.
     askers: BTreeMap<u128, oneshot::Sender<EnvoyReply>>,
 }
 
-/// A question on its way to the proxy.
+/// An admin request that has not reached the proxy yet.
 #[derive(Clone, Debug)]
 struct Asked {
     id: u128,
     request: EnvoyRequest,
 }
 
-/// A guard that withdraws a question when its asker stops waiting.
+/// A guard that removes a question when its caller stops waiting.
 struct Open<'a> {
     desk: &'a Desk,
     proxy: &'a ProxyId,
@@ -85,7 +87,7 @@ impl Drop for Open<'_> {
     }
 }
 
-/// A proxy that waits for a question.
+/// A proxy's long poll that waits for a question.
 struct Turn<'a> {
     desk: &'a Desk,
     proxy: &'a ProxyId,
@@ -96,7 +98,7 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.question.close();
         let mut waiting = self.desk.0.lock();
-        // A newer request has taken this one's place.
+        // Remove the entry only if it is closed. An open entry belongs to a newer poll.
         if waiting.proxies.get(self.proxy).is_some_and(oneshot::Sender::is_closed) {
             waiting.proxies.remove(self.proxy);
         }
@@ -125,7 +127,7 @@ impl Desk {
     /// Sends an admin request to a proxy's Envoy through its sidecar.
     ///
     /// # Errors
-    /// It does not answer in time, or refuses.
+    /// Fails if the sidecar does not answer in time, or Envoy refuses the request.
     pub async fn ask(&self, proxy: &ProxyId, request: EnvoyRequest) -> Result<Bytes, NoAnswer> {
         let (answer, said) = oneshot::channel();
         let id = rand::random();
@@ -147,7 +149,7 @@ impl Desk {
         }
     }
 
-    /// Waits for the next question to a proxy. `None`: a newer request of the same proxy waits now.
+    /// Waits for the next question to a proxy. Returns `None` if a newer poll of the same proxy replaces this one.
     async fn next(&self, proxy: &ProxyId) -> Option<Asked> {
         let mut turn = {
             let mut waiting = self.0.lock();
@@ -218,7 +220,7 @@ async fn question(State(questions): State<Questions>, Extension(Ending(ending)):
         Err(answer) => return answer,
     };
     let next = tokio::select! {
-        // The client's retry reaches the next control plane.
+        // The control plane is stopping. The client retries and reaches the next one.
         () = ending.cancelled() => return StatusCode::NOT_MODIFIED.into_response(),
         next = within(HOLD, questions.next(&request)) => next,
     };
@@ -271,7 +273,7 @@ impl Questions {
             let view = self.registrar.view();
             let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).ok();
             let Some((connection, stored)) = connection.zip(key.and_then(|key| view.get(&key).cloned())) else {
-                // The sender lives as long as this program serves.
+                // This cannot fail, because `connections` owns the channel's sender.
                 let _changed = connected.changed().await.is_ok();
                 continue;
             };

@@ -46,7 +46,7 @@ pub struct Registered {
 }
 
 impl Registered {
-    /// Notes which ports the proxy's machine redirects to it, unless its Dataplane says that already.
+    /// Sets the redirect ports that the sidecar reported, unless the Dataplane already has redirect ports.
     pub fn redirect(&mut self, settings: TransparentProxying) {
         let given = self.spec.networking.transparent_proxying.get_or_insert_default();
         if given.redirect_port_inbound + given.redirect_port_outbound > 0 {
@@ -107,7 +107,8 @@ pub enum Unregistered {
 #[derive(Clone)]
 pub struct Registrar {
     pub zone: ZoneName,
-    /// The proxies run in Pods of a cluster, under the name `POD.NAMESPACE`, and their workload is the Pod's ServiceAccount.
+    /// Whether the proxies run in Kubernetes Pods. They are then named `POD.NAMESPACE`, and their
+    /// workload is the Pod's ServiceAccount.
     pub in_pods: bool,
     pub views: watch::Receiver<View>,
     pub store: Arc<dyn Propose>,
@@ -134,7 +135,7 @@ impl Registrar {
         ResourceKey::mesh_itself(mesh).is_ok_and(|key| self.views.borrow().get(&key).is_some())
     }
 
-    /// The Dataplane as stored.
+    /// Returns the stored Dataplane with this key.
     pub fn stored(&self, key: &ResourceKey) -> Option<Registered> {
         let resource = self.views.borrow().get(key).cloned()?;
         let spec = resource.spec().ok()?;
@@ -148,7 +149,8 @@ impl Registrar {
         })
     }
 
-    /// Returns warnings if callers cannot reach the proxy. In Kubernetes, the cluster's Services decide that instead.
+    /// Returns warnings if callers cannot reach the proxy. Returns none in Kubernetes, where
+    /// Services decide which proxies are called.
     pub fn not_called(&self, registered: &Registered) -> Vec<String> {
         let workload = registered.labels.get(labels::WORKLOAD).map_or("", String::as_str);
         if self.in_pods {
@@ -236,8 +238,8 @@ impl Registrar {
         })
     }
 
-    /// Stores the Dataplane in this phase in place of `stored`, unless nothing would change. A draining Dataplane keeps the run that requested the
-    /// drain.
+    /// Replaces `stored` with the Dataplane in this phase, unless nothing would change. A draining
+    /// Dataplane keeps the ID of the run that requested the drain.
     pub(super) async fn register(&self, registered: &Registered, stored: Option<&Resource>, phase: Phase) -> Result<(), Status> {
         let spec = phase.apply(&registered.canonical, false);
         let mut labels = phase.label(registered.labels.clone(), None);

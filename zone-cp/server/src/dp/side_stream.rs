@@ -20,7 +20,7 @@ use super::registrar::Registrar;
 /// Timeout for a client's first message, and for its Dataplane, which the ADS stream registers.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// The server's messages on such a stream.
+/// The stream of responses that the server sends on an HDS or LRS call.
 pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// The sending half of [`Answers`].
 pub(super) type Sender<T> = mpsc::Sender<Result<T, Status>>;
@@ -36,7 +36,7 @@ where
     tasks.spawn(name, OnExit::Ignore, move |cancel| async move {
         let ended = cancel.run_until_cancelled(serving).await;
         if let Err(status) = ended.unwrap_or_else(|| Err(stopping())) {
-            // The client may have left already. Then nobody needs the reason.
+            // Ignore a send error, which only means that the client has disconnected.
             let _ = sender.send(Err(status)).await;
         }
     });
@@ -52,13 +52,13 @@ pub(super) fn token<T>(request: &Request<T>) -> Option<String> {
     request.metadata().get("authorization")?.to_str().ok().map(str::to_owned)
 }
 
-/// The client's first message; `None`: it left without one.
+/// Waits for the client's first message. Returns `None` if the client closes the stream first.
 pub(super) async fn first<T>(messages: &mut Streaming<T>) -> Result<Option<T>, Status> {
     let first = lease::within(PATIENCE, messages.message()).await;
     first.map_err(|_| Status::deadline_exceeded(format!("no request within {PATIENCE:?}")))?
 }
 
-/// Waits for the Dataplane of the node, and checks that the token may speak for it.
+/// Waits for the node's Dataplane to be stored, and checks that the token is valid for it.
 pub(super) async fn authenticate(registrar: &Registrar, node_id: &str, token: Option<&str>) -> Result<(ProxyId, ResourceKey), Status> {
     let proxy = ProxyId::parse(node_id).ok_or_else(|| Status::invalid_argument(format!("node id {node_id:?} is not <mesh>.<name>")))?;
     let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).map_err(|e| Status::invalid_argument(e.to_string()))?;

@@ -1,5 +1,6 @@
-//! Decides whether another proxy can take the calls of one that is about to stop. The last one is not withdrawn, because its callers would then fail
-//! for the whole drain instead of only during the restart. Pure; used by [`super::drain`].
+//! Decides whether another proxy can take the calls of one that is about to stop. The last proxy of
+//! a service is not drained. Otherwise calls would fail during the whole drain, not only during the
+//! restart. Pure; used by [`super::drain`].
 
 use ursa_model::{
     Kind, Labels, Origin, Resource, ResourceKey,

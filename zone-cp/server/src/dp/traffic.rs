@@ -1,6 +1,7 @@
-//! `POST /traffic`: receives a proxy's call counts. This is an Ursa extension; a stock control plane answers 404. [`ursa_traffic::report`] has the
-//! format. A sidecar sends a report with its dataplane token, and the answer says when to send the next one. Invariant: a proxy reports only calls
-//! that begin at itself, and lead to clusters that it was given.
+//! `POST /traffic`: receives a proxy's call counts. This is an Ursa extension; a stock control
+//! plane answers 404. [`ursa_traffic::report`] has the format. A sidecar sends a report with its
+//! dataplane token, and the answer says when to send the next one. Invariant: a proxy can report
+//! only its own outgoing calls, to clusters in its configuration.
 
 use std::sync::Arc;
 
@@ -22,11 +23,13 @@ use ursa_zone_world::{proxy::ProxyId, world::World};
 use super::{long_poll, registrar::Registrar};
 use crate::{connections::Connections, traffic::Traffic};
 
-/// Target number of reports per second, from which the report interval follows. 150 take about 5 % of a core.
+/// Target number of reports per second for the whole zone. It determines the report interval. 150
+/// reports per second take about 5 % of a core.
 const PROXIES_PER_SECOND: usize = 150;
-/// Shortest and longest pause, in seconds.
+/// Minimum and maximum report interval, in seconds.
 const PAUSE: (u64, u64) = (2, 10);
-/// Report interval for a proxy whose counts are not needed, in seconds: the longest that it accepts.
+/// Report interval for a proxy whose counts are not needed, in seconds. It is the longest interval
+/// that a sidecar accepts.
 const NEVER_MIND: u64 = 30;
 
 /// State of the handler for `POST /traffic`.
@@ -39,10 +42,11 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// Counts the report of a proxy that has proved who it is. Returns the seconds until its next one; `None`: it cannot be counted now, because the
-    /// proxy has no configuration from this control plane yet, or this control plane is stopping.
+    /// Counts the report of an authenticated proxy, and returns the seconds until its next report.
+    /// Returns `None` if the proxy has no configuration from this control plane yet, or the control
+    /// plane is stopping.
     pub(super) fn count(&self, proxy: &ProxyId, dataplane: &Resource, report: &Report) -> Option<u64> {
-        // What passes through an ingress or egress was counted by the caller's own proxy.
+        // Skip ingresses and egresses. The caller's own proxy has already counted the calls that pass through them.
         let passes_on = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS];
         if passes_on.iter().any(|label| dataplane.label(label).is_some()) {
             return Some(NEVER_MIND);
@@ -117,7 +121,7 @@ async fn take(State(reports): State<Reports>, body: Bytes) -> Response {
             joined: reports.joined(&report),
         })
         .into_response(),
-        // The proxy sends the same report again.
+        // After a 503, the proxy sends the same report again.
         None => (StatusCode::SERVICE_UNAVAILABLE, "this proxy is not connected here now").into_response(),
     }
 }

@@ -14,9 +14,9 @@ const MAX_NAMED: usize = 10;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Others {
-    /// Every zone that is connected has stored the change, as the global says.
+    /// Whether the global control plane confirmed that every connected zone has stored the change.
     pub confirmed: bool,
-    /// Some of the zones that have not stored it.
+    /// Some of the zones that have not stored the change.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub behind: Vec<String>,
     /// Why the change is not confirmed for all zones.

@@ -5,15 +5,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use ursa_zone_world::addresses::{Distance, Distances};
 
-/// A zone counts as nearer only after this long without a slower probe, because each change replaces Envoy's clusters.
+/// How long all probes must be faster before a zone moves to a nearer distance class. Each change
+/// of class replaces Envoy's clusters.
 const HOLD: Duration = Duration::from_secs(300);
 
-/// The distance of each zone whose measurement has begun, and the last probe that showed it.
+/// The distance class of each known zone, and the time of the last probe that confirmed it.
 #[derive(Debug, Default)]
 pub(super) struct ZoneDistances(BTreeMap<Arc<str>, (Distance, Instant)>);
 
 impl ZoneDistances {
-    /// Adds a zone, as near until it is measured. Returns whether it is new.
+    /// Adds a zone, and returns whether it is new. A zone counts as near until it is measured.
     pub(super) fn add(&mut self, zone: &Arc<str>, now: Instant) -> bool {
         let is_new = !self.0.contains_key(zone);
         self.0.entry(zone.clone()).or_insert((Distance::Region, now));

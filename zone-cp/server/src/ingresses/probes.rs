@@ -1,8 +1,8 @@
-//! Schedules the probes of ingresses, and evaluates their results.
-//! In: the ingresses that are wanted, answers and misses, the time and a random number. Out: probes to begin, and ingresses that fell silent or
-//! answer again. Pure.
-//! Invariants: an ingress is silent after [`MISSES`] misses in a row, and not any more after one answer; no more than [`AT_ONCE`] probes are under
-//! way (property test below).
+//! Schedules the probes of ingresses and evaluates their results, as a pure state machine.
+//!
+//! An ingress counts as unreachable (silent) after [`MISSES`] failed probes in a row, and as
+//! reachable again after one success. At most [`AT_ONCE`] probes run at a time (property test
+//! below).
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use ursa_zone_world::addresses::{Silent, Socket};
 
 /// Maximum interval between probes of an ingress. Half of it is random jitter, so that zones do not probe in step.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
-/// Interval after a failed probe, until the ingress counts as unreachable.
+/// Probe interval after a failure, while the ingress does not yet count as unreachable.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Failed probes in a row after which an ingress is unreachable. One failure may be a lost packet, or an ingress that was just replaced.
 const MISSES: u32 = 3;
@@ -27,14 +27,14 @@ pub(super) struct Ingress {
     pub other: Option<IpAddr>,
 }
 
-/// Ingresses by where they take connections.
+/// Ingresses by socket address.
 pub(super) type Ingresses = BTreeMap<Socket, Ingress>;
 
 #[derive(Clone, Debug)]
 pub(super) enum Event {
     /// Sets the ingresses to probe.
     Wanted(Ingresses),
-    /// A probe ended.
+    /// A probe of this ingress succeeded.
     Answered(Socket),
     Missed(Socket),
     /// The time of [`Probes::next`] has come.
@@ -53,7 +53,7 @@ pub(super) enum Action {
 struct Known {
     ingress: Ingress,
     misses: u32,
-    /// When it is probed next; `None` while a probe is under way.
+    /// When the ingress is probed next. It is `None` while a probe is running.
     due: Option<Instant>,
 }
 
@@ -173,7 +173,7 @@ mod tests {
         ports.into_iter().map(|port| (socket(port), ingress.clone())).collect()
     }
 
-    /// Goes on to the next probe, and says how it ends. Returns what follows from that.
+    /// Advances time to the next probe, and ends it with the result `answered`. Returns the resulting actions.
     fn probe(probes: &mut Probes, now: &mut Instant, answered: bool) -> Vec<Action> {
         *now = probes.next().unwrap();
         let begun = probes.handle(Event::Due, *now, 0.5);
@@ -211,14 +211,14 @@ mod tests {
     }
 
     proptest! {
-        /// Each step is one of: other ingresses matter, the oldest probe under way ends, time goes on.
+        /// Each step changes the set of ingresses, ends the oldest running probe, or advances time.
         #[test]
         fn misses_are_counted_and_probes_bounded(
             steps in prop::collection::vec((0..8_u8, 0..400_u16, any::<bool>(), 0.0..1.0_f64), 1..400),
         ) {
             let (mut probes, mut now) = (Probes::default(), Instant::now());
             let mut under_way = VecDeque::new();
-            // Misses in a row, counted anew.
+            // The test's own count of consecutive failures per ingress.
             let mut misses: BTreeMap<Socket, u32> = BTreeMap::new();
             for (what, number, answered, random) in steps {
                 let actions = match what {
@@ -248,7 +248,7 @@ mod tests {
                 prop_assert!(under_way.len() <= AT_ONCE);
                 let silent: BTreeSet<Socket> = misses.iter().filter(|(_, n)| **n >= MISSES).map(|(socket, _)| socket.clone()).collect();
                 prop_assert_eq!(probes.silent(), silent);
-                // Whoever is not under way has its turn.
+                // Unless the limit is reached, every ingress is being probed or a next probe is scheduled.
                 prop_assert!(under_way.len() == AT_ONCE || misses.keys().all(|s| under_way.contains(s)) || probes.next().is_some());
             }
         }

@@ -1,4 +1,5 @@
-//! Reports the CAs of a mesh in this zone, which proxies have their certificates, and which may lack the newest roots. A CA rotation waits for these facts.
+//! Reports the state of a mesh's CAs in this zone: which proxies have certificates from each CA,
+//! and which may lack the newest roots. A CA rotation uses this to decide when to continue.
 
 use std::time::Duration;
 
@@ -25,7 +26,7 @@ use crate::{
 /// How long proxies get to accept what they were sent.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The answer to [`ursa_state::question::Question::Authorities`]. `view`: at least as new as the world.
+/// Answers [`ursa_state::question::Question::Authorities`]. `view` must be at least as new as `world`.
 pub(super) async fn answer(world: &World, view: &View, connections: &Connections, mesh: &str) -> ZoneAuthorities {
     let zone = world.zone.to_string();
     let Some(of_mesh) = world.mesh(mesh) else {

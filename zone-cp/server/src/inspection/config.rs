@@ -61,10 +61,10 @@ fn shown(snapshot: &ProxySnapshot) -> Result<Value, String> {
     Ok(Value::Object(types))
 }
 
-/// A resource as JSON that may be shown.
+/// Converts a resource to JSON with its keys and credentials redacted.
 ///
 /// # Errors
-/// The resource is not a valid Envoy message.
+/// Fails if the resource is not a valid Envoy message.
 pub fn without_keys(kind: XdsType, resource: &XdsResource) -> Result<Value, String> {
     let message = kind.type_url().rsplit_once('/').map_or("", |(_, name)| name);
     let mut json = envoy::to_shown_json(envoy::decode(message, &resource.bytes)?)?;

@@ -1,5 +1,6 @@
-//! Answers questions about the proxies of this zone: those that their Envoys must answer, and what this control plane configures.
-//! In: a Dataplane and a [`Question`], from the REST API or the global control plane. Out: bytes as the asker gets them, without secrets.
+//! Answers inspection requests about this zone's proxies, from the REST API or the global control
+//! plane. A [`Question`] is answered either by the proxy's Envoy or from the configuration that
+//! this control plane builds. Secrets are removed from the answers.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -190,7 +191,7 @@ impl Respondent for Inspection {
     }
 
     fn traffic(&self, query: Query) -> question::Traffic {
-        // Clone first: a borrow in the expression below would block the next world.
+        // Clone the world first. Holding the channel's borrow in the expression below would block the next world.
         let world = self.worlds.borrow().clone();
         let traffic = self.traffic.clone();
         Box::pin(async move { vec![traffic.answer(&world, &query).await] })

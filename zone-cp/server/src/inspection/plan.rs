@@ -1,8 +1,12 @@
-//! Computes how planned changes would alter each proxy's configuration. Nothing is stored or served.
+//! Computes how planned changes would alter each proxy's configuration, and returns a [`ZonePlan`].
+//! Nothing is stored or served.
 //!
-//! In: the world, the store's view, the changes. Out: a [`ZonePlan`]. Listeners, routes and clusters are compared. Endpoints and certificates are
-//! not: they change all the time by themselves. Each proxy is built with all that it may call, also if it gets its destinations on demand.
-//! Time: two builds for each class of proxies that policies cannot tell apart, and one comparison for each pair of versions of a resource.
+//! Listeners, routes and clusters are compared. Endpoints and certificates are not, because they
+//! change all the time anyway. Each proxy is built with every service that it may call, even in
+//! on-demand mode.
+//!
+//! The cost is two builds for each group of proxies that policies treat alike, and one comparison
+//! for each pair of resource versions.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -35,10 +39,10 @@ const VALUE: usize = 300;
 
 type Hash = [u8; 32];
 
-/// A difference, and the hash of all of it.
+/// The difference of one resource, and a hash of the complete difference.
 type Compared = Arc<(ResourceDifference, Hash)>;
 
-/// The answer to [`ursa_state::question::Question::Plan`]. Blocks.
+/// Answers [`ursa_state::question::Question::Plan`]. This function blocks, so call it on a blocking thread.
 pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, changes: Vec<Planned>) -> Result<ZonePlan, NoAnswer> {
     let deadline = Deadline::after(PATIENCE);
     let (planned, _) = view
@@ -137,7 +141,7 @@ fn classes(before: &World, after: &World, mesh: &str) -> Vec<Vec<Arc<Resource>>>
     classes.into_values().collect()
 }
 
-/// Compares resources, each pair of versions once.
+/// Compares resources, and caches the result for each pair of versions.
 #[derive(Default)]
 struct Comparer(HashMap<[Option<Arc<str>>; 2], Compared>);
 

@@ -11,7 +11,7 @@ use ursa_state::question::NoAnswer;
 /// The placeholder that Kuma and Envoy use.
 const REDACTED: &str = "[redacted]";
 
-/// The parts of a configuration that are looked at; all others are skipped.
+/// The parts of a config dump that may contain the token. All other fields are skipped.
 #[derive(Deserialize)]
 struct Dump {
     #[serde(default)]
@@ -60,7 +60,7 @@ struct Header {
 /// Replaces the proxy's token in a config dump.
 ///
 /// # Errors
-/// The dump may still contain a token.
+/// Fails if it is not certain that the token was removed.
 pub(super) fn tokens(dump: Bytes) -> Result<Bytes, NoAnswer> {
     let refuse = || NoAnswer::unanswered("the proxy's Envoy answered with something that may hold its token, so it is not shown");
     let parsed: Dump = serde_json::from_slice(&dump).map_err(|why| {
@@ -80,7 +80,8 @@ pub(super) fn tokens(dump: Bytes) -> Result<Bytes, NoAnswer> {
     }
     let mut text = String::from_utf8(dump.into()).map_err(|_| refuse())?;
     for secret in secrets {
-        // JSON escapes no character of a token. Any other value could be encoded in several ways, and be missed.
+        // A real token has no character that JSON escapes, so it appears literally in the text.
+        // Refuse any other value, because the replacement could miss it.
         if !text.contains(&secret) {
             return Err(refuse());
         }

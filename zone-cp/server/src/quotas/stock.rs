@@ -1,19 +1,24 @@
-//! Tracks this zone's allowance of each quota. It is taken from the global in advance, and spent request by request. Pure.
-//! In: requests, and the global's answers, with the time in milliseconds since the start. Out: verdicts, and what to ask the global for.
+//! Tracks this zone's allowance of each quota. The allowance is reserved from the global control
+//! plane in advance, and each request spends one unit. The module does no I/O. Times are in
+//! milliseconds since the start.
 //!
-//! **The amount taken in advance** covers a fifth of a second at the last second's request rate. The next window gets its amount shortly before it
-//! begins. For a small quota with a long window it is at most a twentieth, because other zones cannot use it.
+//! **The amount reserved in advance** covers a fifth of a second at the last second's request rate.
+//! The amount for the next window is reserved shortly before that window begins. For a small quota
+//! with a long window, at most a twentieth is reserved, because other zones cannot use reserved
+//! requests.
 //!
-//! **Without the global**, a zone allows its share of what all zones recently used. A zone that never reached the global uses the whole quota.
+//! **Without the global**, a zone allows its share of what all zones recently used. A zone that
+//! never reached the global uses the whole quota.
 
 use std::collections::{BTreeSet, HashMap};
 
 use ursa_proto::peer::{QuotaAsk, QuotaGrant};
 use ursa_zone_xds::quotas::Terms;
 
-/// The amount taken in advance covers one second divided by this.
+/// The amount reserved in advance covers `1 / AHEAD` seconds of requests.
 const AHEAD: u32 = 5;
-/// How long before its start the next window is prepared, or a quarter of a window if that is shorter.
+/// How early the allowance for the next window is requested. A quarter of the window is used
+/// instead if that is shorter.
 const PREPARE_MS: u64 = 500;
 /// Delay before the global is asked again after a failure.
 const RETRY_MS: u64 = 1000;
@@ -23,7 +28,7 @@ const MAX_QUOTAS: usize = 100_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Allowed,
-    /// The quota is used up for this many milliseconds.
+    /// The quota is used up. The caller may try again after `again_ms` milliseconds.
     Refused {
         again_ms: u64,
     },
@@ -42,7 +47,8 @@ pub struct Stocks {
     all: HashMap<String, Stock>,
     /// The quotas that may need more from the global.
     short: BTreeSet<String>,
-    /// `shared`: there is a global. `away`: it did not answer, and is asked again at this time.
+    /// Whether the zone has a global control plane. If the global did not answer, `away` is the
+    /// time of the next attempt.
     shared: bool,
     away: Option<u64>,
     sweep_at: usize,
@@ -52,10 +58,11 @@ pub struct Stocks {
 struct Stock {
     requests: u32,
     window_ms: u64,
-    /// The leader's number of the present window; 0 before it is known.
+    /// The number of the current window, as the global's leader counts it. It is 0 until known.
     window: u64,
     ends: u64,
-    /// Requests left in this window, granted by the global, and used.
+    /// Requests left in this window. `got` is the number that the global granted, and `used` is the
+    /// number that were allowed.
     left: u32,
     got: u32,
     used: u32,
@@ -126,7 +133,7 @@ impl Stock {
         (self.window, self.left, self.got, self.used, self.again) = (window, left, left, 0, 0);
     }
 
-    /// Returns the amount to take in advance.
+    /// Returns the number of requests to reserve in advance.
     fn ahead(&self) -> u32 {
         let most = part(self.requests, 1, 20).max(part(self.requests, 1000, self.window_ms).min(self.requests));
         (self.demand.per_second() / AHEAD).min(most)
@@ -174,10 +181,11 @@ impl Stocks {
         }
     }
 
-    /// Whether a request may pass. `has_waited`: the verdict on it was [`Verdict::Wait`].
+    /// Decides whether a request is allowed. Set `has_waited` if the previous verdict for this
+    /// request was [`Verdict::Wait`].
     ///
     /// # Errors
-    /// [`Full`]
+    /// Returns [`Full`] if too many quotas are in use.
     pub fn take(&mut self, now: u64, quota: &str, terms: &Terms, has_waited: bool) -> Result<Verdict, Full> {
         if !self.all.contains_key(quota) {
             self.make_room(now)?;
@@ -264,7 +272,7 @@ impl Stocks {
                 continue;
             }
             stock.share = grant.share;
-            // The leader says which window it is. A new leader's clock may even go back.
+            // Follow the window number of the global's leader. It may even decrease, if a new leader's clock is behind.
             if grant.window != stock.window {
                 let next = stock.next.take().filter(|_| grant.window.checked_sub(stock.window) == Some(1));
                 stock.enter(grant.window, next.unwrap_or(0));
@@ -288,7 +296,8 @@ impl Stocks {
         self.away = Some(now + RETRY_MS);
     }
 
-    /// Forgets quotas that were not used in the last window, once there are twice as many as the last time.
+    /// Removes the quotas that were not used in the last window. It does so only when the number of
+    /// quotas has doubled since the last cleanup.
     fn make_room(&mut self, now: u64) -> Result<(), Full> {
         if self.all.len() < self.sweep_at.max(64) {
             return Ok(());

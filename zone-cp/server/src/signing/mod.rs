@@ -1,8 +1,9 @@
-//! Gets the zone's CAs signed by Vault or cert-manager, and renews them at half of their life.
+//! Gets the zone's CAs signed by Vault or cert-manager, stores them in Secrets, and renews them at
+//! half of their lifetime. The zone issues proxy certificates itself, so proxies can join and
+//! control planes can restart while the signer is unreachable.
 //!
-//! In: the identities of a world. Out: puts of Secrets, and why a signature is missing. The zone issues the certificates of proxies itself, so
-//! proxies can join and control planes can restart while the signer is unreachable. Invariant: a stored CA is replaced only by one that proxies will
-//! trust. Under a new root, the old CA stays in use until the other zones have that root, or until it is about to expire.
+//! Invariant: a stored CA is replaced only by one that proxies will trust. If the root changes, the
+//! old CA stays in use until the other zones have the new root, or until it is about to expire.
 
 use std::{collections::BTreeMap, sync::Arc, task::Poll, time::Duration};
 
@@ -39,24 +40,28 @@ use crate::{
 
 pub mod vault;
 
-/// Labels of the Secret: a hash of what was asked for, and when it is due, in seconds since the Unix epoch.
+/// Label on the CA's Secret with a hash of the requested settings. [`RENEW_AT`] has the renewal
+/// time, in seconds since the Unix epoch.
 const SIGNED_FOR: &str = "ursa.io/signed-for";
 const RENEW_AT: &str = "ursa.io/renew-at";
 /// Shortest and longest pause after a failed request.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// Shortest and longest pause after the signer has issued a certificate that cannot be used. Each further request would issue another one.
+/// Minimum and maximum delay after the signer has issued an unusable certificate. The maximum is
+/// long, because each retry issues another certificate.
 const RETRY_UNUSABLE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-/// Pause after a signed CA was handed to the store. It limits the requests if the store fails, or if the signer gives only very short lives.
+/// Delay after a signed CA was sent to the store. It limits the request rate if the store fails, or
+/// if the signer grants only very short lifetimes.
 const PAUSE: Duration = Duration::from_secs(10);
-/// The zone waits this long for a CA to become valid. cert-manager begins a CA's life at the time of its own clock.
+/// Maximum wait for a new CA to become valid. cert-manager starts the validity period by its own
+/// clock, which may be ahead.
 const MAX_SKEW: Duration = Duration::from_secs(60);
 
-/// Longest wait for one answer about the other zones.
+/// Timeout for one query whether the other zones have the new root.
 const ASK_ZONES: Duration = Duration::from_secs(10);
 /// The zone replaces the old CA when one eighth of its lifetime is left, even if other zones lack the new root.
 const LAST_PART: i32 = 8;
 
-/// Asks a signer for a CA with this lifetime. The answer is PEM: the new certificate, and those above it.
+/// Asks a signer to sign a CA with this lifetime. Returns the new certificate and its issuer chain, in PEM.
 pub type Sign = Arc<dyn Fn(Signer, SigningRequest, Duration) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
 /// Returns a [`Sign`] that uses the zone's Vault or cert-manager.
@@ -92,7 +97,7 @@ enum NotSigned {
 }
 
 enum State {
-    /// The next request begins when this has passed.
+    /// Waiting until this deadline before the next request.
     Waiting(Deadline),
     Running(BoxFuture<'static, Result<Box<Signed>, NotSigned>>),
     /// The CA is signed, but not stored yet.
@@ -102,7 +107,7 @@ enum State {
 /// How far a new root has spread to the other zones.
 enum RootSpread {
     Unknown,
-    /// The question to the global control plane. It takes [`ASK_ZONES`], unless the answer is yes.
+    /// A query to the global control plane is running. It takes the full [`ASK_ZONES`] unless all zones have the root.
     Asking(BoxFuture<'static, Others>),
     Everywhere,
 }
@@ -125,7 +130,7 @@ pub struct Signing {
     jobs: BTreeMap<ResourceKey, Job>,
     /// When the next request or renewal is due.
     wake: Option<Deadline>,
-    /// A failure began or ended during a pass, and no world has that change yet.
+    /// Whether the set of failures changed in the last pass, and no world has that change yet.
     has_news: bool,
 }
 
@@ -140,7 +145,7 @@ impl Signing {
         }
     }
 
-    /// Makes a CA under a new root wait until these zones have that root.
+    /// Sets the zones that must have a new root before a CA under that root is used.
     pub fn waiting_for(self, other_zones: Option<Arc<dyn OtherZones>>) -> Self {
         Self { other_zones, ..self }
     }

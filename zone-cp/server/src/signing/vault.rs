@@ -14,7 +14,7 @@ use ursa_model::kind::signed_ca::{VaultIssuer, is_vault_path};
 use ursa_pki::ca::SigningRequest;
 use ursa_runtime::{config::Problems, text, tls, web::Web};
 
-/// Largest file with a token.
+/// Maximum size of a token file, in bytes.
 const MAX_TOKEN: u64 = 64 * 1024;
 /// Maximum length of Vault's own error in a message, in characters.
 const QUOTED: usize = 300;
@@ -33,11 +33,11 @@ pub struct Settings {
     /// File with a Vault token. It is read for each request, so a Vault Agent may replace it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// Instead of a token: log in with this role and `jwt_file`.
+    /// The role to log in with, together with `jwt_file`. Use it instead of `token_file`.
     pub role: String,
     /// Where the auth method, Kubernetes or JWT, is mounted.
     pub auth_mount: String,
-    /// Default: the token of the Pod's ServiceAccount.
+    /// File with the JWT for the login. Default: the token of the Pod's ServiceAccount.
     pub jwt_file: PathBuf,
 }
 
@@ -131,7 +131,8 @@ impl Vault {
         Ok(certificates.join("\n"))
     }
 
-    /// A login gives a token for one request. Requests are days apart, so the token is revoked, and not renewed.
+    /// Returns a Vault token from `token_file`, or logs in. A login token is used for one request
+    /// and then revoked, because requests are days apart.
     async fn token(&self) -> Result<String, String> {
         let Settings {
             role,

@@ -16,7 +16,8 @@ use ursa_runtime::{
 };
 use ursa_store::Store;
 
-/// Largest number of connections on one port: as many as the active node takes. Each takes two descriptors.
+/// Maximum number of connections on one port, the same as on the active node. Each connection uses
+/// two file descriptors.
 const MAX_CONNECTIONS: usize = 131_072;
 const CONNECT: Duration = Duration::from_secs(5);
 /// Timeout for closing all connections.
@@ -26,10 +27,10 @@ const END: Duration = Duration::from_secs(2);
 pub(crate) struct Relay(Tasks);
 
 impl Relay {
-    /// Begins to listen. All nodes have the same ports.
+    /// Starts listening on `addresses`. Connections are forwarded to the same port of the active node.
     ///
     /// # Errors
-    /// A port is taken.
+    /// Fails if a port is in use.
     pub(crate) async fn start(addresses: &[SocketAddr], store: &Store, owner: &Tasks) -> Result<Self> {
         let tasks = owner.child();
         for address in addresses {
@@ -77,7 +78,7 @@ async fn listen(listener: TcpListener, port: u16, store: Store, tasks: Tasks, ca
     }
 }
 
-/// Returns when another node is active, or none.
+/// Waits until the active node is no longer `known`.
 async fn replaced(mut leader: watch::Receiver<Option<u64>>, known: Option<u64>) {
     let _ = leader.wait_for(|now| *now != known).await;
 }

@@ -9,11 +9,14 @@ use ursa_traffic::{
     detector,
 };
 
-/// Returns the events for these alarms, given those already reported in `told`. Notices get no event, because most are harmless; only the page shows
-/// them. `zone` is this zone. `subject` returns the local resource that an alarm is about.
+/// Returns the events for alarms that began or ended, and updates `told`, the alarms already
+/// reported. Uncertain alarms (notices) get no event, because most are harmless. They appear only
+/// on the traffic page.
+///
+/// `zone` is this zone. `subject` returns the local resource that an alarm is about.
 pub(super) fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>, zone: &str, subject: impl Fn(&Alarm) -> Subject) -> Vec<Report> {
     let mut now: BTreeMap<Key, Alarm> = alarms.into_iter().map(|alarm| (alarm.key(), alarm)).collect();
-    // A reported alarm ends only when not even a notice of it is left.
+    // A reported alarm ends only when it is gone completely. It does not end when it drops to a notice.
     let over: Vec<Key> = told.keys().filter(|key| !now.contains_key(*key)).cloned().collect();
     let mut reports: Vec<Report> = over
         .iter()
@@ -37,7 +40,7 @@ fn worse(alarm: &Alarm, zone: &str, subject: Subject) -> Report {
     let why = match &alarm.cause {
         Some(cause) => because(cause),
         None if alarm.service.zone == zone => "no change of configuration fits".to_owned(),
-        // A change that reached only the called proxies is known in their zone.
+        // A change that affected only the called proxies is known only in their zone.
         None => "`ursactl traffic` at the global control plane names the cause".to_owned(),
     };
     let symptoms = alarm.symptoms().map(|symptoms| symptoms + "; ").unwrap_or_default();

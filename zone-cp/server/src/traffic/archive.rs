@@ -1,6 +1,8 @@
-//! Keeps the [`history`] of the zone's traffic in the node's own database, and answers questions about it.
-//! In: the minutes of the ledger. Out: sums of what is saved and what is not saved yet.
-//! Invariant: a minute is counted once. One lock covers both its move from the ledger to the disk and each reading.
+//! Stores the [`history`] of the zone's traffic in the node's local database, and answers queries
+//! on it. An answer sums the saved minutes and those still in the ledger.
+//!
+//! Invariant: each minute is counted once. One lock covers both queries and the move of a minute
+//! from the ledger to the disk.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -12,13 +14,13 @@ use ursa_traffic::{
     ledger::{Flow, RECENT},
 };
 
-/// Rows stay this much longer than the longest window, in seconds: a window is rounded up.
+/// Extra retention beyond the longest query window, in seconds. It is needed because windows are rounded up.
 const MARGIN: u64 = 3600;
 
 /// The history of one zone.
 pub(super) struct Archive {
     ledger: Arc<Mutex<Ledger>>,
-    /// `None`: there are only the minutes in the ledger.
+    /// The node's local database. If it is `None`, only the minutes in the ledger are available.
     local: Option<Local>,
     max_bytes: u64,
     /// When this process began to count calls.
@@ -29,9 +31,9 @@ pub(super) struct Archive {
 /// The rows that are on the disk.
 #[derive(Default)]
 struct Rows {
-    /// [`Local::emptied`] when the sizes were read; `None`: they were not read yet.
+    /// The value of [`Local::emptied`] when the sizes were read, or `None` if they must still be read.
     read_at: Option<u64>,
-    /// Bytes in each shard, by tier and begin.
+    /// Bytes in each shard, by tier and start time.
     sizes: BTreeMap<(Tier, u64), [u64; SHARDS as usize]>,
 }
 
@@ -46,7 +48,8 @@ impl Rows {
         self.sizes.range((tier, 0)..=(tier, u64::MAX)).next().map(|((_, begin), _)| *begin)
     }
 
-    /// Returns the time from which a tier has data. The oldest hour may be partial; its minutes show that while they exist.
+    /// Returns the time from which a tier has data. The oldest hour may be incomplete, so its first
+    /// minute is used while that minute is still stored.
     fn since(&self, tier: Tier) -> Option<u64> {
         let oldest = self.oldest(tier)?;
         let minute = self.oldest(Tier::Minutes).filter(|minute| tier.begin(*minute) == oldest);
@@ -92,7 +95,7 @@ impl Rows {
     }
 }
 
-/// The keys of one shard from this time on.
+/// Returns the key range of one shard, starting at the time `from`.
 fn range(tier: Tier, shard: u8, from: u64) -> (Vec<u8>, Vec<u8>) {
     let key = |begin| Key { tier, shard, begin }.bytes();
     (key(from), key(u64::MAX))
@@ -116,7 +119,7 @@ impl Archive {
         }
     }
 
-    /// Takes the lock. Reads the sizes of the rows, if that was not done since the database was last opened anew.
+    /// Takes the lock, and reads the row sizes if they were not read since the database was last recreated.
     async fn lock(&self, local: &Local) -> Result<tokio::sync::MutexGuard<'_, Rows>, Error> {
         let mut rows = self.rows.lock().await;
         if rows.read_at != Some(local.emptied()) {
@@ -132,8 +135,8 @@ impl Archive {
         Ok(rows)
     }
 
-    /// Moves the minutes that begin before `before` from the ledger to the disk, and deletes what is too old or too much. After an error the minutes
-    /// are still in the ledger.
+    /// Moves the minutes that start before `before` from the ledger to the disk, and deletes rows
+    /// that exceed the age or size limit. After an error, the minutes are still in the ledger.
     pub(super) async fn save(&self, now: u64, before: u64) -> Result<(), Error> {
         let Some(local) = &self.local else { return Ok(()) };
         let mut rows = self.lock(local).await?;
@@ -166,7 +169,7 @@ impl Archive {
         local.flush().await
     }
 
-    /// The answer to a question that [`Query::needs_history`].
+    /// Answers a query for which [`Query::needs_history`] is true.
     pub(super) async fn read(&self, query: &Query, now: u64) -> Result<Window, Error> {
         let mut reading = Reading::new(query.clone(), now);
         let (tier, from) = (reading.tier, reading.from);
@@ -192,7 +195,7 @@ impl Archive {
         Ok(reading.finish(since, recent.flows))
     }
 
-    /// Passes the saved minutes from this time on to `see`; those of one edge come in the order of time.
+    /// Calls `see` with each saved minute since `from`. The minutes of one edge arrive in time order.
     pub(super) async fn minutes<T: Send + 'static>(&self, from: u64, mut state: T, see: fn(&mut T, Flow)) -> Result<T, Error> {
         let Some(local) = &self.local else { return Ok(state) };
         for shard in 0..SHARDS {
@@ -207,10 +210,10 @@ impl Archive {
 mod tests {
     use super::*;
 
-    /// The begin of an hour.
+    /// A time at the start of an hour.
     const NOW: u64 = 1_800_000_000;
 
-    /// Each row has 100 bytes, in one of the shards.
+    /// Builds rows of 100 bytes each, all in one shard.
     fn rows(minutes: u64, hours: u64) -> Rows {
         let mut rows = Rows::default();
         for (tier, count) in [(Tier::Minutes, minutes), (Tier::Hours, hours)] {

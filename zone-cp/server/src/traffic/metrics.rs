@@ -1,5 +1,6 @@
-//! Exports the calls of this zone's proxies as Prometheus metrics. [`super::otlp`] sends the same ones. Names:
-//! <https://opentelemetry.io/docs/specs/semconv/http/http-metrics/>; those without a convention begin with `ursa`.
+//! Exports the calls of this zone's proxies as Prometheus metrics. [`super::otlp`] sends the same
+//! metrics. Names follow <https://opentelemetry.io/docs/specs/semconv/http/http-metrics/>. Metrics
+//! without a convention begin with `ursa`.
 use std::{fmt, sync::Arc};
 
 use parking_lot::Mutex;
@@ -13,14 +14,15 @@ use ursa_traffic::{Counts, Edge, Latency, Ledger};
 
 use super::seconds;
 
-/// Upper ends of the buckets, in seconds: those that the convention recommends.
+/// Upper bounds of the histogram buckets, in seconds, as the OpenTelemetry conventions recommend.
 pub(super) const BUCKETS: [f64; 14] = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0];
 
 /// Adds the calls to the metrics of a registry.
 #[derive(Debug)]
 pub(super) struct Calls(pub(super) Arc<Mutex<Ledger>>);
 
-/// Labels of an edge, with one more for metrics that tell outcomes apart. The caller's zone is the label that all series of this program have.
+/// Returns the labels of an edge, plus the optional label `more` for the outcome. The caller's zone
+/// is left out, because every series of this program already has a zone label.
 fn labels<'a>(edge: &'a Edge, more: Option<(&'static str, &'a str)>) -> Vec<(&'static str, &'a str)> {
     let own = [
         ("mesh", edge.mesh.as_str()),
@@ -28,7 +30,7 @@ fn labels<'a>(edge: &'a Edge, more: Option<(&'static str, &'a str)>) -> Vec<(&'s
         ("service_namespace", &edge.from.namespace),
         ("service_peer_name", &edge.to.name),
         ("service_peer_zone", &edge.to.zone),
-        // Without these, series of different services could have the same labels.
+        // These three labels keep the series of different services with the same name apart.
         ("service_peer_type", &edge.to.kind),
         ("service_peer_namespace", &edge.to.namespace),
         ("service_peer_port", &edge.to.port),
@@ -36,7 +38,8 @@ fn labels<'a>(edge: &'a Edge, more: Option<(&'static str, &'a str)>) -> Vec<(&'s
     own.into_iter().chain(more).collect()
 }
 
-/// Sum, count and buckets of a latency. The sum is as exact as the buckets are: 5 %.
+/// Returns the sum, count and buckets of a latency histogram. The sum is estimated from the
+/// buckets, and is accurate to 5 %.
 pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
     let mut buckets: Vec<(f64, u64)> = BUCKETS.into_iter().chain([f64::INFINITY]).map(|end| (end, 0)).collect();
     let mut sum = 0.0;

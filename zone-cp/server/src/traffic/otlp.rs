@@ -36,8 +36,9 @@ const EDGES: usize = 400;
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Longest answer of a collector.
 const MAX_ANSWER: usize = 64 * 1024;
-/// Two of Ursa's metrics, each with its second name from OpenTelemetry's conventions for HTTP. They lack the attributes that those conventions require,
-/// such as the method, and an application's own library sends the same names.
+/// Two of Ursa's metric names, each with its alias from OpenTelemetry's HTTP conventions. The
+/// aliases lack attributes that those conventions require, such as the method. An application's own
+/// library may send the same names.
 const HTTP_NAMES: [(&str, &str); 2] = [
     ("ursa.client.open_connections", "http.client.open_connections"),
     ("ursa.client.request.duration", "http.client.request.duration"),
@@ -119,7 +120,8 @@ impl Exporter {
         first_refusal.map_or(Ok(()), Err)
     }
 
-    /// Posts one request. Returns the collector's reason if it has refused some of the points, which does not end the export.
+    /// Posts one request. If the collector rejected some data points, returns its reason as
+    /// `Ok(Some(_))`, so that the export continues.
     async fn post(&self, body: Vec<u8>) -> Result<Option<String>, String> {
         let mut request = Request::post(&self.url).body(Full::from(body)).map_err(|error| error.to_string())?;
         *request.headers_mut() = self.headers.clone();
@@ -147,7 +149,8 @@ fn attributes<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<KeyV
     all.into_iter().filter(|(_, value)| !value.is_empty()).map(attribute).collect()
 }
 
-/// The attributes of an edge's points. They repeat the resource's mesh, zone and workload, which do not become labels in Prometheus by default.
+/// Returns the attributes of an edge's data points. They repeat the mesh, zone and workload,
+/// because Prometheus does not turn resource attributes into labels by default.
 fn of_callee(Edge { mesh, from, to }: &Edge, more: Option<(&str, &str)>) -> Vec<KeyValue> {
     let own = [
         ("mesh", mesh.as_str()),
@@ -163,12 +166,13 @@ fn of_callee(Edge { mesh, from, to }: &Edge, more: Option<(&str, &str)>) -> Vec<
     attributes(own.into_iter().chain(more))
 }
 
-/// The request for these totals, which are sorted by edge. `now`: nanoseconds since 1970.
+/// Builds the export request for `totals`, which must be sorted by edge. `now` is in nanoseconds since the Unix epoch.
 fn request(totals: &[Total], now: u64, has_http_names: bool) -> ExportMetricsServiceRequest {
     let callers = totals.chunk_by(|a, b| (&a.edge.mesh, &a.edge.from) == (&b.edge.mesh, &b.edge.from));
     let resource = |totals: &[Total]| {
         let Edge { mesh, from, .. } = &*totals.first()?.edge;
-        // Backends tell resources apart by the first three alone, and two zones may have the same workload.
+        // Put the mesh and zone into the instance ID. Backends identify a resource only by the
+        // three `service.*` attributes, and two zones may have the same workload.
         let instance = format!("{mesh}/{}", from.zone);
         let own = [
             ("service.name", from.workload.as_str()),
@@ -200,7 +204,7 @@ fn request(totals: &[Total], now: u64, has_http_names: bool) -> ExportMetricsSer
     }
 }
 
-/// Adds a copy of each metric that has one of the [`HTTP_NAMES`], if those are wanted.
+/// If `are_wanted` is set, adds a copy of each metric in [`HTTP_NAMES`] under its alias.
 fn with_http_names(mut metrics: Vec<Metric>, are_wanted: bool) -> Vec<Metric> {
     for (own, name) in HTTP_NAMES.into_iter().filter(|_| are_wanted) {
         let copy = metrics.iter().find(|metric| metric.name == own).cloned();

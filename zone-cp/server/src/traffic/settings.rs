@@ -6,20 +6,22 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::{Deserialize, Serialize};
 use ursa_runtime::{Secret, config::Problems};
 
-/// Smallest useful history: a week of a few edges.
+/// Minimum value of `max_bytes`. It holds about a week of history for a few edges.
 const LEAST: u64 = 1 << 20;
-/// Where a collector takes metrics. Source: <https://opentelemetry.io/docs/specs/otlp/#otlphttp-request>.
+/// The default path at which a collector receives metrics. Source:
+/// <https://opentelemetry.io/docs/specs/otlp/#otlphttp-request>.
 const METRICS_PATH: &str = "/v1/metrics";
 
 /// Settings for the call counts that the zone's proxies report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
-    /// `false`: proxies report no calls.
+    /// Whether proxies report their calls.
     pub enabled: bool,
-    /// Bytes of the history on disk. Beyond them the oldest minutes or hours are deleted, whichever take more. 0: the last hour is kept, in memory.
+    /// Maximum size of the history on disk, in bytes. Above it, the oldest minutes or hours are
+    /// deleted, whichever use more space. With 0, only the last hour is kept, in memory.
     pub max_bytes: u64,
-    /// Whether `/metrics` has the calls: 26 series for each edge.
+    /// Whether `/metrics` includes the calls. Each pair of caller and service adds 26 series.
     pub prometheus: bool,
     pub otlp: Otlp,
 }
@@ -35,7 +37,7 @@ pub struct Otlp {
     /// The CA of the collector's certificate, as PEM. Default: the authorities that this machine trusts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
-    /// Sent with each request, such as `authorization`.
+    /// HTTP headers to send with each request, such as `authorization`.
     pub headers: BTreeMap<String, Secret<String>>,
     /// Also sends two metrics under their names `http.client.*`. Turn it off if applications send these names themselves.
     pub http_names: bool,

@@ -1,7 +1,8 @@
-//! Tracks an Envoy's requests for the services that its application calls, and decides when the waiting connections may continue.
+//! Tracks the services that an Envoy requests on demand, and decides when its waiting connections
+//! may continue. The result is the [`Demand`] from which its configuration is built, and the list
+//! of its workload's calls.
 //!
-//! In: Envoy's requests, and its progress. Out: the [`Demand`] from which its configuration is built, and what its workload has called. Invariant:
-//! an address is released only after Envoy has answered a configuration that was built with it.
+//! Invariant: an address is released only after Envoy has answered a configuration that was built with that address.
 
 use std::{collections::BTreeMap, mem, net::Ipv4Addr};
 
@@ -14,23 +15,25 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{names::WANTED, snapshot::XdsType};
 
-/// Maximum number of addresses without a service for which one Envoy gets an answer. Each costs the Envoy a cluster.
+/// Maximum number of addresses without a service that one Envoy gets an answer for. Each such
+/// address adds a cluster to that Envoy.
 pub(super) const MAX_VACANT: usize = 256;
-/// Most addresses that are remembered for one Envoy. A scan can ask for more than [`MAX_VACANT`] before the zone has stopped it, and a service may
-/// appear at any of them.
+/// Maximum number of addresses that are remembered for one Envoy. It is larger than [`MAX_VACANT`],
+/// because a network scan can request more before it is stopped, and a service may later appear at
+/// any of those addresses.
 const MAX_ASKED: usize = 50_000;
 
-/// The destinations on demand of one stream.
+/// The on-demand state of one stream.
 #[derive(Debug, Default)]
 pub(super) struct OnDemand {
     demand: Demand,
-    /// The addresses that are not released yet, each with the time at which its first connection gives up.
+    /// The addresses that are not released yet, each with the time at which its first connection times out.
     waiting: BTreeMap<Ipv4Addr, Deadline>,
     /// The number of addresses that had no service when Envoy asked for them.
     vacant: usize,
-    /// The newest configuration was built from an older demand.
+    /// Whether `demand` has changed since the newest configuration was built.
     is_stale: bool,
-    /// A request for clusters has come on this stream.
+    /// Whether this stream has received a cluster request.
     has_asked_for_clusters: bool,
 }
 
@@ -41,9 +44,9 @@ pub(super) struct News {
     pub(super) needs_build: bool,
     /// The addresses that the application has just called for the first time.
     pub(super) called: Vec<Ipv4Addr>,
-    /// Envoy has asked for `called` while it had no stream.
+    /// Whether Envoy requested the addresses in `called` while it was disconnected.
     pub(super) was_unreachable: bool,
-    /// This request has exceeded [`MAX_VACANT`].
+    /// Whether this request is the first to exceed [`MAX_VACANT`].
     pub(super) begins_scan: bool,
 }
 
@@ -56,12 +59,13 @@ impl OnDemand {
         &self.demand
     }
 
-    /// Reads a request, and removes the waiting clusters from it: they are served like all others, to Envoy's wildcard subscription.
+    /// Processes a request, and removes the on-demand cluster names from it. Those clusters are
+    /// served through Envoy's wildcard subscription, like all others.
     pub(super) fn hear(&mut self, request: &mut DeltaDiscoveryRequest, directory: &Directory) -> News {
         let mut news = News::default();
         match XdsType::by_type_url(&request.type_url) {
             Some(XdsType::Cluster) => self.hear_of_clusters(request, directory, &mut news),
-            // An Envoy that reconnects keeps its services, also if the zone has not stored the calls to them.
+            // A reconnecting Envoy keeps its services, even if the zone has not stored the calls to them.
             Some(XdsType::Listener) => {
                 let listeners = request.initial_resource_versions.keys().filter_map(|name| name.parse::<Kri>().ok());
                 for service in listeners.map(|port| port.with_section("")) {
@@ -99,7 +103,8 @@ impl OnDemand {
         news.needs_build |= news.begins_scan;
     }
 
-    /// Records the services of the newest configuration. `None`: it has all that the proxy may call.
+    /// Records the services of the newest configuration. `chosen` is `None` if the configuration
+    /// has every service that the proxy may call.
     pub(super) fn built(&mut self, chosen: Option<&Chosen>) {
         self.is_stale = false;
         let Some(chosen) = chosen else {
@@ -113,13 +118,14 @@ impl OnDemand {
         released.retain(|address| asked.contains(address) || chosen.pods.contains(address));
     }
 
-    /// Whether [`Self::release`] has something to release. `chosen` is that of the newest configuration.
+    /// Whether [`Self::release`] has anything to release. Pass the chosen services of the newest configuration.
     pub(super) fn is_waiting(&self, chosen: Option<&Chosen>) -> bool {
         let has_new_pods = chosen.is_some_and(|chosen| !chosen.pods.is_subset(&self.demand.released));
         !self.is_stale && (!self.waiting.is_empty() || has_new_pods)
     }
 
-    /// Releases all addresses. Call it when Envoy has the listeners of the newest configuration. Returns those whose connections have given up.
+    /// Releases all waiting addresses, and returns those whose connections have already timed out.
+    /// Call it when Envoy has the listeners of the newest configuration.
     pub(super) fn release(&mut self, chosen: Option<&Chosen>) -> Vec<Ipv4Addr> {
         let waiting = mem::take(&mut self.waiting);
         let pods = chosen.into_iter().flat_map(|chosen| &chosen.pods);

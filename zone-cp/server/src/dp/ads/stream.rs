@@ -1,4 +1,5 @@
-//! Serves the stream of a proxy that was admitted: builds its configuration when a new world concerns it, and runs its [`Machine`].
+//! Serves the stream of an authenticated proxy. It rebuilds the configuration when a new world
+//! affects the proxy, and drives the xDS [`Machine`].
 
 use std::sync::Arc;
 
@@ -44,17 +45,18 @@ pub(super) struct StreamTask<'a> {
     proxy: &'a ProxyId,
     responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
     registration: &'a Registration,
-    /// The files of a stock `kuma-dp`: where it polls its Envoy for hostnames and metrics settings, and where Envoy's admin socket is.
+    /// The socket directory and files of a stock `kuma-dp`. It polls its Envoy there for hostnames
+    /// and metrics settings, and Envoy's admin socket is there too.
     told_at: Option<Arc<Files>>,
-    /// `None`: the proxy gets all that it may call.
+    /// The on-demand state. If it is `None`, the proxy gets every service that it may call.
     on_demand: Option<OnDemand>,
     machine: Machine,
     built: Option<Built>,
     /// Names of the listeners of the proxy's inbounds.
     inbounds: Vec<String>,
-    /// Serial of the certificate shown last.
+    /// Serial number of the certificate that was last written to the insight.
     certificate: String,
-    /// KRIs of the MeshTrusts shown last.
+    /// KRIs of the MeshTrusts that were last written to the insight.
     trusts: Vec<String>,
     /// The configuration warnings that were last reported.
     left_out: Vec<String>,
@@ -140,7 +142,8 @@ impl<'a> StreamTask<'a> {
     }
 
     async fn request(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), Status> {
-        // The machine would remove the listeners that this request shows and the configuration lacks.
+        // Rebuild before the machine sees the request. Otherwise it would remove listeners that
+        // Envoy has and the old configuration lacks.
         if self.hear(&mut request) {
             self.registration.needs_services();
             self.news().await?;
@@ -148,7 +151,7 @@ impl<'a> StreamTask<'a> {
         self.handle(Event::Request(request)).await
     }
 
-    /// Brings the proxy up to the newest world, if something of it concerns the proxy.
+    /// Updates the proxy to the newest world, if any change affects it.
     async fn news(&mut self) -> Result<(), Status> {
         // Read the revision first: every change up to it has then already marked this stream.
         let (revision, global) = self.server.connections.published();
@@ -175,9 +178,10 @@ impl<'a> StreamTask<'a> {
         if !world.has_seen(self.proxy, self.registration.stream()) {
             return Ok(());
         }
-        // Without its mesh a proxy keeps what it has.
+        // If the mesh is deleted, the proxy keeps its current configuration.
         let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
-        // A newer world may have changed more than endpoints, and not have marked this stream yet.
+        // The world may be newer than the stale mark, and may have changed more than endpoints. In
+        // that case, do a full build.
         let is_marked = (world.zone_revision, world.global) == (revision, global);
         let only_endpoints = match stale {
             Stale::Endpoints { world: marked } => marked == world.number || is_marked,
@@ -196,7 +200,7 @@ impl<'a> StreamTask<'a> {
         self.stage("built", snapshot.global);
         let snapshot = Arc::new(snapshot);
         let change = self.built.as_ref().and_then(|old| match only_endpoints {
-            // Envoy may not have been sent all of the earlier change yet.
+            // Keep the earlier change as the cause, because Envoy may not have received all of it yet.
             true => old.change.clone(),
             false if stale == Stale::Destinations && is_marked => old.change.clone().filter(|_| !self.machine.has_listeners()),
             false => {
@@ -216,7 +220,8 @@ impl<'a> StreamTask<'a> {
         let before = self.built.as_ref().map(|built| &*built.snapshot);
         let demand = self.on_demand.as_ref().map(OnDemand::demand);
         let Some((mut snapshot, reads)) = self.server.generator.generate(world, self.proxy, demand, before) else {
-            // The Dataplane was deleted while its proxy was connected. The next stream registers it again, if it may.
+            // The Dataplane was deleted while its proxy was connected. The next stream registers it
+            // again, if its token allows that.
             return Err(Status::unavailable("the Dataplane of this proxy is gone, connect again"));
         };
         if let Some(on_demand) = &mut self.on_demand {
@@ -270,7 +275,7 @@ impl<'a> StreamTask<'a> {
         if warnings.len() > shown.len() {
             text += &format!("; and {} more", warnings.len() - shown.len());
         }
-        // No WARN: proxies often start before the services that they call.
+        // Log at INFO, not WARN, because proxies often start before the services that they call.
         info!(warnings = text, "the configuration of the proxy is incomplete");
         self.server.tell(
             self.proxy,
@@ -291,7 +296,8 @@ impl<'a> StreamTask<'a> {
         } else if self.machine.refuses() {
             self.registration.answered(self.progress.revision, Some(self.progress.refusal()));
         }
-        // A rejection affects single listeners, and a call to a missing one fails at once.
+        // Publish the names even after a rejection. A rejection affects only some listeners, and a
+        // call to a missing listener fails immediately.
         if self.machine.runs_all() || self.machine.refuses() {
             self.registration.has_names(built.snapshot.names.as_ref());
             self.registration.has_metrics(&built.snapshot.metrics);
@@ -319,7 +325,7 @@ impl<'a> StreamTask<'a> {
         else {
             return;
         };
-        // Clone the world, so that waiting here does not block the next one.
+        // Clone the `Arc` and release the channel's lock, so that waiting here does not block the next world.
         let world = self.server.worlds.borrow().clone();
         let dataplane = world.mesh(&self.proxy.mesh).and_then(|mesh| mesh.dataplanes.get(&self.proxy.name));
         if let Some(dataplane) = dataplane {
@@ -375,7 +381,7 @@ impl<'a> StreamTask<'a> {
                     self.stage("pushed", global);
                     let sent = response.sent.clone();
                     if self.responses.send(Ok(response)).await.is_err() {
-                        // Envoy is gone; the request side notices as well.
+                        // Envoy has disconnected. The loop that reads requests detects this too.
                         return Ok(());
                     }
                     self.touched(kind, &sent);

@@ -111,7 +111,8 @@ fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Va
         text("systemCaPath", request.system_ca_path.clone());
         text("spireAgent.socketPath", request.spire_resources.socket_path.clone());
         if !request.spire_resources.socket_path.is_empty() {
-            // Overrides the agent's setting, under which it refuses the bundles of all trust domains (SPIRE, `sdsv3/handler.go`).
+            // Override a SPIRE agent setting that would make the agent refuse requests for the
+            // bundles of all trust domains (SPIRE, `sdsv3/handler.go`).
             fields.insert("disable_spiffe_cert_validation".into(), false.into());
         }
     }
@@ -146,7 +147,8 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     json!({
         "name": "system_ads",
         "type": kind,
-        // Envoy fails on an IPv6 address if the kernel has no IPv6. Other sidecars do not always report whether it has.
+        // Set the lookup family explicitly, because Envoy fails on an IPv6 address if the kernel
+        // has no IPv6. Stock sidecars do not always report whether IPv6 is available.
         "dns_lookup_family": lookup,
         // After a restart, many proxies connect at once, and their handshakes take seconds. Kuma uses 1s.
         "connect_timeout": "10s",
@@ -197,7 +199,7 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
     let mut grpc = json!({
         "envoy_grpc": {
             "cluster_name": "system_ads",
-            // Envoy's own reconnect back-off grows to 30 s.
+            // Limit the reconnect back-off, which by default grows to 30 s.
             "retry_policy": {"retry_back_off": {"base_interval": "0.1s", "max_interval": "2s"}},
         },
     });
@@ -297,8 +299,9 @@ fn is_on_demand(view: &View, request: &Request, registered: &Registered) -> bool
         && mesh.is_some_and(|mesh| Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand))
 }
 
-/// Whether a proxy has so few destinations that its Envoy can merge its histograms each second, in place of every five. Latency is seen that much
-/// sooner. With 1,000 destinations it would cost 4 % of a core. Only the services that exist at the proxy's start are known here.
+/// Whether a proxy has so few destinations that its Envoy can merge histograms every second instead
+/// of every five. Latency is then reported sooner. With 1,000 destinations this would cost 4 % of a
+/// core. Only the services that exist when the proxy starts are counted.
 fn calls_few(view: &View, registered: &Registered) -> bool {
     const FEW: usize = 100;
     let networking = &registered.spec.networking;

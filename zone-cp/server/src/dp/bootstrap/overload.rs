@@ -1,11 +1,11 @@
-//! The limits at which an Envoy refuses new work, before the kernel kills it with all its connections.
-//! Source: Envoy, "Overload manager", and "Configuring Envoy as an edge proxy".
+//! Sets the limits at which Envoy refuses new work, so that the kernel does not kill it and all its
+//! connections. Source: Envoy, "Overload manager", and "Configuring Envoy as an edge proxy".
 
 use serde_json::{Value, json};
 
 /// Connection limit of a gateway, from Envoy's own example of an edge proxy.
 const MAX_GATEWAY_CONNECTIONS: u64 = 50_000;
-/// Memory that a gateway plans for each connection, in bytes. An idle one with TLS and HTTP/2 takes 37 KB.
+/// Memory budget for each gateway connection, in bytes. An idle connection with TLS and HTTP/2 takes 37 KB.
 const CONNECTION_BYTES: u64 = 64 * 1024;
 /// Percent of the container's memory for Envoy's heap. The sidecar process and the stacks need the rest.
 const HEAP_PERCENT: u64 = 95;

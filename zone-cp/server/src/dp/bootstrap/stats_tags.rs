@@ -1,12 +1,16 @@
-//! Patterns by which Envoy extracts labels from the names of its metrics, in addition to its default ones. Dashboards rely on the resulting names
-//! and labels, which are Kuma's (`pkg/xds/bootstrap/template_v3.go`).
+//! Regular expressions with which Envoy extracts labels from metric names, in addition to its
+//! default ones. The resulting names and labels are Kuma's, and dashboards rely on them
+//! (`pkg/xds/bootstrap/template_v3.go`).
 //!
-//! Invariant: no pattern is slow. Envoy tries each one with every name, of which there are 250 for each service, before it is ready. It uses
-//! `std::regex`, which begins again at each character, even after `^`. Two things help:
-//! - A pattern that begins with `^word\.` is tried only with names whose first part is `word`.
-//! - Any other one must fail within the first part of a name.
+//! Every pattern must be fast. Before Envoy is ready, it tries each pattern on every metric name,
+//! and each service has 250 names. Envoy uses `std::regex`, which restarts at every character, even
+//! after `^`. So a pattern must do one of these:
 //!
-//! Source: Envoy, `source/common/stats/tag_extractor_impl.cc` (`extractRegexPrefix`) and `tag_producer_impl.cc` (`forEachExtractorMatching`).
+//! - Begin with `^word\.`. Envoy then tries it only on names whose first part is `word`.
+//! - Fail within the first part of a name.
+//!
+//! Source: Envoy, `source/common/stats/tag_extractor_impl.cc` (`extractRegexPrefix`) and
+//! `tag_producer_impl.cc` (`forEachExtractorMatching`).
 
 use serde_json::{Value, json};
 
@@ -15,12 +19,12 @@ use serde_json::{Value, json};
 const TAGS: [(&str, &str); 7] = [
     ("name", r"^grpc\.((.+)\.)"),
     ("status", r"^grpc\..*streams_closed(_([0-9]+))"),
-    // Only these four have metrics for each worker. Source: Envoy's release notes on its own label `worker_id`.
+    // Only these four prefixes have per-worker metrics. Source: Envoy's release notes on its `worker_id` label.
     ("worker", r"^listener\..*?\.(worker_([0-9]+)\.)"),
     ("worker", r"^listener_manager\.(worker_([0-9]+)\.)"),
     ("worker", r"^server\.(worker_([0-9]+)\.)"),
     ("worker", r"^thread_local_cluster_manager\.(worker_([0-9]+)\.)"),
-    // `http.<inbound>.rbac.allowed`, and `<inbound>.rbac.allowed` where the protocol is not HTTP.
+    // Matches `http.<inbound>.rbac.allowed`, and `<inbound>.rbac.allowed` for protocols other than HTTP.
     ("listener", r"^(((?:http\.)?[^.]+)\.)rbac\."),
 ];
 
@@ -62,7 +66,7 @@ mod tests {
                 "label {label}: {regex} makes Envoy start slowly; see the header of this file"
             );
         }
-        // Each pattern for all names costs an Envoy with 1,000 services a second of CPU time.
+        // With 1,000 services, each pattern that is tried on all names costs Envoy one second of CPU time.
         let for_all_names: Vec<_> = TAGS.iter().filter(|(_, regex)| first_part(regex).is_none()).collect();
         assert!(for_all_names.len() <= 1, "Envoy tries these with every name: {for_all_names:?}");
     }

@@ -33,7 +33,7 @@ impl Zone {
         }
     }
 
-    /// Asks the leader for what is short, if it can be reached.
+    /// Requests the quota that the zone lacks from the leader. `leader` is `None` if it is unreachable.
     fn ask(&mut self, now: u64, leader: Option<&mut Ledger>) {
         let (names, asks) = self.stocks.asks(now, 100);
         if asks.is_empty() {
@@ -53,7 +53,7 @@ impl Zone {
         }
     }
 
-    /// Whether one request passes; the leader answers at once.
+    /// Whether one request is allowed. The leader answers immediately.
     fn passes(&mut self, now: u64, terms: &Terms, mut leader: Option<&mut Ledger>) -> bool {
         let mut has_waited = false;
         loop {

@@ -15,7 +15,7 @@ use super::StreamTask;
 use crate::dp::{ads::on_demand::MAX_VACANT, lookup::missed_calls};
 
 impl StreamTask<'_> {
-    /// Reads what a request asks for on demand. Returns whether the configuration must be built again.
+    /// Processes the on-demand addresses in a request. Returns whether the configuration must be rebuilt.
     pub(super) fn hear(&mut self, request: &mut DeltaDiscoveryRequest) -> bool {
         let Some(on_demand) = &mut self.on_demand else { return false };
         let world = self.server.worlds.borrow().clone();
@@ -59,7 +59,7 @@ impl StreamTask<'_> {
         self.server.connections.note_calls(world, calls);
     }
 
-    /// Lets waiting connections go on, once Envoy has the listeners for them.
+    /// Releases the waiting connections once Envoy has the listeners for them.
     pub(super) fn release(&mut self) {
         let (Some(on_demand), Some(built)) = (&mut self.on_demand, &self.built) else {
             return;
