@@ -1,5 +1,6 @@
-//! Connects a proxy to the services that authorize its requests, and adds the checks of MeshTrafficPermissions to an inbound.
-//! Invariant: a service that cannot be found gets a cluster without hosts, so its check fails, and is never left out.
+//! Connects a proxy to the services that authorize its requests, and adds the checks of
+//! MeshTrafficPermissions to an inbound. Invariant: a check is never skipped because its service is
+//! missing. The service then gets a cluster without hosts, so the check fails.
 
 use ursa_model::{
     Kind, Kri,
@@ -24,17 +25,17 @@ use crate::{
     policy::{self, external_auth::Check},
 };
 
-/// The place in a proxy at which the checked requests arrive.
+/// The part of a proxy that receives the requests to authorize.
 #[derive(Clone, Copy)]
 pub(crate) enum Entrance<'a> {
     Inbound(&'a ModelInbound),
-    /// An egress' chain to this external service.
+    /// An egress' filter chain for this external service.
     Egress(&'a Kri),
     Gateway,
 }
 
 impl Entrance<'_> {
-    /// Whether the calls to a service arrive here.
+    /// Whether this entrance receives the calls to `service`.
     fn serves(self, builder: &Builder<'_>, service: &Backend<'_>) -> bool {
         match self {
             Self::Gateway => false,
@@ -69,8 +70,9 @@ pub(crate) fn require(builder: &mut Builder<'_>, section: &str, entrance: Entran
         let is_new = |auth: &ExternalAuth| checks.iter().all(|(known, of)| known != auth || of.namespace != policy.namespace);
         checks.extend(auth.filter(is_new).map(|auth| (auth, policy)));
     }
-    // A check of the calls to an authorization service would call that service again. Only policies of the same namespace are waived, so that a
-    // namespace cannot escape a check by naming its own service in another one.
+    // Skip checks on the authorization service's own inbound, because each check would call that
+    // service again. Only policies of the same namespace are skipped, so that a namespace cannot
+    // escape another namespace's check by naming its own service.
     let is_own = |(auth, policy): &&(ExternalAuth, &Kri)| {
         let service = resolve_backend(&auth.backend_ref, &policy.namespace, builder.destinations);
         service.is_some_and(|service| entrance.serves(builder, &service))
@@ -101,7 +103,7 @@ fn display_name(auth: &ExternalAuth) -> Option<&str> {
     auth.backend_ref.labels.as_ref()?.get(labels::DISPLAY_NAME).map(String::as_str)
 }
 
-/// Puts the cluster of a service of the mesh into the plan, and returns its name.
+/// Adds the cluster of an authorization service in the mesh to the plan, and returns its name.
 pub(crate) fn connect(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &Kri) -> String {
     builder.reads.looked_for(display_name(auth));
     let is_resolved = auth.backend_ref.labels.iter().all(|labels| !labels.contains_key(UNRESOLVED));
@@ -109,7 +111,8 @@ pub(crate) fn connect(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &K
     let Some(service) = service.filter(|_| is_resolved) else {
         return missing(builder, auth, policy);
     };
-    // The sidecar of a TCP port only forwards bytes, so the service gets the protocol that this proxy speaks.
+    // Use HTTP/1 for a TCP port. The service's sidecar only forwards bytes, so the service gets
+    // exactly the protocol that this proxy sends.
     let is_http1 = auth.protocol == AuthProtocol::Http && !service.port.is_http_like();
     let name = names::authorization(&service.kri(), is_http1);
     outbound::build_system_cluster(builder, &service, &name);

@@ -17,7 +17,8 @@ use crate::{
     snapshot::{ProxySnapshot, Resources},
 };
 
-/// The caches that all proxies of a zone share. They only save work: with or without them a snapshot has the same versions and meaning.
+/// Builds and encodes proxy configurations, with caches that all proxies of a zone share. The
+/// caches only save work and never change a snapshot's versions or content.
 #[derive(Default)]
 pub struct Encoder {
     cache: EncodingCache,
@@ -41,7 +42,8 @@ impl Encoder {
         meshes.entry(mesh.clone()).or_default().clone()
     }
 
-    /// Encodes a plan, and reuses unchanged resources from the proxy's previous snapshot. The cache is too small for all proxies of a large zone.
+    /// Encodes a plan, and reuses unchanged resources from the proxy's previous snapshot. The reuse
+    /// matters because the shared cache cannot hold all proxies of a large zone.
     pub(super) fn snapshot(&self, world: &World, plan: Plan, shared: &SharedParts, before: Option<&ProxySnapshot>) -> ProxySnapshot {
         let ports = shared.ports.iter().flat_map(|port| port.encoded(&self.cache));
         let mut own = self.cache.resources_after(&plan, ports, before);

@@ -1,4 +1,6 @@
-//! Endpoints of one port of a destination: this zone's proxies, and the ingresses of other zones; of an external service, this zone's egresses.
+//! Builds the endpoints of one port of a destination. For a mesh service, they are this zone's
+//! proxies and the ingresses of other zones. For an external service, they are this zone's
+//! egresses.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -39,11 +41,12 @@ mod remote;
 
 /// Tag with the protocol of an inbound.
 const PROTOCOL: &str = "kuma.io/protocol";
-/// Own zone first.
+/// Priority of the endpoints in the caller's own zone. They are used first.
 pub(super) const LOCAL_PRIORITY: u32 = 0;
 /// Priority of all other zones.
 const REMOTE_PRIORITY: u32 = 1;
-/// Ingresses of other zones that do not answer or have no ready instance, as long as there are others.
+/// Last-resort priority for ingresses that are unreachable or have no ready instance. It is used
+/// only while other ingresses are available.
 pub(super) const SILENT_PRIORITY: u32 = 2;
 /// Endpoints of deleted destinations are pruned only when the cache has more than twice this many entries.
 const LEFT_OVER: usize = 64;
@@ -51,7 +54,7 @@ const LEFT_OVER: usize = 64;
 /// Selects which services behind a destination contribute endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Reach {
-    /// None of them.
+    /// No service, so the cluster has no endpoints.
     Nobody,
     /// The services of this zone.
     Zone,
@@ -73,11 +76,12 @@ pub(super) struct CachedEndpoints {
     pub(super) warnings: Vec<String>,
 }
 
-/// The inputs of cached endpoints. Compared by pointer, so different content is never equal.
+/// The inputs from which cached endpoints were built. They are compared by pointer, which is fast
+/// and never misses a change.
 #[derive(Debug)]
 struct Basis {
     destination: Arc<Resource>,
-    /// Several may have one name.
+    /// The whole port is compared, because several ports may have the same name.
     port: Port,
     members: Vec<Arc<Parsed<MeshService>>>,
     proxies: Vec<Option<List<Dataplane>>>,
@@ -136,7 +140,7 @@ fn same<T: ?Sized>(a: &Option<Arc<T>>, b: &Option<Arc<T>>) -> bool {
     }
 }
 
-/// Notes what the endpoints of a destination are made from.
+/// Records the topics that the endpoints of a destination depend on.
 pub(super) fn note_reads(to: &Backend<'_>, reach: Reach, reads: &mut Reads) {
     reads.destination(to.destination.resource());
     for service in to.destination.members() {
@@ -186,7 +190,8 @@ impl SharedEndpoints {
     }
 }
 
-/// Hosts by priority and zone, and there by address and lane, so that each appears once and the order is stable.
+/// Endpoints grouped by priority and zone, then keyed by address and lane. The keys remove
+/// duplicates and give a stable order.
 type Groups = BTreeMap<(u32, String), BTreeMap<(Socket, Option<String>), Endpoint>>;
 
 impl CachedEndpoints {
@@ -238,7 +243,8 @@ impl CachedEndpoints {
     }
 }
 
-/// Ready inbounds of this zone's proxies that stand for the port. With `lane_suffix`, each has the SNI of its lane as its hash key.
+/// Adds the ready inbounds of this zone's proxies that serve the port. If `lane_suffix` is set,
+/// each endpoint gets its lane's SNI as its hash key.
 fn local(
     mesh: &MeshWorld,
     service: &Parsed<MeshService>,
@@ -329,7 +335,7 @@ fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
     }
 }
 
-/// Whether an inbound takes the calls to a port with this target.
+/// Whether an inbound serves a service port with this `targetPort`.
 pub(super) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
     match target {
         TargetPort::Number(port) => inbound.port == *port,
@@ -337,7 +343,8 @@ pub(super) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
     }
 }
 
-/// Where a proxy takes connections for an inbound. `None` while its address is a name that was not resolved yet.
+/// Returns the address at which a proxy accepts connections for an inbound. Returns `None` while
+/// its DNS name is not resolved.
 pub(super) fn inbound_socket(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>, inbound: &Inbound) -> Option<Socket> {
     let networking = &dataplane.spec.networking;
     mesh.socket(

@@ -1,5 +1,6 @@
-//! Authenticates a zone egress to cloud functions: it signs requests for AWS, and adds a token for Google and Azure. Invariant: a changed key
-//! changes no listener, because calls would use the old filter until their connections end. Source: Envoy,
+//! Authenticates a zone egress to cloud functions: it signs requests for AWS, and adds a token for
+//! Google and Azure. Invariant: changing a key never changes a listener. Otherwise open connections
+//! would keep using the old key. Source: Envoy,
 //! `extensions/filters/http/{aws_request_signing,credential_injector}/v3`.
 
 use envoy_types::{
@@ -70,7 +71,8 @@ pub(super) fn authenticate(
                 host: function.url.authority(),
                 key,
             };
-            // A filter without a key would request one from the metadata address, even while it is disabled.
+            // Give the listener's filter a dummy key. Without a key, it would request one from the
+            // instance metadata service even while it is disabled.
             http.filters
                 .push(Extension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
             let key = match function.secret {
@@ -156,7 +158,8 @@ struct Signer {
     region: String,
     service: String,
     host: String,
-    /// The AWS key. If absent, Envoy searches for one as the AWS tools do, last at the metadata address.
+    /// The AWS key. If absent, Envoy uses the AWS default credential chain, which ends with the
+    /// instance metadata service.
     key: Option<Key>,
 }
 
@@ -193,7 +196,8 @@ impl Signer {
     }
 }
 
-/// Replaces the header `authorization`. Without a credential, Envoy answers 401 and sends nothing.
+/// Builds the filter that replaces the `authorization` header. If the credential is missing, Envoy
+/// answers 401 and does not forward the request.
 fn injector(name: &str, credential: Any) -> Any {
     pack_any(CredentialInjector {
         overwrite: true,
@@ -214,13 +218,13 @@ fn bearer(secret: &str) -> Any {
     injector("envoy.http.injected_credentials.generic", pack_any(token))
 }
 
-/// A client that gets and renews its tokens itself.
+/// An OAuth2 client in Envoy that fetches and renews its own tokens.
 #[derive(Debug, Serialize)]
 struct Client {
     server: TokenServer,
     scope: String,
     id: String,
-    /// The name of a secret.
+    /// Name of the SDS secret that holds the client secret.
     secret: String,
 }
 

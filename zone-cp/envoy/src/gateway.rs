@@ -1,5 +1,7 @@
-//! Listeners of a gateway, which take connections from outside of the mesh. A MeshGateway's listeners with one port become one listener of Envoy.
-//! Each listener with TLS is a filter chain of its own, so a new host name closes no connection of another.
+//! Builds the listeners of a gateway, which accept connections from outside of the mesh. All
+//! MeshGateway listeners on one port become one Envoy listener. Each TLS listener has its own
+//! filter chain, so adding a host name does not close the connections of other hosts.
+//!
 //! Invariant: private keys and client secrets go only to a proxy whose token is bound to the gateway's workload.
 
 use std::{
@@ -58,7 +60,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         builder.plan.warn(format!("its gateway does not listen: {why}"));
         return;
     };
-    // A listener for each family: Envoy cannot add an address to a running listener.
+    // Use one listener per IP family, because Envoy cannot add an address to a running listener.
     let (ipv4, ipv6) = (Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into());
     let addresses = match own {
         _ if !gateway.spec.all_addresses => vec![("", own)],
@@ -188,7 +190,7 @@ fn for_host(chain: FilterChain, name: &str, host: &str) -> FilterChain {
 }
 
 fn for_http3(mut chain: FilterChain) -> FilterChain {
-    // Envoy takes no other network filter in front of HTTP/3.
+    // Envoy allows no other network filter in front of HTTP/3.
     chain.filters.clear();
     chain.public_tls.iter_mut().for_each(|tls| tls.carries = Carried::Http3);
     if let Handler::Http(http) = &mut chain.handler {
@@ -197,7 +199,8 @@ fn for_http3(mut chain: FilterChain) -> FilterChain {
     chain
 }
 
-/// Puts a listener's certificates into the plan, and returns their names there. One that cannot be used is left out if there are others.
+/// Adds a listener's certificates to the plan, and returns their secret names. An unusable
+/// certificate is skipped with a warning, unless no usable one is left.
 fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &ModelListener) -> Result<Vec<String>, String> {
     let (mut names, mut problems) = (Vec::new(), Vec::new());
     for secret in listener.secrets() {

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::plan::protocol::HttpProtocol;
 
-/// Kuma's header with the labels of the caller; it never reaches an application.
+/// Kuma's header with the caller's labels. It is removed before a request reaches the application.
 pub(super) const TAGS_HEADER: &str = "x-kuma-tags";
 
 /// Name of the route that takes every request.
@@ -129,9 +129,9 @@ pub(super) struct Way {
     /// Name of the cluster, the routes and the statistics.
     pub(super) name: String,
     pub(super) protocol: Option<HttpProtocol>,
-    /// `None`: callers are not authenticated.
+    /// The mutual TLS settings. If absent, callers are not authenticated.
     pub(super) tls: Option<DownstreamTls>,
-    /// The SNI of all connections to an external service. `None`: the upstream is an application in the mesh.
+    /// The SNI of all connections to an external service. It is `None` if the upstream is an application in the mesh.
     pub(super) sni: Option<String>,
     pub(super) cluster: Cluster,
 }
@@ -215,10 +215,13 @@ fn asks_for_sni(inbound: &policy::Inbound) -> bool {
 
 /// Returns the address of the application behind an inbound. `own` is the proxy's address.
 ///
-/// By default that is the inbound's address: an application that is bound to loopback alone is published only if `serviceAddress` says so. Where
-/// connections are redirected the application keeps its port, and the proxy has no socket there. Source: Kuma,
-/// `api/mesh/v1alpha1/dataplane_helpers.go`, `ToInboundInterface`. There, the proxy calls itself when the port is the same too, unless transparent
-/// proxying redirects it. Ursa uses loopback in that case, because no other address of this host is free for that port.
+/// The default is the inbound's address. An application that listens only on loopback is therefore
+/// exposed only if `serviceAddress` names loopback. With transparent proxying, the application
+/// keeps its port and the proxy opens no socket there.
+///
+/// If the port is the same and nothing is redirected, Ursa uses loopback, because the proxy itself
+/// has that port at the inbound's address. In Kuma the proxy would call itself. Source: Kuma,
+/// `api/mesh/v1alpha1/dataplane_helpers.go`, `ToInboundInterface`.
 fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Result<Socket, String> {
     let port = if inbound.service_port == 0 {
         inbound.port
@@ -263,7 +266,8 @@ pub fn without_application(dataplane: &Dataplane) -> Vec<String> {
     inbounds.filter_map(reason).collect()
 }
 
-/// Returns a listener's tags: the Dataplane's labels, by which Kuma's users select listeners, or else the listener's own name.
+/// Returns a listener's tags. They are the Dataplane's labels, by which Kuma users select
+/// listeners. If there are no labels, the listener's name is the only tag.
 fn tags(dataplane: &Parsed<Dataplane>, name: &str) -> std::collections::BTreeMap<String, String> {
     let labels = phase::shown(&dataplane.resource);
     if labels.is_empty() { names::unified(name) } else { labels }

@@ -219,14 +219,15 @@ struct Builder<'a> {
     eds_clusters: Vec<Arc<outbound::EdsCluster>>,
     /// Rebuilds only the endpoints of the plan. Only sidecars have one.
     endpoint_source: Option<Arc<dyn EndpointSource>>,
-    /// The plan has endpoints that `endpoint_source` does not rebuild.
+    /// Whether the plan has endpoints that `endpoint_source` does not rebuild.
     has_system_endpoints: bool,
-    /// Outbounds that other proxies have too. `None`: its outbounds go into its own plan.
+    /// The cache of outbounds shared with other proxies. If it is `None`, the outbounds are built
+    /// into this proxy's own plan.
     ports: Option<Arc<outbound::Ports>>,
-    /// The addresses and services that this Envoy has requested. `None`: it does not get destinations on demand.
+    /// The addresses and services that this Envoy has requested. It is `None` if the proxy is not in on-demand mode.
     demand: Option<&'a Demand>,
     redirected: Redirected,
-    /// How calls to virtual IPs reach Envoy. `None`: the proxy has no such outbounds.
+    /// How calls to virtual IPs reach Envoy. It is `None` if the proxy has no outbounds at virtual IPs.
     outbounds: Option<Source>,
     /// Whether the proxy's listeners may get socket options.
     has_socket_options: bool,
@@ -267,7 +268,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Makes the TCP chains with permissions deny a caller before the server can send anything, if this Envoy can.
+    /// Makes the TCP chains check their permissions right after the TLS handshake, before the
+    /// server can send anything. It does nothing if this Envoy lacks support.
     fn decide_at_handshake(&mut self, name: &str, listener: &mut Listener) {
         for chain in listener.chains.iter_mut().filter(|_| self.delays_tcp_routes) {
             if let Handler::Tcp(tcp) = &mut chain.handler
@@ -302,8 +304,9 @@ impl Builder<'_> {
     fn take(&mut self, name: &str, socket: &Socket, source: Source) -> bool {
         let Socket { ip, port } = *socket;
         let others = self.used.entry(port).or_default();
-        // A wildcard address occupies every address of its own family only: Envoy's `[::]` accepts no IPv4 (`ipv4_compat` in its
-        // `core/v3/address.proto`). A listener that opens no socket occupies only its own address.
+        // A wildcard address conflicts only with addresses of its own IP family, because Envoy's
+        // `[::]` accepts no IPv4 (`ipv4_compat` in its `core/v3/address.proto`). A listener that
+        // opens no socket conflicts only with the same address.
         let is_any = |other: &IpAddr| {
             source != Source::HandedOver && other.is_ipv4() == ip.is_ipv4() && (other.is_unspecified() || ip.is_unspecified())
         };

@@ -12,13 +12,13 @@ use super::plan::{Socket, listener::Direction};
 /// The secret with the trust bundles of all trust domains.
 pub const TRUST_BUNDLE: &str = "system_trust_bundle";
 
-/// The cluster for connections that lead nowhere.
+/// Name of the cluster without hosts, for connections that have no destination.
 pub const NO_DESTINATION: &str = "self_transparentproxy_no_destination";
 
-/// The listener, and the statistics, of connections that have waited for their service.
+/// Name of the listener and statistics for connections that waited for an on-demand service.
 pub const ON_DEMAND: &str = "self_on_demand";
 
-/// Listener and cluster of redirected connections that find no other listener.
+/// Name of the listener and cluster for redirected connections that match no other listener.
 pub fn passthrough(direction: Direction, ipv6: bool) -> String {
     let direction = if direction == Direction::Inbound { "inbound" } else { "outbound" };
     format!("self_transparentproxy_passthrough_{direction}_ipv{}", if ipv6 { 6 } else { 4 })
@@ -29,7 +29,9 @@ pub fn zone_ingress(section: &str) -> String {
     format!("self_zoneingress_dp_{section}")
 }
 
-/// Cluster from an ingress to the egresses of an external service, in a proxy that is also an egress. There, `service` names the cluster of the servers.
+/// Name of the cluster from an ingress to the egresses of an external service, in a proxy that is
+/// both ingress and egress. In such a proxy, the name `service` is taken by the cluster of the
+/// external servers.
 pub fn to_egresses(service: &str) -> String {
     format!("self_zoneingress_to_{service}")
 }
@@ -44,12 +46,12 @@ pub fn gateway(port: u16) -> String {
     format!("self_gateway_dp_{port}")
 }
 
-/// The secret with one of a gateway's certificates, by the name of its Secret.
+/// Name of the SDS secret with the gateway certificate from this Secret.
 pub fn gateway_certificate(secret: &str) -> String {
     format!("system_gateway_certificate_{secret}")
 }
 
-/// Cluster of a server that gives out tokens.
+/// Name of the cluster for an OAuth2 token endpoint.
 pub fn token_server(url: &HttpsUrl) -> String {
     format!("system_tokens_{}_{}", url.host.replace(['.', ':'], "_"), url.port)
 }
@@ -64,12 +66,13 @@ pub fn client_certificate(cluster: &str) -> String {
     format!("system_client_certificate_{cluster}")
 }
 
-/// Name of an outbound listener: the destination's name. A `second` listener for the same destination appends its socket.
+/// Name of an outbound listener, which is the destination's name. For a further listener to the
+/// same destination, pass its socket as `second`, and it is appended.
 pub fn outbound(destination: &str, second: Option<&Socket>) -> String {
     second.map_or_else(|| destination.to_owned(), |socket| format!("{destination}@{socket}"))
 }
 
-/// Metadata of a listener that stands for one thing: its name.
+/// Returns listener metadata that has only the tag `kuma.io/unified-name`.
 pub fn unified(name: &str) -> BTreeMap<String, String> {
     BTreeMap::from([("kuma.io/unified-name".into(), name.into())])
 }

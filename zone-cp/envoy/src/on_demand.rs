@@ -3,11 +3,15 @@
 //! ```text
 //! application ─▶ outbound listener ─▶ waits for the cluster `wanted:ADDRESS` ─▶ Unix socket of this Envoy ─▶ the service's new listener
 //! ```
-//! Envoy's request for that cluster tells the zone what is called. The zone sends the service, and then the cluster. Later connections go to the
-//! service's listener directly. The waiting chain has no policy, log or counter, so each of those sees the connection once.
+//! Envoy's request for that cluster tells the control plane which address is called. The control
+//! plane sends the service, and then the cluster. Later connections go directly to the service's
+//! listener. The waiting chain has no policy, log or counter, so a connection is not checked or
+//! counted twice.
 //!
-//! Invariant: the waiting chain never changes, because Envoy would close the connections that have come through it. The listener's matcher says which
-//! addresses wait, and a change of that closes nothing. Source: Envoy, `filterChainOnlyChange` in `source/common/listener_manager/listener_impl.cc`.
+//! Invariant: the waiting chain never changes, because Envoy would close the connections that came
+//! through it. The addresses that wait are in the listener's matcher, which can change without
+//! closing connections. Source: Envoy, `filterChainOnlyChange` in
+//! `source/common/listener_manager/listener_impl.cc`.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -33,9 +37,12 @@ use crate::{
     },
 };
 
-/// Rate limits for connections that wait for a service, because Envoy keeps every address that it has requested. The zone normally stops an address
-/// scan; these limits do so while the zone is unreachable. The first applies until the sidecar has noticed the outage and set the runtime value
-/// that enables the second.
+/// Rate limits for connections that wait for a service. They are needed because Envoy keeps every
+/// address that it has requested, and the control plane cannot stop an address scan while it is
+/// unreachable.
+///
+/// The first limit always applies. The sidecar enables the second, stricter limit with a runtime
+/// value when it notices the outage.
 const LIMITS: [Limit; 2] = [
     Limit {
         stat_prefix: names::ON_DEMAND,
@@ -53,8 +60,9 @@ const LIMITS: [Limit; 2] = [
     },
 ];
 
-/// Chooses the services that a sidecar gets on demand. `None` means that it gets all that it may call. A proxy with a MeshProxyPatch needs all,
-/// because a patch may name any cluster.
+/// Chooses the services that a sidecar gets on demand. Returns `None` if it gets every service that
+/// it may call. A proxy with a MeshProxyPatch always gets all, because a patch may name any
+/// cluster.
 pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen> {
     let demand = builder.demand.filter(|demand| !demand.has_all)?;
     let spec = &builder.dataplane.spec;
@@ -65,14 +73,16 @@ pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen>
     is_on_demand.then(|| demand.choose(world, builder.mesh, &builder.dataplane.resource, &mut builder.reads))
 }
 
-/// Adds the waiting chain to the outbound listener for IPv4, and the listener and clusters through which its connections go on.
+/// Adds the waiting chain to the IPv4 outbound listener. Also adds the listener and clusters
+/// through which waiting connections continue.
 pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen: Option<&Chosen>) {
     let (Some(demand), Some(files)) = (builder.demand, &builder.files) else {
         return;
     };
     let path = names::socket(&files.workdir, "on-demand");
     listener.chains.iter_mut().for_each(choose_by_matcher);
-    // A connection to an address without a service gets the chains that it would have got without waiting.
+    // The second listener copies the chains, so a connection to an address without a service is
+    // handled as if it had not waited.
     let second_pass = Listener {
         socket: Socket {
             port: 0,
@@ -96,7 +106,7 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     listener.chains.insert(0, waiting_chain(takes));
 }
 
-/// Lets the listener's matcher choose this chain, with the same result as before.
+/// Moves a chain's address and port conditions into the listener's matcher. The chain still gets the same connections.
 fn choose_by_matcher(chain: &mut FilterChain) {
     if chain.takes.is_some() {
         return;
@@ -139,7 +149,7 @@ fn waiting_addresses(builder: &mut Builder<'_>, demand: &Demand, chosen: &Chosen
 fn waiting_chain(takes: Traffic) -> FilterChain {
     let proxy = TcpProxy {
         stat_prefix: names::ON_DEMAND.into(),
-        // The service's own listener has the timeouts.
+        // No idle timeout here, because the service's own listener applies the timeouts.
         idle_timeout: Some(Duration::ZERO),
         waits_for_cluster: Some(FIRST_CALL),
         ..TcpProxy::to(names::NO_DESTINATION)
@@ -158,7 +168,7 @@ fn to_second_pass(path: &str) -> Cluster {
         sends_addresses: true,
         ..Cluster::new(Members::Pipe(path.to_owned()), CONNECT_TIMEOUT)
     };
-    // Envoy's default is 1,024. The service's own cluster has the limits.
+    // Remove Envoy's default limit of 1,024, because the service's own cluster applies the limits.
     cluster.breaker.limits = ConnectionLimits {
         max_connections: Some(u32::MAX),
         max_pending_requests: Some(u32::MAX),

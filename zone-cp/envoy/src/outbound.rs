@@ -1,5 +1,6 @@
-//! Builds a sidecar's outbounds. Each gets a listener for its destination, and clusters for the backends of its routes. Outbounds that the
-//! Dataplane lists have sockets. Those for redirected connections are built in [`virtual_ips`].
+//! Builds a sidecar's outbounds. Each outbound gets a listener for its destination, and clusters
+//! for the backends of its routes. Outbounds listed in the Dataplane open their own sockets.
+//! Outbounds for redirected connections are built in [`virtual_ips`].
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -51,7 +52,8 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<Chosen>) {
     if networking.outbound.is_empty() && builder.outbounds.is_none() {
         return;
     }
-    // A zone proxy's clusters have the same names as outbound clusters, but pass TLS through instead of originating it.
+    // A zone proxy cannot have outbounds. Its clusters have the same names as outbound clusters,
+    // but pass TLS through instead of originating it.
     let is_zone_listener = |kind| matches!(kind, ListenerType::ZoneIngress | ListenerType::ZoneEgress);
     if networking.listeners.iter().any(|l| is_zone_listener(l.kind)) {
         builder
@@ -59,7 +61,8 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<Chosen>) {
             .warn("its outbounds are left out: a zone ingress or egress has none".into());
         return;
     }
-    // A gateway's clusters have the same names, and may speak another version of HTTP.
+    // A gateway cannot have outbounds. Its clusters have the same names as outbound clusters, but
+    // may use another HTTP version.
     if builder.matched.gateway.is_some() {
         builder
             .plan
@@ -195,7 +198,7 @@ fn tcp_proxy(builder: &mut Builder<'_>, to: &Backend<'_>, name: &str, split: Opt
     }
 }
 
-/// The shares of a split, whose backends' clusters are in the plan.
+/// Returns the weighted clusters of a split. The backends' clusters must already be in the plan.
 pub(super) fn tcp_targets(plan: &mut Plan, split: &Split) -> Vec<Target> {
     if split.nowhere > 0 {
         let nobody = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
@@ -204,7 +207,7 @@ pub(super) fn tcp_targets(plan: &mut Plan, split: &Split) -> Vec<Target> {
     routes::targets(&split.backends, split.nowhere, &plan.clusters)
 }
 
-/// An outbound's own address; 127.0.0.1 by default.
+/// Returns the address at which an outbound listens. The default IP is 127.0.0.1.
 fn socket(outbound: &Outbound) -> Option<Socket> {
     let ip = match outbound.address.as_str() {
         "" => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -256,7 +259,8 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
         Upstream::Tls(tls) => (Some(tls), Reach::Tls),
         // Keep the cluster, so that requests fail here at once and are never sent unprotected.
         Upstream::Closed(reason) => {
-            // A new service has no identities until its first proxy is ready. That is no fault of the callers' configuration.
+            // Do not warn about a new service. It has no identities until its first proxy is ready,
+            // and that is not a fault of the caller.
             let members = backend.destination.members();
             let is_new =
                 |service: &Arc<Parsed<MeshService>>| service.spec.state == ServiceState::Unavailable && service.spec.identities.is_empty();

@@ -27,10 +27,10 @@ use super::{
 /// Timeout of a request to a [`TokenServer`].
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The cluster of an external service, as the egress has it. Its secrets go into the plan.
+/// Builds the egress' cluster for an external service, and adds its secrets to the plan.
 ///
 /// # Errors
-/// The reason why the cluster has no usable server.
+/// Returns the reason why the cluster has no usable server.
 pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalService>, name: &str) -> Result<Cluster, String> {
     if let Some(function) = service.spec.function() {
         let url = function.map_err(|found| found.to_string())?.url;
@@ -67,7 +67,7 @@ pub(super) fn cluster(builder: &mut Builder<'_>, service: &Parsed<MeshExternalSe
         server_tls: tls,
         ..Cluster::new(Members::Outside(servers), CONNECT_TIMEOUT)
     };
-    // Without this, Envoy would not notice when to fail over to the next priority.
+    // Enable outlier detection. Without it, Envoy would not know when to fail over to the next priority.
     if service.spec.endpoints.len() > 1 {
         failover::limit(&mut cluster.breaker, false);
     }
@@ -90,7 +90,7 @@ fn at_url(url: &HttpsUrl, protocol: &str) -> MeshExternalService {
     }
 }
 
-/// A server at which a filter of Envoy asks for tokens.
+/// An OAuth2 token endpoint that an Envoy filter calls.
 #[derive(Debug, Serialize)]
 pub(super) struct TokenServer {
     cluster: String,
@@ -151,7 +151,7 @@ fn dns_name(address: &str) -> Option<&str> {
 }
 
 fn servers(service: &MeshExternalService, tls: Option<&ServerTls>) -> Vec<Server> {
-    // Envoy wants priorities without gaps.
+    // Renumber the priorities, because Envoy requires them without gaps.
     let priorities: BTreeSet<u32> = service.endpoints.iter().map(|e| e.priority.unwrap_or(0)).collect();
     let rank = |priority: u32| (0..).zip(&priorities).find(|(_, p)| **p == priority).map_or(0, |(rank, _)| rank);
     let known_as = tls.map(|tls| tls.sni.as_str()).filter(|name| !name.is_empty());

@@ -1,5 +1,5 @@
-//! Routes of an outbound: each of the policies' routes becomes one or more of Envoy's.
-//! Source: Gateway API, HTTPRoute.
+//! Builds the routes of an outbound. Each policy route becomes one or more Envoy routes. Source:
+//! Gateway API, HTTPRoute.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use super::{
     },
 };
 
-/// The route configuration of a destination. Every cluster that the routes name is in the plan already.
+/// Builds the route configuration of a destination. The clusters of its routes must already be in the plan.
 pub(super) fn build(builder: &Builder<'_>, to: &Backend<'_>, routes: &[PolicyRoute]) -> RouteConfig {
     RouteConfig {
         routes: routes.iter().flat_map(|route| of_policy(builder, Some(to), route)).collect(),
@@ -27,7 +27,8 @@ pub(super) fn build(builder: &Builder<'_>, to: &Backend<'_>, routes: &[PolicyRou
     }
 }
 
-/// Envoy's routes for one route of a policy. `to`: the destination whose timeouts and retries apply; a route that forwards nothing has none.
+/// Builds the Envoy routes for one policy route. `to` is the destination whose timeouts and retries
+/// apply. It is `None` for a route that forwards nothing.
 pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: &PolicyRoute) -> Vec<Route> {
     let mut out = Vec::new();
     let edits = Edits::of(route, &builder.plan.clusters);
@@ -82,8 +83,9 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
     out
 }
 
-/// Converts backends to clusters, each once. Weights are scaled down if their sum exceeds Envoy's limit. `nowhere` is the weight of the cluster
-/// without a destination.
+/// Converts backends to weighted clusters, and merges duplicates. Weights are scaled down if their
+/// sum exceeds Envoy's limit. `nowhere` is the weight of the traffic that is refused because it has
+/// no backend.
 pub(super) fn targets(backends: &[RouteBackend], nowhere: u32, clusters: &BTreeMap<String, super::plan::Cluster>) -> Vec<Target> {
     let mut weights: Vec<(String, u64)> = Vec::new();
     if nowhere > 0 {
@@ -115,7 +117,8 @@ pub(super) fn targets(backends: &[RouteBackend], nowhere: u32, clusters: &BTreeM
         .collect()
 }
 
-/// The share of requests answered with an error because their backend is unknown, in millionths; `None` when there is none.
+/// Returns the share of requests that fail because their backend is unknown, in millionths. Returns
+/// `None` if no request fails.
 fn failing_share(route: &PolicyRoute, nowhere: bool) -> Option<u32> {
     if nowhere {
         return Some(WHOLE);
@@ -179,7 +182,7 @@ impl<'a> Edits<'a> {
     }
 }
 
-/// Builds the rewrite for a path that was matched this way. `None`: the rewrite lacks its value.
+/// Builds the rewrite for a path that was matched as `matched` says. Returns `None` if the rewrite has no value.
 fn to_rewrite(rewrite: &ModelRewrite, matched: Matched) -> Option<PathRewrite> {
     match rewrite.kind {
         PathRewriteType::ReplaceFullPath => {
@@ -194,7 +197,7 @@ fn to_rewrite(rewrite: &ModelRewrite, matched: Matched) -> Option<PathRewrite> {
     }
 }
 
-/// The text for the part of the path that matched: it ends in a slash exactly when that part did.
+/// Returns the replacement for the matched part of the path. It ends in a slash if the matched part does.
 fn replaced_prefix(rewrite: &ModelRewrite, matched: Matched) -> Option<String> {
     let prefix = rooted(rewrite.replace_prefix_match.as_deref()?);
     let trimmed = prefix.trim_end_matches('/');

@@ -27,7 +27,8 @@ use super::{
     },
 };
 
-/// Where a SPIRE agent listens by default, and how long Envoy tries to connect. Source: Kuma, `pkg/config/plugins/runtime/universal/config.go` and
+/// Default socket of the SPIRE agent. [`SPIRE_TIMEOUT`] is Envoy's default connect timeout for it.
+/// Source: Kuma, `pkg/config/plugins/runtime/universal/config.go` and
 /// `pkg/core/resources/apis/meshidentity/providers/spire/spire.go`.
 const SPIRE_SOCKET: &str = "/tmp/spire-agent/public/api.sock";
 const SPIRE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ pub(super) struct MeshTls {
     pub(super) identity: String,
     /// Name of the secret with the trust bundles.
     pub(super) trust: &'static str,
-    /// `spiffe://<trust domain>/` of all trusted domains, sorted.
+    /// The sorted `spiffe://<trust domain>/` prefixes of all trusted domains.
     pub(super) prefixes: Vec<String>,
     pub(super) terms: TlsTerms,
 }
@@ -103,7 +104,7 @@ pub(super) fn security(
             Security::Mutual(MeshTls {
                 identity,
                 trust: names::SPIRE_BUNDLES,
-                // The agent knows the trust domains, and its bundles tie each one to its own CAs.
+                // Accept any SPIFFE ID here. The agent's bundles already tie each trust domain to its own CAs.
                 prefixes: vec!["spiffe://".to_owned()],
                 terms,
             })
@@ -180,7 +181,8 @@ fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Datap
     }
 }
 
-/// Whether the proxies that an identity selects must use TLS. They stay plain until a new identity has its CA.
+/// Whether the proxies that an identity selects must use TLS. They keep using plaintext until a new
+/// identity has its CA.
 fn asks_for_tls(mesh: &MeshWorld, identity: &Parsed<MeshIdentity>) -> bool {
     match mesh.authority(identity) {
         Authority::Unwanted => false,
@@ -189,18 +191,19 @@ fn asks_for_tls(mesh: &MeshWorld, identity: &Parsed<MeshIdentity>) -> bool {
     }
 }
 
-/// How to speak to one port of a destination.
+/// How a proxy connects to one port of a destination.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Upstream {
     /// Plaintext, to the endpoints of this zone.
     Plain,
     /// TLS, to the endpoints that accept it.
     Tls(UpstreamTls),
-    /// No connection, for this reason.
+    /// The proxy must not connect. The text gives the reason.
     Closed(String),
 }
 
-/// Whether and how TLS is spoken to a port. Source: Kuma, `pkg/plugins/policies/core/xds/meshroute/clusters.go`.
+/// Decides whether and how a proxy uses TLS to a port. Source: Kuma,
+/// `pkg/plugins/policies/core/xds/meshroute/clusters.go`.
 pub(super) fn upstream(security: &Security, mesh: &MeshWorld, to: &Backend<'_>) -> Upstream {
     if let Some(service) = to.destination.outside() {
         let egresses = match egress_zone(mesh, service) {

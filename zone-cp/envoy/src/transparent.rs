@@ -1,7 +1,11 @@
-//! Transparent proxying: the machine redirects connections to the proxy, and applications know nothing of it. There is a listener for what is
-//! redirected on its way out, and one for what comes in. The listeners at virtual IPs are in [`crate::outbound`].
-//! The redirection itself is `dataplane transparent-proxy` (`shared/redirect`); names and addresses are in [`ursa_zone_world::directory`].
-//! Source: Kuma, `pkg/xds/generator/transparent_proxy_generator.go`; Envoy, "Original destination".
+//! Transparent proxying: the kernel redirects connections to the proxy, and applications need no
+//! change. This module builds one listener for redirected outgoing connections, and one for
+//! incoming connections.
+//!
+//! The listeners at virtual IPs are in [`crate::outbound`], and names and addresses are in
+//! [`ursa_zone_world::directory`]. `dataplane transparent-proxy` (`shared/redirect`) sets up the
+//! redirection. Source: Kuma, `pkg/xds/generator/transparent_proxy_generator.go`; Envoy, "Original
+//! destination".
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -37,12 +41,12 @@ const TO_APPLICATION: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6)),
 ];
 
-/// The ports that a machine redirects to a proxy.
+/// The proxy's ports to which the machine redirects connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Redirected {
     pub(super) inbound: Option<u16>,
     pub(super) outbound: Option<u16>,
-    /// Connections over IPv6 too.
+    /// Whether IPv6 connections are redirected too.
     ipv6: bool,
 }
 
@@ -110,11 +114,15 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
     }
 }
 
-/// Whether incoming connections without an inbound are refused. They could bypass TLS and permissions through another address or port.
+/// Whether incoming connections that match no inbound are refused. Such connections could bypass
+/// TLS and permissions through another address or port.
 ///
-/// They are allowed if the inbounds accept plaintext: refusing would protect nothing, and would lock out SSH, which is redirected too. They are also
-/// allowed if there are no inbounds: a gateway decides itself who may call it, and a pure client has nothing to protect.
-/// Source: Kuma, `useStrictInboundPorts` in `pkg/plugins/policies/meshtls/plugin`.
+/// They are allowed if the inbounds accept plaintext. Refusing would then protect nothing, and
+/// would lock out SSH, which is redirected too.
+///
+/// They are also allowed if the proxy has no inbounds. A gateway does its own access control, and a
+/// pure client has nothing to protect. Source: Kuma, `useStrictInboundPorts` in
+/// `pkg/plugins/policies/meshtls/plugin`.
 fn is_closed(builder: &Builder<'_>) -> bool {
     let takes_all = match &builder.security {
         Security::None => true,

@@ -113,7 +113,8 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
     builder.listen(&name, listener);
 }
 
-/// The chain for one external service; its cluster and routes go into the plan. Several listeners share the cluster.
+/// Builds the filter chain for one external service, and adds its cluster and routes to the plan.
+/// Several listeners share the cluster.
 fn chain(
     builder: &mut Builder<'_>,
     section: &str,

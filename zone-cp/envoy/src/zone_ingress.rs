@@ -1,8 +1,10 @@
-//! Builds the listeners of a zone ingress. It passes TLS through, and routes by SNI to a local service or to this zone's egress. It has no TLS
-//! context, so it needs no identity and cannot read the traffic.
+//! Builds the listeners of a zone ingress. The ingress passes TLS through, and routes by SNI to a
+//! local service or to this zone's egress. It has no TLS context, so it needs no identity and
+//! cannot read the traffic.
 //!
-//! A port is known by the SNI with its name, and also by the one with its number: a Kuma 2.14 proxy with an explicit outbound writes
-//! the section as the outbound does, and an outbound can only say a number (docs/guides/migrate-from-kuma.md).
+//! Each port has two SNIs, one with its name and one with its number. A Kuma 2.14 proxy with an
+//! explicit outbound sends the number, because an outbound cannot name a port
+//! (docs/guides/migrate-from-kuma.md).
 //!
 //! An HTTP port has a second chain and cluster, for SNIs that name an instance (`endpoints/remote.rs`).
 
@@ -38,9 +40,11 @@ use super::{
 
 /// The filter state with the position of a connection's SNI on the hash ring of the instances.
 const LANE: &str = "ursa.lane";
-/// Least number of entries on that ring. Each instance needs one, and Envoy rounds, so this suits 250 instances.
+/// Minimum size of the instances' hash ring. Each instance needs an entry, and because of Envoy's
+/// rounding this is enough for 250 instances.
 const RING_SIZE: u32 = 512;
-/// Default limit of connections to the lanes of a port. Each worker of each caller has one to every instance, so Envoy's 1,024 are too few.
+/// Default connection limit for the lanes of a port. Envoy's default of 1,024 is too low, because
+/// each worker of each caller connects to every instance.
 const LANE_CONNECTIONS: u32 = 100_000;
 
 pub(super) fn build(builder: &mut Builder<'_>) {
@@ -56,7 +60,8 @@ pub(super) fn build(builder: &mut Builder<'_>) {
     }
 }
 
-/// Where a listener of a zone proxy listens. `None`, with a warning, if that cannot be told.
+/// Returns the address of a zone proxy's listener. If the address or port is invalid, adds a
+/// warning and returns `None`.
 pub(super) fn socket(builder: &mut Builder<'_>, model: &ModelListener, name: &str) -> Option<Socket> {
     let networking = &builder.dataplane.spec.networking;
     let address = if model.address.is_empty() {
@@ -64,7 +69,7 @@ pub(super) fn socket(builder: &mut Builder<'_>, model: &ModelListener, name: &st
     } else {
         &model.address
     };
-    // Without the wildcard check of other sockets: a zone proxy may listen on all addresses.
+    // Unlike other sockets, this one may be a wildcard address, because a zone proxy may listen on all addresses.
     match (builder.mesh.ip(address), u16::try_from(model.port)) {
         (Some(ip), Ok(port)) if port != 0 => Some(Socket { ip, port }),
         _ => {
@@ -87,7 +92,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
     let mut chains = BTreeMap::new();
     let mut by_number = Vec::new();
     let mesh = builder.mesh;
-    // Other zones call the services of this one, and servers outside that are called through its egress alone.
+    // Other zones call this zone's services, and the external services that are pinned to this zone's egress.
     let is_pinned_here = |service: &Arc<Parsed<MeshExternalService>>| service.resource.label(EGRESS_ZONE) == Some(&*mesh.zone);
     let is_here = |destination: &&Destination| {
         destination.members().iter().any(|service| is_local(&service.resource)) || destination.outside().is_some_and(is_pinned_here)
@@ -169,7 +174,8 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
     builder.listen(&name, listener);
 }
 
-/// Turns copies of a port's chain and cluster into those for its lanes. They keep the port's policies, and count in its statistics.
+/// Builds the chain and cluster for a port's lanes from copies of the port's own chain and cluster.
+/// The lanes keep the port's policies, and are counted in its statistics.
 fn build_lanes(builder: &mut Builder<'_>, to: &Backend<'_>, wildcard: &str, mut chain: FilterChain, mut cluster: Cluster) -> FilterChain {
     let port = to.kri().to_string();
     let name = format!("{port}_lanes");

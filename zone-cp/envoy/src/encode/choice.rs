@@ -41,7 +41,7 @@ use crate::plan::listener::{FilterChain, Ports, Prefix, Speaks, Traffic};
 /// The values that Envoy's HTTP inspector reports for plaintext HTTP. The quotes are part of the value.
 const HTTP: [&str; 3] = ["'http/1.0'", "'http/1.1'", "'h2c'"];
 
-/// Builds the `filter_chain_matcher`. With `None`, Envoy uses the `filter_chain_match` of each chain.
+/// Builds the `filter_chain_matcher`. If it returns `None`, Envoy uses the `filter_chain_match` of each chain.
 pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
     let choose = |chain: &FilterChain| {
         let value = chain.name.clone().unwrap_or_default();
@@ -58,7 +58,7 @@ pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
     })
 }
 
-/// The condition that the destination address is in one of these ranges; `None` if there are none.
+/// Builds the condition that the destination address is in one of these ranges. Returns `None` if `ranges` is empty.
 fn is_within(ranges: &[Prefix]) -> Option<Predicate> {
     let networks = Ip {
         cidr_ranges: ranges.iter().map(|prefix| range(&prefix.ip.to_string(), prefix.bits)).collect(),

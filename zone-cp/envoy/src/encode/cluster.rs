@@ -248,7 +248,7 @@ fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobu
     HashMap::from([("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".into(), pack_any(options))])
 }
 
-/// With `has_lanes`, an endpoint that has a hostname uses it as its SNI.
+/// Builds the TLS transport socket of a mesh cluster. If `has_lanes` is set, an endpoint's hostname is used as its SNI.
 fn tls(plan: &UpstreamTls, has_lanes: bool) -> TransportSocket {
     let accept = plan.sans.iter().cloned().map(TextMatch::Exact);
     let context = UpstreamTlsContext {

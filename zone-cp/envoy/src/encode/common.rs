@@ -195,9 +195,11 @@ pub(super) fn tls_version(version: TlsVersion) -> i32 {
     .into()
 }
 
-/// Builds the TLS context that clients and servers share: versions, certificate and trust bundle over SDS, and accepted SPIFFE IDs.
+/// Builds the TLS context that clients and servers share: versions, certificate and trust bundle
+/// over SDS, and accepted SPIFFE IDs.
 ///
-/// Both version bounds are set. Envoy's default maximum for clients is TLS 1.2, so a minimum alone breaks every upstream connection.
+/// Both the minimum and the maximum TLS version are set. Envoy's default maximum for clients is TLS
+/// 1.2, so a minimum alone breaks every upstream connection.
 pub(super) fn mesh_tls(
     identity: &str,
     trust: &str,

@@ -1,7 +1,9 @@
-//! Socket settings for calls between zones: TCP keep-alive, short queues, and the addresses of lanes.
+//! Socket settings for calls between zones: TCP keep-alive, short queues, and the addresses of
+//! lanes (routes to one instance behind an ingress).
 //!
-//! One HTTP/2 connection carries many calls. On a slow link, a small call waits behind whatever a download has queued on the way, and Envoy and Linux
-//! would each queue megabytes. The settings here leave a few hundred KiB. They do not limit the bytes in flight between the zones.
+//! One HTTP/2 connection carries many calls. On a slow link, a small call waits behind the queued
+//! data of a download, and by default Envoy and Linux each queue megabytes. These settings reduce
+//! that to a few hundred KiB. They do not limit the bytes in flight between the zones.
 
 use std::net::Ipv4Addr;
 
@@ -35,8 +37,9 @@ use crate::plan::cluster::Leg;
 const QUEUE: u32 = 64 * 1024;
 /// Receive buffer of the ingress' connections to instances. Linux doubles it, which allows 2 Gbit/s at a round trip of 1 ms.
 const RECEIVE_BUFFER: u32 = 128 * 1024;
-/// TCP keep-alive, in seconds. Azure's load balancers forget an idle connection after 240 s, AWS's after 350 s. `TCP_USER_TIMEOUT` is not set, because it
-/// also ends connections whose reader pauses.
+/// Idle time before TCP keep-alive probes start, in seconds. Azure's load balancers drop an idle
+/// connection after 240 s, and AWS's after 350 s. `TCP_USER_TIMEOUT` is not set, because it would
+/// also close connections whose reader pauses.
 const KEEPALIVE_IDLE: u32 = 30;
 const KEEPALIVE_INTERVAL: u32 = 5;
 const KEEPALIVE_PROBES: u32 = 3;
@@ -58,11 +61,12 @@ fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
     }
 }
 
-/// Adds the settings for one leg of a call to a cluster.
+/// Adds the buffer and socket settings to a cluster, according to the hop (`leg`) that it serves.
 pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
     let options: &[_] = match leg {
-        // Envoy queues all the data that it has read from the application before it pauses reading. The buffer limit above bounds that data.
+        // This hop needs only the buffer limit above. It bounds the data that Envoy reads from the
+        // application and queues before it pauses.
         Leg::ToApplication => return,
         Leg::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
         Leg::ToIngress => {
@@ -96,9 +100,11 @@ pub(super) fn listener(message: &mut Listener, has_socket: bool) {
     message.socket_options = options.into_iter().filter(|_| has_socket).map(option).collect();
 }
 
-/// Returns the address that distinguishes a lane from other lanes through the same ingress. Envoy drops endpoints whose first addresses are equal.
+/// Returns a dummy first address for a lane, to distinguish it from other lanes through the same
+/// ingress. Envoy drops endpoints whose first addresses are equal.
 ///
-/// It is a multicast address. Linux refuses TCP to those without sending a packet (`tcp_v4_connect`), and Envoy tries the next address at once.
+/// The dummy is a multicast address. Linux refuses a TCP connection to it without sending a packet
+/// (`tcp_v4_connect`), and Envoy immediately tries the next, real address.
 pub(super) fn lane_address(ingress: &Socket, lane: &str) -> Socket {
     let digest: [u8; 32] = Sha256::digest(format!("{ingress} {lane}")).into();
     Socket {

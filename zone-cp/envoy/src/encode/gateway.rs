@@ -92,7 +92,7 @@ pub(super) fn tls(plan: &PublicTls) -> TransportSocket {
         Carried::Http3 => {
             let quic = QuicDownstreamTransport {
                 downstream_tls_context: Some(context),
-                // An attacker can send early data a second time.
+                // Disable TLS early data (0-RTT), because an attacker can replay it.
                 enable_early_data: Some(boolean(false)),
                 ..QuicDownstreamTransport::default()
             };
@@ -113,7 +113,7 @@ pub(super) fn manager(message: HttpConnectionManager, plan: &PublicHttp) -> Http
     };
     let underscores = match plan.keeps_underscores {
         true => HeadersWithUnderscoresAction::Allow,
-        // CGI, WSGI and PHP read `x_user` as `x-user`.
+        // Drop headers with underscores, because CGI, WSGI and PHP read `x_user` as `x-user`.
         false => HeadersWithUnderscoresAction::DropHeader,
     };
     let upgrade = |protocol: &String| UpgradeConfig {
@@ -137,7 +137,8 @@ pub(super) fn manager(message: HttpConnectionManager, plan: &PublicHttp) -> Http
             headers_with_underscores_action: underscores.into(),
             ..HttpProtocolOptions::default()
         }),
-        // Without `allow_connect`, browsers open WebSockets by HTTP/1.1. By HTTP/2 they send no `sec-websocket-key`, which services need.
+        // Leave `allow_connect` off, so that browsers open WebSockets over HTTP/1.1. Over HTTP/2
+        // they send no `sec-websocket-key`, which services need.
         http2_protocol_options: Some(Http2ProtocolOptions {
             max_concurrent_streams: Some(uint(MAX_STREAMS)),
             initial_stream_window_size: Some(uint(STREAM_WINDOW)),

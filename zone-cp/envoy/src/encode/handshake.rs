@@ -1,10 +1,13 @@
-//! Applies the permissions of a TCP port as soon as the TLS handshake has shown the caller.
+//! Applies the permissions of a TCP port as soon as the TLS handshake has identified the caller.
 //!
-//! Envoy's RBAC filter decides only at the caller's first byte. Until then, a caller without a permission would get whatever a server sends first,
-//! such as MySQL's greeting. So the TCP proxy chooses its cluster after the handshake, and a denied caller gets one that does not exist. The RBAC
-//! filter stays behind this gate.
-//! Source: Envoy, `filters/network/rbac/v3/rbac.proto`; `envoy.tcp_proxy.cluster` in "Well known filter state objects". It needs the runtime flag
-//! `tcp_proxy_delay_route_selection`, which the bootstrap sets.
+//! Envoy's RBAC filter decides only when the caller sends its first byte. Until then, a denied
+//! caller would receive whatever the server sends first, such as MySQL's greeting. So the TCP proxy
+//! chooses its cluster after the handshake, and sends a denied caller to a cluster that does not
+//! exist. The RBAC filter still runs afterwards.
+//!
+//! This needs the runtime flag `tcp_proxy_delay_route_selection`, which the bootstrap sets. Source:
+//! Envoy, `filters/network/rbac/v3/rbac.proto`; `envoy.tcp_proxy.cluster` in "Well known filter
+//! state objects".
 
 use envoy_types::pb::{
     envoy::config::accesslog::v3::{AccessLog, AccessLogFilter, ResponseFlagFilter, access_log_filter::FilterSpecifier},
@@ -33,7 +36,8 @@ fn literal(text: &str) -> String {
     format!("'{}'", text.chars().map(escape).collect::<String>())
 }
 
-/// The condition that a caller is in one of these lists. Exact ids, of which there may be hundreds, form one list.
+/// Builds the CEL condition that the caller matches one of these lists. Exact SPIFFE IDs go into a
+/// single `in [...]` test, because there may be hundreds.
 fn is_in(lists: &[Permission]) -> String {
     let (mut ids, mut conditions) = (Vec::new(), Vec::new());
     for Access { spiffe_id, sni, .. } in lists.iter().flat_map(|list| &list.matches) {
@@ -54,20 +58,23 @@ fn is_in(lists: &[Permission]) -> String {
     conditions.join(" || ")
 }
 
-/// The CEL expression for the cluster of a connection: `cluster` if the permissions allow its caller.
+/// Builds the CEL expression that chooses a connection's cluster. It gives `cluster` for an allowed
+/// caller, and [`DENIED`] for any other.
 pub(crate) fn expression(permissions: &Permissions, cluster: &str) -> String {
     let (deny, allow) = (is_in(&permissions.deny), is_in(&permissions.allow));
     format!("!({deny}) && ({allow}) ? {} : '{DENIED}'", literal(cluster))
 }
 
-/// Builds the filter that chooses the cluster. `None` if the proxy does not decide at the handshake.
+/// Builds the filter that chooses the cluster. Returns `None` if the TCP proxy does not check
+/// permissions at the handshake.
 pub(super) fn filter(tcp: &TcpProxy) -> Option<Any> {
     let permissions = tcp.permissions.as_ref().filter(|_| tcp.decides_at_handshake)?;
     let format = format!("%CEL({})%", expression(permissions, &tcp.targets.first()?.cluster));
     Some(caller::set_after_handshake("envoy.tcp_proxy.cluster", &format))
 }
 
-/// Builds the logger that counts the denied connections in the RBAC filter's own counter, which never sees them.
+/// Builds the logger that adds connections denied at the handshake to the `rbac.denied` counter.
+/// The RBAC filter never sees these connections.
 pub(super) fn denials(tcp: &TcpProxy) -> Option<AccessLog> {
     let flags = ResponseFlagFilter {
         flags: vec!["NC".into(), "NR".into()],

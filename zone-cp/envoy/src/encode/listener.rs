@@ -67,11 +67,13 @@ use crate::plan::{
     route::HeaderEdits,
 };
 
-/// Addresses that Envoy calls internal: Kuma's default without the IPv6 ranges, which an Envoy refuses on a machine without IPv6.
-/// Source: Kuma, `KnownInternalCIDRs` in `pkg/config/app/kuma-cp/config.go`.
+/// The address ranges that Envoy treats as internal. They are Kuma's defaults without the IPv6
+/// ranges, which Envoy rejects on a machine without IPv6. Source: Kuma, `KnownInternalCIDRs` in
+/// `pkg/config/app/kuma-cp/config.go`.
 const INTERNAL: [(&str, u32); 4] = [("10.0.0.0", 8), ("192.168.0.0", 16), ("172.16.0.0", 12), ("127.0.0.1", 32)];
 
-/// Upgrades that a client offers with a plain request. A server may ignore such an offer (RFC 9110, 7.8), but Envoy answers 403. Envoy removes
+/// Protocol upgrades that Envoy should ignore. A client offers them with an ordinary request, and a
+/// server may ignore the offer (RFC 9110, 7.8), but by default Envoy answers 403. Envoy removes
 /// `h2c` by itself.
 const OFFERED_UPGRADES: [&str; 2] = ["TLS/", "HTTP/"];
 
@@ -141,7 +143,7 @@ fn chain(chain: &FilterChain) -> ChainMessage {
     }
 }
 
-/// Builds the match that selects a chain's connections. `None` means all connections.
+/// Builds the match that selects a chain's connections. Returns `None` if the chain takes all connections.
 fn matching(chain: &FilterChain) -> Option<FilterChainMatch> {
     let by_tls = chain.of_mesh || !chain.server_names.is_empty();
     (by_tls || !chain.addresses.is_empty() || chain.port.is_some()).then(|| FilterChainMatch {
@@ -254,7 +256,7 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
             allow_connect: true,
             ..Http2ProtocolOptions::default()
         }),
-        // nginx speaks HTTP/1.0 to its upstreams unless told otherwise.
+        // Accept HTTP/1.0, because nginx uses it for its upstreams by default.
         http_protocol_options: Some(Http1ProtocolOptions {
             accept_http_10: true,
             default_host_for_http_10: HOST_OF_HTTP_1_0.into(),
@@ -275,7 +277,8 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
             uri: true,
             ..SetCurrentClientCertDetails::default()
         }),
-        // Idle connections are closed by the side that opened them: two timers would race, and the loser resets a request.
+        // Disable the idle timeout here, so that only the client closes idle connections. With
+        // timers on both sides, a close could race with a new request and reset it.
         common_http_protocol_options: Some(HttpProtocolOptions {
             idle_timeout: Some(duration(Duration::ZERO)),
             ..HttpProtocolOptions::default()

@@ -47,8 +47,8 @@ pub(super) use route::{header_options, matcher as route_matcher};
 /// that reconnects after an upgrade of the control plane would keep the old encoding.
 const ENCODING: u32 = 1;
 
-/// Bytes of encoded resources kept in each of the two generations, names and versions included. A zone with 5,000 distinct
-/// resources of 3 KiB fits.
+/// Maximum size of each of the cache's two generations, in bytes, including names and versions. It
+/// fits a zone with 5,000 distinct resources of 3 KiB.
 const GENERATION_BYTES: usize = 16 * 1024 * 1024;
 
 /// Approximate memory of a cache entry without its content (key, version and map slot), in bytes.
@@ -63,13 +63,15 @@ type Key = (XdsType, [u8; 32]);
 /// Encoded resources by type and name.
 pub(super) type ByType = BTreeMap<XdsType, BTreeMap<Name, XdsResource>>;
 
-/// Encodes resources, and keeps their bytes for other proxies. It is bounded: what was not used for a while is encoded again.
+/// Encodes resources, and caches the bytes for other proxies. The cache is bounded, so an entry
+/// that was not used for a while is dropped.
 #[derive(Default)]
 pub(super) struct EncodingCache {
     cache: Mutex<Cache>,
 }
 
-/// A cache with two generations. A full young generation becomes the old one. A hit in the old one moves the entry to the young one.
+/// A cache with two generations. When the young generation is full, it replaces the old generation.
+/// A hit in the old generation moves the entry back to the young generation.
 #[derive(Default)]
 struct Cache {
     young: HashMap<Key, XdsResource>,
@@ -86,7 +88,8 @@ impl fmt::Debug for EncodingCache {
 }
 
 impl EncodingCache {
-    /// Encodes fallback listeners without access logs. The control plane cannot know which files an Envoy can open.
+    /// Encodes a fallback without access logs for each listener that logs. It is needed because the
+    /// control plane cannot know which files an Envoy can open.
     pub(super) fn without_logs(&self, plan: &Plan) -> Fallbacks {
         let logging = plan
             .listeners
@@ -207,7 +210,7 @@ impl Cache {
     }
 }
 
-/// Encodes the endpoints of a plan. They keep their own encoding, so they are not in the cache.
+/// Encodes the endpoints of a plan. Each endpoint set caches its own encoding, so the shared cache is not used.
 pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)> {
     plan.endpoints.iter().map(|(name, endpoints)| {
         let resource = endpoints.encoded(|endpoints| {
@@ -218,7 +221,7 @@ pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)
     })
 }
 
-/// The resource of an earlier snapshot, if it has this content.
+/// Returns the resource from the earlier snapshot if its version matches `hash`.
 fn unchanged(before: Option<&ProxySnapshot>, kind: XdsType, name: &str, hash: &[u8; 32]) -> Option<XdsResource> {
     let known = before?.of(kind).get(name)?;
     (u64::from_str_radix(&known.version, 16) == Ok(short(hash))).then(|| known.clone())
@@ -228,7 +231,8 @@ fn fresh(kind: XdsType, name: &str, hash: &[u8; 32], message: impl Message) -> X
     XdsResource::new(kind, name, version(hash), message.encode_to_vec())
 }
 
-/// Builds a resource that was changed after it was encoded. `because` is everything that its content depends on.
+/// Builds a resource from bytes that were modified after encoding. Its version is the hash of
+/// `because`, which must cover everything that the content depends on.
 pub(super) fn changed(kind: XdsType, name: &str, because: &impl Serialize, bytes: Vec<u8>) -> XdsResource {
     XdsResource::new(kind, name, version(&digest(kind, name, because)), bytes)
 }

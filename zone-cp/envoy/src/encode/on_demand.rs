@@ -53,7 +53,7 @@ pub(crate) struct Limit {
     pub(crate) burst: u32,
     pub(crate) more: u32,
     pub(crate) interval: Duration,
-    /// The limit applies only while this runtime value is true.
+    /// If set, the limit applies only while the runtime flag with this key is true.
     pub(crate) only_while: Option<&'static str>,
 }
 

@@ -69,7 +69,9 @@ pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
     loggers(listener, logger(CALLS, "tcp", vec![call, answer]), only_silent)
 }
 
-/// Adds the logger of failures by instance, whose `filter` drops the other calls. Addresses outside of the mesh are never collected.
+/// Returns the `calls` logger, plus a logger that counts failures by instance. `filter` drops
+/// successful calls from the second logger. Passthrough listeners do not get it, so addresses
+/// outside of the mesh are never collected.
 fn loggers(listener: &str, calls: AccessLog, filter: Tag) -> Vec<AccessLog> {
     let failures = || logger(FAILURES, "calls", vec![filter, tag("at", &format!("{CLUSTER} {HOST}"))]);
     [calls].into_iter().chain((listener != PASSTHROUGH).then(failures)).collect()
@@ -110,7 +112,7 @@ fn tag(name: &str, format: &str) -> Tag {
     }
 }
 
-/// Adds rules to a tag. The first one that matches its value decides.
+/// Adds rules to a tag. The first rule that matches the tag's value applies.
 fn with_rules(tag: Tag, rules: impl IntoIterator<Item = (MatchPattern, Action)>, otherwise: Action) -> Tag {
     let rule = |(pattern, action)| FieldMatcher {
         predicate: Some(single("value", pack_any(StatTagValueInput {}), pattern)),

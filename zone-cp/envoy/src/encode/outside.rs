@@ -67,10 +67,10 @@ fn server(plan: &Server, is_checked: bool) -> LbEndpoint {
     }
 }
 
-/// Builds the validation of the server's certificate. `None` means that nothing is checked.
+/// Builds the validation of the server's certificate. Returns `None` if the certificate is not checked.
 fn validation(plan: &ServerTls) -> Option<ValidationContextType> {
     let authorities = plan.authorities.as_ref()?;
-    // A user may write a name where an address is meant, or the other way round.
+    // Match each value both as a DNS name and as an IP address, because users may write either.
     let types = [SanType::Dns, SanType::IpAddress];
     let accepted = plan.accepted.iter().flat_map(|name| {
         types.map(|san_type| SubjectAltNameMatcher {

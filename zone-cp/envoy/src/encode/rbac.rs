@@ -37,7 +37,7 @@ use crate::plan::permission::{Permission, Permissions};
 
 /// Name of the action for a caller that matches no list.
 const DEFAULT: &str = "default";
-/// Name of the action for a path that servers read in different ways.
+/// Name of the action that denies an ambiguous path, which servers interpret in different ways.
 const UNCLEAR: &str = "unclear_path";
 
 /// Builds the RBAC filter of an HTTP inbound, which denies everybody. The routes carry the permissions, so a change of them does not replace the
@@ -81,7 +81,7 @@ fn shadow(permissions: &Permissions) -> Option<Matcher> {
     (!permissions.shadow_deny.is_empty()).then(|| decisions(permissions, &permissions.shadow_deny, Verdict::Deny))
 }
 
-/// Builds the matcher that tries unclear paths, the denials, `shadow_deny`, and then the lists that allow.
+/// Builds the matcher that checks, in this order: ambiguous paths, the deny lists, `shadow_deny`, and the allow lists.
 fn decisions(permissions: &Permissions, shadow_deny: &[Permission], otherwise: Verdict) -> Matcher {
     let unclear = permissions.look_at_paths().then(|| FieldMatcher {
         predicate: Some(header(":path", UNCLEAR_PATH.to_owned())),

@@ -1,5 +1,6 @@
-//! Regular expressions for the methods and paths that permissions name. They match the whole header `:path`, with its query, after Envoy has
-//! normalized it. `\C` matches any byte, also one that is not UTF-8. Source: RE2, "Syntax".
+//! Regular expressions for the methods and paths that permissions name. They match the whole header
+//! `:path`, with its query, after Envoy has normalized it. `\C` matches any byte, even if it is not
+//! valid UTF-8. Source: RE2, "Syntax".
 
 use ursa_model::kind::{
     mesh_http_route::Method,
@@ -13,10 +14,11 @@ pub(crate) const UNCLEAR_PATH: &str = r"[^?]*/(?:\.\.?;|;[^/?]*/)\C*";
 /// Which spellings of a request an entry matches.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Spelling {
-    /// Matches a method or path only as it is written. An entry that allows uses this.
+    /// Matches a method or path only as it is written. Allow entries use this.
     Strict,
-    /// Also matches the spellings that common servers take for the same request: other case of ASCII letters, a slash at the end, parameters after a
-    /// semicolon, and HEAD for GET. An entry that denies uses this.
+    /// Also matches the variants that common servers treat as the same request: different ASCII
+    /// case, a trailing slash, parameters after a semicolon, and HEAD for GET. Deny entries use
+    /// this.
     Lenient,
 }
 

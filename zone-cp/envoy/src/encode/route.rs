@@ -55,7 +55,8 @@ use crate::plan::{
 pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
     RouteConfiguration {
         name: name.into(),
-        // A cluster may arrive a moment later; refusing the routes for that would hold up every other change in them.
+        // Do not validate cluster names. A cluster may arrive slightly later, and rejecting the
+        // routes for that would block all their other changes.
         validate_clusters: Some(boolean(false)),
         request_headers_to_remove: config.strip_request_headers.clone(),
         response_headers_to_remove: vec![UNDELIVERED_HEADER.into()],
@@ -92,7 +93,8 @@ fn host(plan: &gateway::VirtualHost) -> VirtualHost {
     }
 }
 
-/// Encodes a route. If its retries depend on the method, it becomes two: for idempotent methods, then for all others.
+/// Encodes a route. If its retries depend on the method, it becomes two routes: one for idempotent
+/// methods, and one for all other methods.
 fn routes(plan: &Route) -> Vec<RouteMessage> {
     let mut idempotent = route(plan);
     let policy = match &plan.action {
@@ -260,7 +262,8 @@ fn action(plan: &Forward) -> RouteAction {
             .map(|m| RequestMirrorPolicy {
                 cluster: m.cluster.clone(),
                 runtime_fraction: Some(fraction(m.share)),
-                // Keep the requested host. A server would not recognise it with the suffix `-shadow`.
+                // Keep the original `Host` header on mirrored requests. By default Envoy appends
+                // `-shadow`, which the server would not recognise.
                 disable_shadow_host_suffix_append: true,
                 ..RequestMirrorPolicy::default()
             })

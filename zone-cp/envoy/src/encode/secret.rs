@@ -34,7 +34,8 @@ pub(super) fn encode(name: &str, secret: &Secret) -> Message {
             private_key: Some(file(key)),
             ..TlsCertificate::default()
         }),
-        // The SPIFFE validator picks the bundle by the peer's trust domain, so that no domain's authority can vouch for another's.
+        // The SPIFFE validator picks the bundle by the peer's trust domain, so the CA of one domain
+        // cannot sign identities of another.
         Secret::Trust { domains } => Type::ValidationContext(CertificateValidationContext {
             custom_validator_config: Some(TypedExtensionConfig {
                 name: "envoy.tls.cert_validator.spiffe".into(),

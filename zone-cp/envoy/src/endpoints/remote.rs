@@ -24,17 +24,19 @@ use crate::plan::{endpoint::Endpoint, protocol::HttpProtocol};
 
 /// The key in an endpoint's metadata that gives its position on a hash ring.
 pub(super) const HASH_KEY: &str = "hash_key";
-/// Longest SNI: a DNS name.
+/// Maximum length of an SNI, which is that of a DNS name.
 const MAX_SNI: usize = 253;
-/// Weight of one instance where zones differ in their number of ingresses. It is divisible by every number up to eight.
+/// Total weight of one instance, which is divided among the ingresses of its zone. It is divisible
+/// by every number up to eight.
 const INSTANCE_WEIGHT: u32 = 840;
 
-/// Returns the SNI that the lanes of a port end with at its zone's ingress, or `None` if the port has no lanes.
+/// Returns the common SNI suffix of a port's lanes at its zone's ingress, or `None` if the port has no lanes.
 pub(crate) fn lane_suffix(to: &Backend<'_>) -> Option<String> {
     with_lanes(to, to.sni()?)
 }
 
-/// Returns `sni` if the port has lanes under it. A TCP port needs none, because the ingress balances its connections.
+/// Returns `sni` if the port can have lanes with this suffix. A TCP port needs no lanes, because
+/// the ingress balances its connections.
 fn with_lanes(to: &Backend<'_>, sni: String) -> Option<String> {
     let is_http = HttpProtocol::parse(&to.port.app_protocol).is_some() && to.destination.outside().is_none();
     (is_http && sni.len() + instances::ID_LENGTH < MAX_SNI).then_some(sni)
@@ -43,9 +45,10 @@ fn with_lanes(to: &Backend<'_>, sni: String) -> Option<String> {
 /// The endpoints of one destination in other zones.
 #[derive(Default)]
 pub(super) struct RemoteEndpoints {
-    /// Each endpoint with its priority and zone. Its weight is a share of [`INSTANCE_WEIGHT`] for each instance that it stands for.
+    /// Each endpoint with its priority and zone. For each instance behind it, an endpoint gets its
+    /// ingress' share of [`INSTANCE_WEIGHT`].
     all: Vec<(u32, String, Endpoint)>,
-    /// Some service lists its instances.
+    /// Whether any of the services lists its instances.
     has_instances: bool,
 }
 
@@ -60,7 +63,8 @@ impl RemoteEndpoints {
         let suffix = to.sent_sni().and_then(|sni| with_lanes(to, sni));
         let count = u32::try_from(ids.len()).unwrap_or(1).max(1);
         for (priority, ingress) in ingresses(mesh, zone, &service.resource, warnings) {
-            // A zone without a ready instance is the last resort: its state may be out of date, or a call may start an instance.
+            // Keep a zone without a ready instance as the last resort. Its state may be out of
+            // date, or a call may scale it up from zero.
             let is_empty = service.spec.state == ServiceState::Unavailable;
             let priority = if is_empty { SILENT_PRIORITY } else { priority };
             let Some(suffix) = suffix.as_ref().filter(|_| !ids.is_empty()) else {
@@ -71,7 +75,8 @@ impl RemoteEndpoints {
             for id in &ids {
                 let mut lane = ingress.clone();
                 lane.lane = Some(format!("{id}.{suffix}"));
-                // The same through every ingress, so that a hashed request reaches the same instance.
+                // Use the same hash key through every ingress, so that a hashed request always
+                // reaches the same instance.
                 lane.tags.insert(HASH_KEY.to_owned(), format!("{id}.{zone}"));
                 self.all.push((priority, zone.to_owned(), lane));
             }
@@ -85,7 +90,8 @@ impl RemoteEndpoints {
             .extend(ingresses.map(|(priority, ingress)| (priority, zone.to_owned(), ingress)));
     }
 
-    /// Adds the endpoints to `groups`, which has those of this zone. Every instance gets the same share, whatever the number of ingresses before it.
+    /// Adds the remote endpoints to `groups`, which already has the local ones. Every instance gets
+    /// the same share of the traffic, however many ingresses its zone has.
     pub(super) fn merge_into(self, groups: &mut Groups) {
         let hosts = groups.values_mut().flat_map(BTreeMap::values_mut);
         hosts.for_each(|local| local.weight = INSTANCE_WEIGHT);
@@ -93,7 +99,7 @@ impl RemoteEndpoints {
             let key = (endpoint.socket.clone(), endpoint.lane.clone());
             groups.entry((priority, zone)).or_default().insert(key, endpoint);
         }
-        // Envoy's balancers are simpler and exact when all weights are 1.
+        // Reduce the weights as far as possible. Envoy's load balancers are simpler and exact when all weights are 1.
         let weights: BTreeSet<u32> = groups.values().flat_map(BTreeMap::values).map(|host| host.weight).collect();
         let divisor = weights.into_iter().fold(0, greatest_common_divisor).max(1);
         for host in groups.values_mut().flat_map(BTreeMap::values_mut) {

@@ -1,4 +1,5 @@
-//! Builds the clusters of a gateway: for services of the mesh, as a sidecar has them, and for the MeshGateway's own backends, which it calls directly.
+//! Builds the clusters of a gateway. Mesh services get the same clusters as in a sidecar. The
+//! MeshGateway's own backends are called directly.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,7 +54,7 @@ impl<'a> Backends<'a> {
         }
     }
 
-    /// Puts the cluster of a backend into the plan, and returns its name. `None`: there is no such backend.
+    /// Adds the cluster of a backend to the plan, and returns its name. Returns `None` if the backend does not exist.
     pub(super) fn cluster(&mut self, builder: &mut Builder<'_>, backend: &BackendRef, route: &Kri) -> Option<Kri> {
         let label = |name: &str| backend.labels.as_ref()?.get(name).map(String::as_str);
         if label(UNRESOLVED).is_some() {
@@ -74,7 +75,8 @@ impl<'a> Backends<'a> {
         let found = resolve_backend(backend, &route.namespace, builder.destinations)?;
         outbound::build_cluster(builder, &found);
         let kri = found.kri();
-        // The sidecar of such a port only forwards bytes, so the application gets the protocol that the gateway speaks.
+        // Use HTTP/1 for a TCP port. Its sidecar only forwards bytes, so the application gets
+        // exactly the protocol that the gateway sends.
         if !found.port.is_http_like()
             && let Some(http) = builder
                 .plan
@@ -107,7 +109,7 @@ impl<'a> Backends<'a> {
         name
     }
 
-    /// Returns the destination behind a cluster, by which its policies are found.
+    /// Returns the destination of a cluster, which is needed to look up its policies.
     pub(super) fn destination<'s>(&'s self, destinations: &'s Destinations, cluster: &Kri) -> Option<Backend<'s>> {
         match self.built.get(cluster) {
             Some(destination) => only_port(destination),

@@ -31,7 +31,7 @@ const CORS: &str = "envoy.filters.http.cors";
 const CHAIN: &str = "envoy.filters.http.filter_chain";
 /// Name of a second wrapping filter. It comes after authentication, and runs a route's external authorization.
 pub(super) const AUTHORIZATION: &str = "ursa.route_authorization";
-/// The filter that takes the usual port out of a redirect, and the name of its script.
+/// Name of the filter that removes the default port from a redirect, and of its Lua script.
 pub(super) const USUAL_PORT: &str = "ursa.redirect_port";
 /// A Lua script that removes the default port from `location`. Envoy can set a port or keep that of the request, but cannot omit it.
 const REMOVE_USUAL_PORT: &str = r#"function envoy_on_request(request) end
@@ -45,7 +45,8 @@ end
 /// Default lifetime of a CORS preflight answer, in seconds. Source: the Gateway API.
 const MAX_AGE: u32 = 5;
 
-/// Returns the listener's filters, which are off until a route configures them. CORS comes first, so that browsers can read another filter's refusal.
+/// Returns the listener's filters, which are disabled until a route configures them. CORS comes
+/// first, so that error responses of later filters get CORS headers and browsers can read them.
 pub(super) fn of_listener() -> [Extension; 2] {
     [
         Extension::new(CORS, (), |()| pack_any(CorsFilter {})),
@@ -112,7 +113,7 @@ fn body_limit(bytes: &u64) -> Any {
 }
 
 fn cors_policy(conf: &Cors) -> Any {
-    // For a `*` alone, Envoy repeats the method or headers that the browser asks for.
+    // If the list is exactly `*`, Envoy echoes the method or headers that the browser asks for.
     let list = |items: &[String]| {
         if items.iter().any(|item| item == ALL) {
             ALL.to_owned()

@@ -33,8 +33,9 @@ const UPGRADES: [&str; 5] = ["websocket", "spdy/3.1", "tcp", "tailscale-control-
 /// Seconds for which a browser remembers that the host speaks HTTP/3.
 const HTTP3_KNOWN_FOR: u32 = 86_400;
 
-/// Builds one chain for `listeners`: either one HTTPS listener, or all HTTP listeners of a port. The first one's access logs and connection limits
-/// apply. The routes go into the plan under `name`.
+/// Builds one filter chain for `listeners`: either one HTTPS listener, or all HTTP listeners of a
+/// port. The access logs and connection limits of the first listener apply. The routes are added to
+/// the plan under `name`.
 pub(super) fn chain(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
@@ -72,7 +73,8 @@ pub(super) fn chain(
         for (domain, mut routes) in routes::by_host(builder, backends, port, listener) {
             // A 404 route makes rate limits and authentication apply to unmatched requests too.
             routes.push(respond(404));
-            // Another route must not take a request that the backend reads as one for the protected route.
+            // Reject ambiguous paths. Otherwise a request could match an unprotected route, while
+            // the backend reads it as a protected path.
             if uses(&routes, filters::AUTHORIZATION) {
                 clear_paths_only = true;
                 let matcher = RouteMatch::all(PathMatch::Regex(UNCLEAR_PATH.into()));
@@ -87,7 +89,8 @@ pub(super) fn chain(
         guards.extend(own);
         first.get_or_insert(inbound.chain);
     }
-    // Browsers reuse a connection for every host in its certificate. Status 421 makes them open another one (RFC 9110, 15.5.20).
+    // Answer 421 for the hosts of other listeners. Browsers reuse a connection for every host in
+    // its certificate, and 421 makes them open a new one (RFC 9110, 15.5.20).
     let others = port
         .listeners
         .iter()
@@ -111,7 +114,8 @@ pub(super) fn chain(
     let mut chain = first?;
     if let Handler::Http(http) = &mut chain.handler {
         http.forward_client_cert = false;
-        // A gateway retries, so an earlier attempt may have been delivered.
+        // Never mark a response as undelivered. A gateway retries, so an earlier attempt may have
+        // reached the application.
         http.marks_undelivered = false;
         http.clear_paths_only = clear_paths_only;
         http.filters.splice(0..0, filters::of_listener());
@@ -139,7 +143,8 @@ fn uses(routes: &[Route], filter: &str) -> bool {
     routes.iter().flat_map(|route| &route.filters).any(|used| used.name == filter)
 }
 
-/// Whether a route matches or rewrites paths. Then `..%2F` could lead a backend out of the paths that the route means.
+/// Whether a route matches or rewrites paths. For such a route, `..%2F` could make a backend serve
+/// a path that the route does not cover.
 fn depends_on_path(route: &Route) -> bool {
     route.matcher.looks_at_path() || matches!(&route.action, Action::Forward(forward) if forward.path_rewrite.is_some())
 }

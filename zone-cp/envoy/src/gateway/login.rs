@@ -1,6 +1,8 @@
-//! JWT authentication at a gateway's listener, and OpenID Connect login for browsers. Envoy's `oauth2` filter keeps the tokens in encrypted cookies
-//! and does not verify the ID token; the MeshJWT filter after it does. So a login that cannot be set up admits nobody.
-//! Source: Envoy, `extensions/filters/http/oauth2/v3`.
+//! JWT authentication at a gateway's listener, and OpenID Connect login for browsers.
+//!
+//! Envoy's `oauth2` filter keeps the tokens in encrypted cookies, but does not verify the ID token.
+//! The MeshJWT filter after it does that. So if the login cannot be set up, requests are still
+//! refused. Source: Envoy, `extensions/filters/http/oauth2/v3`.
 
 use std::time::Duration;
 
@@ -84,7 +86,7 @@ function envoy_on_response(response)
 end
 "#;
 
-/// Adds the guards that MeshJWT policies ask for at a listener.
+/// Adds the authentication filters that MeshJWT policies require at a listener.
 pub(super) fn require(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &Listener, inbound: &mut Inbound) {
     let Some(mut conf) = jwt::conf(builder.matched, &listener.name) else {
         return;
@@ -165,7 +167,7 @@ fn hide_cookies((): &()) -> Any {
     })
 }
 
-/// The gateway as the client of a provider.
+/// The gateway's settings as the OpenID Connect client of a provider.
 #[derive(Debug, Serialize)]
 struct Client {
     id: String,
@@ -177,7 +179,7 @@ struct Client {
     /// The listener's host name.
     host: String,
     open_paths: Vec<String>,
-    /// Names of secrets.
+    /// Name of the SDS secret with the client secret. `cookie_key` names the SDS secret with the cookie key.
     secret: String,
     cookie_key: String,
 }
@@ -222,7 +224,8 @@ impl Client {
             secret: format!("system_login_secret_{}", listener.name),
             cookie_key: format!("system_login_cookies_{}", listener.name),
         };
-        // All replicas and zones derive the same key, so nothing is stored. Hosts with one key would accept each other's sessions.
+        // Derive the cookie key, so that all replicas and zones agree on it and nothing is stored.
+        // Include the host, because hosts with the same key would accept each other's sessions.
         let cookie_key = password.derive(&format!("cookies of {}", client.host));
         builder.plan.secrets.insert(client.secret.clone(), Secret::Text(password.clone()));
         builder.plan.secrets.insert(client.cookie_key.clone(), Secret::Text(cookie_key));
@@ -259,7 +262,8 @@ impl Client {
             csrf_token_expires_in: Some(duration(LOGIN_TIME)),
             code_verifier_token_expires_in: Some(duration(LOGIN_TIME)),
             default_expires_in: Some(duration(TOKEN_LIFE)),
-            // Programs send their own token, and a script in a page cannot follow a redirect to the provider.
+            // Do not redirect these requests to the login. Programs send their own bearer token,
+            // and a script in a page cannot follow a redirect to the provider.
             pass_through_matcher: vec![header("authorization", "(?i)bearer .*")],
             deny_redirect_matcher: vec![header("sec-fetch-mode", NO_NAVIGATION)],
             allow_failed_matcher: self.open_paths.iter().map(|pattern| header(":path", pattern)).collect(),

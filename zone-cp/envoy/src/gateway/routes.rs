@@ -28,7 +28,7 @@ use crate::{
     routes,
 };
 
-/// A rule of a route, with the host names of its item.
+/// A route rule, with the host names of the `to` item that contains it.
 #[derive(Clone, Deserialize)]
 pub(super) struct HostRule<R> {
     #[serde(default)]
@@ -43,7 +43,8 @@ struct Rules<R> {
 }
 
 impl<R> HostRule<R> {
-    /// Returns the rule's host names, each with the hosts that it shares with a listener. Hosts of a more specific listener are left out.
+    /// Returns each host name of the rule, paired with its intersection with the listener's host
+    /// name. Hosts that belong to a more specific listener are left out.
     pub(super) fn hosts<'a>(&'a self, port: &Port<'_>, listener: &'a Listener) -> Vec<(&'a str, &'a str)> {
         let any = self.hostnames.is_empty().then_some(hostname::ANY);
         let own = self.hostnames.iter().map(String::as_str).chain(any);
@@ -52,7 +53,7 @@ impl<R> HostRule<R> {
     }
 }
 
-/// The rules of one kind of route for a listener, the most important first.
+/// Returns a listener's rules for one route kind, highest precedence first.
 pub(super) fn rules<'a, R>(matched: &'a Matched, kind: Kind, port: &Port<'_>, listener: &Listener) -> Vec<(HostRule<R>, &'a RuleOrigin)>
 where
     R: Clone + DeserializeOwned + Send + Sync + 'static,
@@ -65,8 +66,10 @@ where
     rules.into_iter().zip(&merged.of_rules).collect()
 }
 
-/// Returns the routes of each host name, in the order in which they are tried: by the more specific host name, then by their matches, then by their
-/// policies. The listener's own host name is always included, so that its requests never take the routes of another listener.
+/// Returns the routes of each host name in the order in which Envoy tries them: most specific host
+/// name first, then by match precedence, then by policy precedence.
+///
+/// The listener's own host name is always included, so that its requests never take the routes of another listener.
 pub(super) fn by_host(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
@@ -123,7 +126,7 @@ fn of_rule(
     let checks: Vec<Extension> = conf.external_auth().map(check).flat_map(Check::filters).collect();
     let authorization = (!checks.is_empty()).then(|| filters::authorize(checks));
     let of_match = |mut route: http_route::Route| {
-        // A gateway has no destination of its own for a rule without backends.
+        // Answer 500 for a rule without backends, because a gateway has no default destination.
         if conf.backend_refs.as_ref().is_none_or(Vec::is_empty) {
             route.error_status = 500;
         }
@@ -146,7 +149,8 @@ fn of_rule(
     matches.into_iter().map(of_match).collect()
 }
 
-/// Returns the port that Envoy must write into `location`. With `None`, Envoy writes no port after a new host name, and otherwise keeps the request's port.
+/// Returns the port that Envoy must write into `location`. If it is `None`, Envoy writes no port
+/// when the redirect sets a host name, and otherwise keeps the request's port.
 fn redirect_port(redirect: &Redirect, listener: &Listener) -> Option<u32> {
     let is_https = redirect
         .scheme

@@ -1,4 +1,4 @@
-//! The filter chains of a gateway's listener of protocol TLS: one for each server name that a MeshTCPRoute has.
+//! Builds the filter chains of a gateway's TLS listener, one for each server name in its MeshTCPRoutes.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,8 @@ pub(super) fn chains(
                 .map(|(own, host)| (own, host, &rule.rule, *origin)),
         );
     }
-    // The rule with the more specific host name counts, and then the more important one.
+    // For each host, the rule with the more specific host name wins. On a tie, the rule with the
+    // higher precedence wins.
     named.sort_by_key(|(own, ..)| hostname::precedence(own));
     let mut splits = BTreeMap::new();
     for (_, host, rule, origin) in named {
@@ -49,7 +50,8 @@ pub(super) fn chains(
             .entry(host)
             .or_insert_with(|| Split::of(wanted, |backend| backends.cluster(builder, backend, &origin.policy)));
     }
-    // Without this, a less specific listener of the port would get the connections that no route takes.
+    // Add an empty chain for the listener's own host name. Otherwise a less specific listener on
+    // the port would get the connections that match no route.
     if port
         .listeners
         .iter()

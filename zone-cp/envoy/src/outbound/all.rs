@@ -1,6 +1,7 @@
-//! Caches the outbounds to all destinations of a mesh. Proxies that may call every service share them if they have the same policies and identity.
-//! They are built, encoded and compared with the previous version once. Invariant: the cached outbounds equal those that would be built for the
-//! proxy alone.
+//! Caches the outbounds to all destinations of a mesh. Proxies that may call every service share
+//! them if they have the same policies and identity. Each shared set is built, encoded and compared
+//! with its previous version only once. Invariant: the cached outbounds equal those that would be
+//! built for the proxy alone.
 
 use std::{
     collections::BTreeMap,
@@ -37,9 +38,9 @@ pub(crate) struct SharedOutbounds(Mutex<Vec<Arc<Outbounds>>>);
 #[derive(Debug)]
 pub(crate) struct Outbounds {
     basis: Basis,
-    /// A token for the state of the mesh from which the endpoints were built.
+    /// The mesh's change marker at the time when the endpoints were built.
     as_of: Arc<()>,
-    /// Listeners, clusters and routes. They stay when only endpoints change.
+    /// The listeners, clusters and routes. They are reused when only endpoints change.
     fixed: Arc<Part>,
     endpoints: Arc<EndpointsPart>,
     /// The topics that the outbounds depend on.
@@ -52,7 +53,7 @@ struct Basis {
     caller: Caller,
     tracer: Option<Tracer>,
     counts_outcomes: bool,
-    /// A token for the state of the mesh, except for this zone's endpoints.
+    /// The mesh's change marker for everything except this zone's endpoints.
     surroundings: Arc<()>,
 }
 
@@ -61,7 +62,7 @@ struct Basis {
 pub(super) struct Caller {
     rules: BTreeMap<Kind, Arc<ResourceRules>>,
     security: Security,
-    /// The proxy's labels by which it prefers endpoints.
+    /// The proxy's labels that load balancing compares with the labels of endpoints.
     compared: Labels,
 }
 
@@ -75,7 +76,7 @@ struct EndpointsPart {
 /// Rebuilds the endpoints of a set.
 struct CommonEndpoints {
     for_all: Arc<ForAll>,
-    /// Identifies the set. It is weak, so that it does not keep alive a set that [`SharedOutbounds`] has dropped.
+    /// Identifies the set. The reference is weak, so that a set is freed when [`SharedOutbounds`] drops it.
     fixed: Weak<Part>,
     warnings: Vec<String>,
 }
@@ -86,7 +87,7 @@ struct Part {
     plan: Plan,
     encoded: OnceLock<BTreeMap<XdsType, Arc<Common>>>,
     fallbacks: OnceLock<Fallbacks>,
-    /// Clusters with endpoints.
+    /// The clusters that get their endpoints over EDS.
     eds_clusters: Vec<Arc<EdsCluster>>,
     reads: Reads,
 }
@@ -184,7 +185,7 @@ impl SharedOutbounds {
         Some(known)
     }
 
-    /// Caches a set, and replaces the one with the same basis.
+    /// Caches a set, and removes any cached set with the same inputs.
     fn keep(&self, made: Outbounds) -> Arc<Outbounds> {
         let (made, mut kept) = (Arc::new(made), self.0.lock());
         // Sets that were built from an earlier state of the mesh are no longer useful.

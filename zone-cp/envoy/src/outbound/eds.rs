@@ -16,7 +16,7 @@ use crate::{
     snapshot::{EndpointSource, Resources},
 };
 
-/// A cluster, and what its endpoints are made from. Proxies with the same policies share it.
+/// An EDS cluster and the inputs of its endpoints. Proxies with the same policies share it.
 #[derive(Debug)]
 pub(crate) struct EdsCluster {
     pub(super) name: String,
@@ -32,7 +32,7 @@ pub(crate) struct EdsCluster {
 /// The most recently built endpoints of a cluster.
 #[derive(Clone, Debug)]
 struct Last {
-    /// The state of the mesh at that time.
+    /// The mesh's change marker at the time when the endpoints were built.
     as_of: Arc<()>,
     made: Arc<CachedEndpoints>,
     /// The endpoints with this cluster's locality order applied.
@@ -108,7 +108,7 @@ fn endpoints_of(clusters: &[Arc<EdsCluster>], mesh: &MeshWorld, known: &SharedEn
     plan
 }
 
-/// Adds the endpoints of clusters to a plan. Returns the warnings about them, which the plan has too.
+/// Adds the endpoints of these clusters, and any warnings about them, to a plan. Also returns those warnings.
 pub(crate) fn add_endpoints(
     mesh: &MeshWorld,
     known: &SharedEndpoints,

@@ -23,8 +23,9 @@ const PINGS: Pings = Pings {
     timeout: Duration::from_secs(5),
     after_idle: Some(Duration::from_secs(1)),
 };
-/// How long a connection takes new requests while an ingress behind its address drains. A load balancer may send new connections to that ingress for
-/// some seconds, and the ingress waits for 30 s.
+/// Maximum connection age while an ingress behind the connection's address drains. A load balancer
+/// may still send new connections to that ingress for a few seconds, and the ingress waits only 30
+/// s.
 const RENEWAL: Duration = Duration::from_secs(5);
 
 /// The other zones through whose ingresses a destination is called.
@@ -34,7 +35,8 @@ fn zones<'a>(mesh: &'a MeshWorld, to: &'a Backend<'_>) -> impl Iterator<Item = &
     remote.filter_map(|service| service.resource.zone()).chain(pinned)
 }
 
-/// Sets pings and socket options for a destination that is, or may come to be, in other zones. Call it before the policies, which may change them.
+/// Sets pings and socket options for a destination that has or may get endpoints in other zones.
+/// Call it before the policies are applied, so that they can override these defaults.
 pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
     let distances = zones(mesh, to).map(|zone| mesh.distances.get(zone).copied().unwrap_or_default());
     let distance = distances.max();
@@ -48,9 +50,10 @@ pub(super) fn set_defaults(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Clu
     }
 }
 
-/// Moves HTTP calls away from an ingress that drains behind a load balancer. The ingress passes TLS through, so it cannot tell its callers to leave.
+/// Moves HTTP calls away from an ingress that drains behind a load balancer. The ingress passes TLS
+/// through, so it cannot tell its callers to leave.
 ///
-/// The changed cluster replaces the old one, whose connections Envoy closes after their last request.
+/// Changing the cluster makes Envoy replace it, and close the old connections after their last request.
 pub(super) fn leave_draining_ingresses(mesh: &MeshWorld, to: &Backend<'_>, cluster: &mut Cluster) {
     let mut draining = mesh.addresses.iter().filter(|address| address.resource.label(DRAINING).is_some());
     let is_concerned = draining.any(|address| zones(mesh, to).any(|zone| address.resource.zone() == Some(zone)));

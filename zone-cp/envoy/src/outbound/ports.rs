@@ -1,6 +1,9 @@
-//! An outbound to one port of a destination, without its socket. Proxies with the same policies and identity that call the same port get the same
-//! clusters and routes. These are worked out and encoded once, and stay until something changes that they were made from. Invariant: a cached
-//! outbound equals the one that would be built for the proxy alone (`zone-cp/tests/it/build_worlds.rs`).
+//! Caches the outbound to one port of a destination, without its socket. Proxies with the same
+//! policies and identity get the same clusters and routes for a port. These are built and encoded
+//! once, and kept until one of their inputs changes.
+//!
+//! Invariant: a cached outbound equals the one that would be built for the proxy alone
+//! (`zone-cp/tests/it/build_worlds.rs`).
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -33,11 +36,12 @@ pub(crate) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
 pub(crate) struct Ports {
     /// The stamp of [`Topic::Everything`]. The set is dropped when it changes.
     stamp: Stamp,
-    /// By destination and port number.
+    /// The cached outbounds, by destination and port number.
     known: Mutex<HashMap<(ResourceKey, u32), Arc<CalledPort>>>,
 }
 
-/// An outbound to one port, without its socket. It has lists instead of maps, whose nodes have room for eleven clusters each.
+/// An outbound to one port, without its socket. It uses `Vec` instead of `BTreeMap` to save memory,
+/// because each map node has room for eleven clusters.
 #[derive(Debug)]
 pub struct CalledPort {
     /// The name of the outbound's routes, and of its first listener.
@@ -48,7 +52,7 @@ pub struct CalledPort {
     routes: Option<RouteConfig>,
     pub(super) warnings: Vec<String>,
     pub(super) eds_clusters: Vec<Arc<EdsCluster>>,
-    /// Two ports of a destination can have the same number.
+    /// The whole port is compared, because two ports of a destination can have the same number.
     port: Port,
     /// The topics that it depends on, with their stamps.
     read: Vec<(Topic, Stamp)>,
@@ -56,7 +60,7 @@ pub struct CalledPort {
 }
 
 impl SharedPorts {
-    /// The set for the proxy that is being built.
+    /// Returns the cached port set for the proxy that is being built, or creates one.
     pub(super) fn of(&self, builder: &Builder<'_>) -> Arc<Ports> {
         let (caller, stamp) = (Caller::of(builder), builder.mesh.stamp(&Topic::Everything));
         let mut kept = self.0.lock();
@@ -72,7 +76,7 @@ impl SharedPorts {
                 Arc::new(Ports { stamp, known })
             }
         };
-        // Keep the newest caller. The next caller then shares its rules, and rules are compared by pointer first.
+        // Store the newest `Caller`. The next proxy probably shares its rules, so the fast pointer comparison succeeds.
         kept.push((caller, ports.clone()));
         ports
     }

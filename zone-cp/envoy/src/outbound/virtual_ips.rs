@@ -12,7 +12,7 @@ use crate::{
     plan::{Socket, listener::Source},
 };
 
-/// Returns the virtual IP and port at which a destination's port is called by name. `None` if it has no virtual IP.
+/// Returns the virtual IP and port of a destination's port, or `None` if the destination has no virtual IP.
 pub(super) fn virtual_socket(mesh: &MeshWorld, kri: &Kri, backend: &Backend<'_>) -> Option<Socket> {
     Some(Socket {
         ip: mesh.directory.address(kri)?.into(),
@@ -77,8 +77,8 @@ pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc
     Arc::new(mesh.directory.partial_records(destinations.into_iter()))
 }
 
-/// Returns the proxy's address if it is a destination too, as a Pod behind a headless Service is. Its inbounds are there, and Envoy takes no second
-/// listener.
+/// Returns the proxy's own address if that address is also a destination, as for a Pod behind a
+/// headless Service. No outbound may listen there, because the proxy's inbounds already do.
 pub(crate) fn own_address(builder: &mut Builder<'_>) -> Option<Ipv4Addr> {
     let own = builder.dataplane.spec.networking.address.parse().ok()?;
     builder.reads.add(&Topic::Address(own));

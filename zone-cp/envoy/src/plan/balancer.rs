@@ -16,7 +16,7 @@ pub enum Balancer {
     },
     RingHash {
         is_murmur: bool,
-        /// Minimum ring size; at most `largest`.
+        /// Minimum ring size. It must not exceed `largest`.
         smallest: Option<u32>,
         largest: Option<u32>,
     },

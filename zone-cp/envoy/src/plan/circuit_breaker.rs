@@ -5,12 +5,13 @@ use std::time::Duration;
 use serde::Serialize;
 use ursa_model::kind::mesh_circuit_breaker::{ConnectionLimits, FailurePercentage};
 
-/// The circuit breaker of a cluster. Every cluster has a DEFAULT threshold with track_remaining, even without a policy.
+/// The circuit breaker of a cluster. Every cluster has Envoy's `DEFAULT` threshold with
+/// `track_remaining`, even without a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct CircuitBreakerConf {
-    /// Fields of the DEFAULT threshold; absent ones stay Envoy's.
+    /// The limits of Envoy's `DEFAULT` threshold. An unset limit keeps Envoy's default.
     pub limits: ConnectionLimits,
-    /// `None`: no outlier detection.
+    /// The outlier detection settings. If absent, outlier detection is off.
     pub outliers: Option<Outliers>,
 }
 
@@ -20,7 +21,7 @@ pub struct CircuitBreakerConf {
 pub struct Outliers {
     pub interval: Option<Duration>,
     pub base_ejection_time: Option<Duration>,
-    /// No policy can set this field.
+    /// Maximum time for which a host is ejected. No policy can set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_ejection_time: Option<Duration>,
     /// Maximum share of hosts that may be ejected, from 0 to 100.
@@ -41,7 +42,7 @@ pub struct Outliers {
     /// No policy can set this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub at_once: bool,
-    /// common_lb_config.healthy_panic_threshold in millionths of a percent: divide by 1,000,000.
+    /// Envoy's `common_lb_config.healthy_panic_threshold`, in millionths of a percent.
     pub healthy_panic_millionths: Option<i64>,
 }
 
@@ -49,6 +50,6 @@ pub struct Outliers {
 pub struct SuccessRate {
     pub minimum_hosts: Option<u32>,
     pub request_volume: Option<u32>,
-    /// success_rate_stdev_factor: the factor times 1000.
+    /// Envoy's `success_rate_stdev_factor`, which is the factor times 1000.
     pub stdev_factor: Option<u32>,
 }

@@ -9,11 +9,12 @@ use super::{
     Socket, TextMatch, Timeout, balancer::Balancer, circuit_breaker::CircuitBreakerConf, health_check::HealthCheck, tls::TlsTerms,
 };
 
-/// An Envoy cluster; its name is its key in the plan, and the name of its endpoints too.
+/// An Envoy cluster. Its name is its key in the plan, and its endpoints have the same name.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Cluster {
     pub members: Members,
-    /// Source address of its connections, by which the redirection rules recognise them. `None`: any.
+    /// Source IP of the cluster's connections, by which the redirection rules recognise them. If
+    /// absent, the kernel chooses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<IpAddr>,
     /// Timeout for connecting to a host. Above zero.
@@ -22,13 +23,13 @@ pub struct Cluster {
     pub http: Option<UpstreamHttp>,
     /// Connection limits and outlier detection. The remaining capacity of each limit is always tracked.
     pub breaker: CircuitBreakerConf,
-    /// `None`: no active health checks.
+    /// The active health check. If absent, hosts are not checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<HealthCheck>,
     /// Fail when most hosts are unhealthy, instead of trying all of them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fails_on_panic: bool,
-    /// `None`: round robin.
+    /// The load balancing algorithm. If absent, round robin is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancer: Option<Balancer>,
     /// The time in which a new host's weight grows to the full one. Only round robin and least request use it.
@@ -37,13 +38,14 @@ pub struct Cluster {
     /// Whether requests are spread over the groups of endpoints by their weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub weighs_localities: bool,
-    /// Set if its connections are a part of a call between zones.
+    /// The hop that the cluster serves, if its connections carry calls between zones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leg: Option<Leg>,
     /// The name in the cluster's statistics. `None` means the cluster's own name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stat_name: Option<String>,
-    /// Each connection begins with a PROXY header that has the caller's addresses. Never set together with TLS.
+    /// Whether each connection begins with a PROXY protocol header that has the caller's addresses.
+    /// Never set together with TLS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sends_addresses: bool,
     /// TLS to proxies of the mesh.
@@ -60,7 +62,7 @@ pub enum Leg {
     ToIngress,
     /// From the ingress to an instance.
     FromIngress,
-    /// From the instance's sidecar to its HTTP application. Its answers share a connection to the caller.
+    /// From the instance's sidecar to its HTTP application. The responses share one connection back to the caller.
     ToApplication,
 }
 
@@ -71,20 +73,20 @@ pub enum Members {
     Static(Socket),
     /// A unix socket of the proxy's machine.
     Pipe(String),
-    /// The endpoints of the same name, over ADS.
+    /// The hosts come over EDS, from the endpoints resource with the cluster's name.
     Eds,
     /// The original destination of a redirected connection.
     OriginalDestination,
-    /// No host: its connections are closed at once.
+    /// The cluster has no hosts, so its connections are closed immediately.
     Nobody,
-    /// Servers outside of the mesh, sorted; never empty.
+    /// Servers outside of the mesh. The list is sorted and never empty.
     Outside(Vec<Server>),
 }
 
 /// A server outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Server {
-    /// 0 is used first. Priorities have no gaps.
+    /// The server's priority. 0 is used first, and the numbers have no gaps.
     pub priority: u32,
     /// An IP address, or a DNS name that Envoy resolves periodically.
     pub address: String,
@@ -129,7 +131,7 @@ pub struct UpstreamHttp {
     pub idle_timeout: Timeout,
     pub max_stream_duration: Timeout,
     pub max_connection_duration: Timeout,
-    /// HTTP/2 keepalive pings. `None`: no pings.
+    /// HTTP/2 keepalive pings. If absent, no pings are sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pings: Option<Pings>,
 }
@@ -180,12 +182,12 @@ pub struct ServerTls {
     pub newest: TlsVersion,
     /// The CAs that verify the server. If absent, its certificate is not checked at all.
     pub authorities: Option<Authorities>,
-    /// The certificate has one of these names or addresses. Empty: any.
+    /// The names or addresses of which the server's certificate must have one. If empty, any name is accepted.
     pub accepted: Vec<TextMatch>,
     /// Name of the secret with the client certificate.
     pub certificate: Option<String>,
     pub renegotiates: bool,
-    /// Offers `h2` by ALPN.
+    /// Whether `h2` is offered by ALPN.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub offers_http2: bool,
 }

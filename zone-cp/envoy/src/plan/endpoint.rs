@@ -11,7 +11,7 @@ use super::Socket;
 pub struct Endpoints {
     /// The groups, sorted by priority and then by zone. Each combination of priority, zone and sub-zone occurs once.
     pub groups: Vec<Group>,
-    /// Envoy's overprovisioning factor, in percent. `None`: Envoy's default, 140.
+    /// Envoy's overprovisioning factor, in percent. If absent, Envoy uses 140.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overprovisioning: Option<u32>,
 }
@@ -19,7 +19,7 @@ pub struct Endpoints {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Group {
     pub zone: String,
-    /// Names the part of the zone's endpoints that this group has, if it does not have all.
+    /// Names the subset of the zone's endpoints in this group. It is empty if the group has all of them.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub sub_zone: String,
     /// The group's priority. 0 is used first.
@@ -27,7 +27,7 @@ pub struct Group {
     /// The group's weight among the groups of this priority. If the cluster uses weights, every group has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
-    /// Sorted by address and lane, each once.
+    /// The endpoints, sorted by address and lane, without duplicates.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -37,7 +37,8 @@ pub struct Endpoint {
     /// The host's address in the other IP family, with the same port. Envoy uses the one that responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other: Option<std::net::IpAddr>,
-    /// The SNI that leads to one instance behind the ingress at `socket`. Several endpoints then have the same socket.
+    /// The SNI that selects one instance behind the ingress at `socket`. Endpoints with different
+    /// lanes may have the same socket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lane: Option<String>,
     /// The endpoint's weight. At least 1.

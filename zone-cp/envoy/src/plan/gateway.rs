@@ -13,9 +13,9 @@ use super::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum Transport {
     Tcp,
-    /// Each connection begins with the client's address.
+    /// TCP, where each connection begins with a PROXY protocol header that has the client's address.
     ProxyProtocol,
-    /// Over UDP, for HTTP/3.
+    /// QUIC over UDP, for HTTP/3.
     Quic,
 }
 
@@ -37,14 +37,15 @@ pub enum Carried {
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct PublicHttp {
-    /// Entries at the end of `x-forwarded-for` that trusted proxies wrote.
+    /// Number of entries at the end of `x-forwarded-for` that trusted proxies wrote.
     pub trusted_hops: u32,
     pub http3: bool,
-    /// Named filters that are disabled by default. HTTP listeners share a port, so each listener has its own filters, which its virtual hosts enable.
+    /// Named filters that are disabled by default. Several HTTP listeners can share a port, so each
+    /// has its own filters, and its virtual hosts enable them.
     pub guards: Vec<(String, Extension)>,
-    /// Merges repeated slashes, and redirects a path with an escaped one.
+    /// Whether repeated slashes are merged, and a path with an escaped slash is redirected.
     pub normalizes_slashes: bool,
-    /// Passes on headers with `_` in their name.
+    /// Whether headers with `_` in their name are forwarded.
     pub keeps_underscores: bool,
     /// The protocols to which a client may upgrade, in lower case.
     pub upgrades: BTreeSet<String>,
@@ -57,7 +58,7 @@ pub struct VirtualHost {
     pub routes: Vec<Route>,
     /// Filter configurations that apply to all routes of this host.
     pub filters: Vec<Extension>,
-    /// Names of the [`PublicHttp::guards`] that its requests pass.
+    /// Names of the [`PublicHttp::guards`] that are enabled for this host.
     pub guards: Vec<String>,
     pub request_headers: HeaderEdits,
     pub response_headers: HeaderEdits,

@@ -30,7 +30,7 @@ pub struct HealthCheck {
 /// The request that a health check sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Question {
-    /// A TCP check. Its payloads are hexadecimal, and none is empty.
+    /// A TCP check. Its payloads are hexadecimal and never empty.
     Tcp {
         send: Option<String>,
         receive: Vec<String>,

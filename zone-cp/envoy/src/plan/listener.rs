@@ -26,23 +26,23 @@ pub struct Listener {
     /// A Unix socket on which Envoy listens instead of `socket`. Each connection then begins with a PROXY header that has its original addresses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pipe: Option<String>,
-    /// Where its connections come from.
+    /// How connections reach the listener.
     #[serde(skip_serializing_if = "Source::is_own_socket")]
     pub source: Source,
     pub direction: Direction,
-    /// Reads the SNI of each connection before a filter chain is chosen.
+    /// Whether the SNI of each connection is read before a filter chain is chosen.
     pub tls_inspector: bool,
     /// Ports whose redirected connections are inspected for TLS, its SNI, and HTTP. Connections to other ports do not wait for a first byte.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_bytes: Option<Ports>,
-    /// Its connections may come from another zone, so they get short queues and TCP keep-alive.
+    /// Whether connections may come from another zone. They then get short queues and TCP keep-alive.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub crosses_zones: bool,
-    /// Set for the listener of a gateway.
+    /// The transport of a gateway's listener. It is `None` for all other listeners.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public: Option<Transport>,
     pub chains: Vec<FilterChain>,
-    /// Metadata `io.kuma.tags`.
+    /// The listener's tags, which are sent as the metadata `io.kuma.tags`.
     pub tags: BTreeMap<String, String>,
 }
 
@@ -60,7 +60,8 @@ pub enum Source {
     /// Clients connect directly to its socket.
     #[default]
     OwnSocket,
-    /// The machine redirects connections to its socket. Envoy hands each to the listener at its original address, or keeps it here if there is none.
+    /// The kernel redirects connections to the listener's socket. Envoy hands each connection to
+    /// the listener for its original address, or handles it here if there is none.
     Redirected,
     /// A [`Source::Redirected`] listener hands connections over. This listener opens no socket.
     HandedOver,
@@ -86,10 +87,10 @@ pub enum Ports {
     AllBut(BTreeSet<u16>),
 }
 
-/// Conditions that a connection must all meet. At least one is set.
+/// The conditions that a connection must meet. All that are set must match, and at least one is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Traffic {
-    /// The destination address must be in one of these ranges. Empty: any address.
+    /// The destination address must be in one of these ranges. An empty list matches any address.
     pub to: Vec<Prefix>,
     /// The destination address must be in none of these ranges.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -101,7 +102,7 @@ pub struct Traffic {
 /// The protocol that the first bytes of a connection reveal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Speaks {
-    /// TLS with this SNI, where `*.` matches any prefix. `None`: any SNI, or none.
+    /// TLS with this SNI, where `*.` matches any prefix. `None` matches any TLS connection, even without an SNI.
     Tls(Option<String>),
     /// Plaintext HTTP of any version.
     Http,
@@ -119,14 +120,15 @@ pub struct FilterChain {
     /// The chain accepts only connections to this port. If absent, it accepts all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// Conditions for this chain; the first chain that matches gets the connection. All chains of a listener set this, or none does. It replaces
-    /// matching by SNI and address, where Envoy picks the most specific chain.
+    /// The conditions for this chain in the listener's matcher, where the first matching chain gets
+    /// the connection. Either all chains of a listener set this, or none. It replaces matching by
+    /// SNI and address, where the most specific chain wins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub takes: Option<Traffic>,
     /// Whether the chain accepts only mesh callers, which it recognises by their ALPN protocol.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub of_mesh: bool,
-    /// Terminates mutual TLS. `None`: bytes pass through.
+    /// The settings for terminating mutual TLS. If absent, the chain does not terminate mesh TLS.
     pub tls: Option<DownstreamTls>,
     /// Terminates TLS from clients outside of the mesh. Never set together with `tls`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -188,7 +190,7 @@ impl FilterChain {
 /// The tracing settings of an HTTP listener.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Tracing {
-    /// Overall, client and random sampling rates, in millionths of a percent. `None`: 100 %.
+    /// The overall sampling rate, in millionths of a percent, like `client` and `random`. If absent, the rate is 100 %.
     pub overall: Option<i64>,
     pub client: Option<i64>,
     pub random: Option<i64>,
@@ -212,13 +214,13 @@ impl Handler {
         }
     }
 
-    /// Makes the handler count the outcome of each call, under this name of the listener.
+    /// Makes the handler count the outcome of each call, with `listener` as the listener name in the counters.
     pub fn count_as(&mut self, listener: &str) {
         let (Self::Http(HttpManager { counted_as, .. }) | Self::Tcp(TcpProxy { counted_as, .. })) = self;
         *counted_as = Some(listener.to_owned());
     }
 
-    /// Name of its statistics.
+    /// Returns the prefix of the handler's statistics.
     pub fn stat_prefix(&self) -> &str {
         match self {
             Self::Http(http) => &http.stat_prefix,
@@ -300,33 +302,34 @@ pub struct HttpManager {
     /// Rejects paths with an escaped slash, which many servers read as a plain one, and merges repeated slashes. Rules that protect paths need this.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub clear_paths_only: bool,
-    /// Tell the application who called, in `x-forwarded-client-cert`, and drop what a caller wrote there itself.
+    /// Whether the caller's identity is passed to the application in `x-forwarded-client-cert`. A
+    /// value that the caller sent is removed.
     pub forward_client_cert: bool,
-    /// Refuse every request for which the route brings no permission of its own.
+    /// Whether a request is denied unless its route has permissions that allow it.
     pub deny_by_default: bool,
-    /// Keep the caller's SPIFFE id and SNI where routes can match on them. Always with TLS, so that a policy that needs it later
-    /// does not change the listener.
+    /// Whether the caller's SPIFFE ID and SNI are stored for routes to match on. It is always set
+    /// with mutual TLS, so that adding a policy later does not change the listener.
     pub remember_caller: bool,
     pub grpc_stats: bool,
-    /// Tell the caller's proxy when a request was not sent on, so that it can retry any method.
+    /// Whether the caller's proxy is told when a request was not forwarded, so that it can retry any method.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub marks_undelivered: bool,
     /// Filters of policies that every request passes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub guards: Vec<Extension>,
-    /// Filters of policies, switched off: a route that has a configuration for one switches it on.
+    /// Policy filters that are disabled by default. A route enables a filter by having a configuration for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<Extension>,
-    /// Zero means no limit.
+    /// Timeout for receiving the request headers. Zero means no limit.
     pub request_headers_timeout: Duration,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<AccessLog>,
-    /// Counts the outcome of each call, under this name of the listener.
+    /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counted_as: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tracing: Option<Tracing>,
-    /// Set at a gateway.
+    /// The additional HTTP settings of a gateway's listener.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub public: Option<PublicHttp>,
 }
@@ -346,7 +349,7 @@ pub struct TcpProxy {
     pub hashed_state: Option<&'static str>,
     /// The callers that may connect. If absent, every caller that reaches this filter may.
     pub permissions: Option<Permissions>,
-    /// The permissions apply as soon as the TLS handshake has ended, and not only at the caller's first byte.
+    /// Whether the permissions are checked right after the TLS handshake, instead of at the caller's first byte.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub decides_at_handshake: bool,
     /// If a filter names a cluster that Envoy lacks, Envoy asks the zone for it and waits this long.
@@ -354,7 +357,7 @@ pub struct TcpProxy {
     pub waits_for_cluster: Option<Duration>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<AccessLog>,
-    /// Counts the outcome of each call, under this name of the listener.
+    /// If set, the outcome of each call is counted under this listener name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub counted_as: Option<String>,
 }

@@ -48,7 +48,7 @@ pub struct Plan {
     pub patches: Vec<Modification>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<Metrics>,
-    /// Names that the application beside the proxy may call, where its connections are redirected.
+    /// The DNS records for the application, if its connections are redirected to the proxy.
     #[serde(skip)]
     pub names: Option<Arc<Records>>,
     /// The services that the proxy gets on demand.
@@ -79,7 +79,7 @@ pub enum TextMatch {
 pub type Timeout = Option<Duration>;
 
 impl Plan {
-    /// Notes a warning once.
+    /// Adds a warning, unless the plan already has it.
     pub fn warn(&mut self, warning: String) {
         if !self.warnings.contains(&warning) {
             self.warnings.push(warning);

@@ -6,7 +6,7 @@ use ursa_model::kind::mesh_traffic_permission::Access;
 /// One list of callers from a policy's rule. A caller is in the list if any of `matches` applies. All fields of a match must apply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Permission {
-    /// KRI of the MeshTrafficPermission: name of the RBAC action.
+    /// KRI of the MeshTrafficPermission. It is used as the name of the RBAC action.
     pub policy: String,
     /// The entries of the list. Neither the list nor any entry is empty.
     pub matches: Vec<Access>,
@@ -19,7 +19,8 @@ pub struct Permissions {
     pub deny: Vec<Permission>,
     /// The lists that allow: for each rule its `allow`, then its `allowWithShadowDeny`.
     pub allow: Vec<Permission>,
-    /// The shadow matcher's denials: `allowWithShadowDeny` again. Empty: no shadow matcher.
+    /// The `allowWithShadowDeny` lists, which the shadow matcher treats as denials. If empty, there
+    /// is no shadow matcher.
     pub shadow_deny: Vec<Permission>,
 }
 

@@ -14,11 +14,14 @@ use ursa_model::{
 /// The methods that may be repeated. Source: RFC 9110, 9.2.2.
 pub(crate) const IDEMPOTENT_METHODS: [&str; 6] = ["GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"];
 
-/// Marks a proxy's own response to a request that it did not send on. Every proxy removes it from the responses that it forwards: an
-/// application that passes it on from a call of its own has received its request.
+/// Response header by which a proxy says that it did not forward the request, so a retry is safe.
+///
+/// Every proxy removes it from the responses that it forwards. An application might copy the header
+/// from one of its own calls, although it did receive the request.
 pub(crate) const UNDELIVERED_HEADER: &str = "x-ursa-undelivered";
 
-/// Envoy's response flags for a request that it did not send on: connection failure, no healthy endpoint, circuit breaker.
+/// Envoy's response flags for a request that it did not forward: connection failure, no healthy
+/// endpoint, and circuit breaker overflow.
 pub(crate) const UNDELIVERED_FLAGS: [&str; 3] = ["UF", "UH", "UO"];
 
 const UNDELIVERED_RETRY_ON: &str = "connect-failure,refused-stream,reset-before-request,retriable-headers";
@@ -28,7 +31,8 @@ const UNDELIVERED_RETRY_ON: &str = "connect-failure,refused-stream,reset-before-
 pub struct RetryPolicy {
     /// Envoy's comma-separated conditions.
     pub retry_on: String,
-    /// `retry_on` applies to idempotent methods only. Other requests are retried only if they did not reach the application.
+    /// Whether `retry_on` applies only to idempotent methods. Other requests are then retried only
+    /// if they did not reach the application.
     pub idempotent_only: bool,
     /// Number of retries. At least 1.
     pub num_retries: Option<u32>,
@@ -37,7 +41,8 @@ pub struct RetryPolicy {
     pub back_off: Option<BackOff>,
     pub rate_limited_back_off: Option<RateLimitedBackOff>,
     pub retriable_status_codes: Vec<u32>,
-    /// Requests of these methods only: exact matches on `:method`, before `retriable_request_headers` in the same list.
+    /// If not empty, only these methods are retried. They are encoded as exact `:method` matches at
+    /// the start of Envoy's `retriable_request_headers`.
     pub retriable_methods: Vec<String>,
     /// Envoy's `retriable_request_headers`.
     pub retriable_request_headers: Vec<HeaderMatch>,
@@ -70,14 +75,14 @@ pub struct RateLimitedBackOff {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum HostPredicate {
-    /// envoy.retry_host_predicates.previous_hosts
+    /// Retry on a host that was not tried yet (`envoy.retry_host_predicates.previous_hosts`).
     PreviousHosts,
-    /// envoy.retry_host_predicates.omit_host_metadata, on metadata `envoy.lb`.
+    /// Skip hosts whose `envoy.lb` metadata has these labels (`envoy.retry_host_predicates.omit_host_metadata`).
     OmitHostMetadata(Labels),
 }
 
 impl RetryPolicy {
-    /// This policy with only the conditions that prove that the application did not receive the request.
+    /// Returns a copy that retries only when it is certain that the application did not receive the request.
     pub(crate) fn undelivered_only(&self) -> Self {
         Self {
             retry_on: UNDELIVERED_RETRY_ON.into(),

@@ -16,9 +16,9 @@ use super::{
 pub struct RouteConfig {
     /// The routes in order. The first match wins, and without a match Envoy answers 404.
     pub routes: Vec<Route>,
-    /// Request headers taken away before anything is forwarded.
+    /// Request headers that are removed before a request is forwarded.
     pub strip_request_headers: Vec<String>,
-    /// A gateway has these instead of `routes`, which are for all hosts.
+    /// The virtual hosts of a gateway. A gateway uses these instead of `routes`, which apply to all hosts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VirtualHost>,
 }
@@ -43,7 +43,7 @@ pub struct RouteMatch {
     pub method: Option<String>,
     pub headers: Vec<HeaderMatch>,
     pub query: Vec<QueryMatch>,
-    /// Only requests of this caller, by its certificate and the SNI it asked for; inbound only.
+    /// Matches only the requests of this caller, identified by its certificate and SNI. Only inbounds set it.
     pub caller: Option<CallerMatch>,
     /// Takes only this share of the matching requests, in millionths.
     pub share: Option<u32>,
@@ -119,9 +119,9 @@ pub enum Action {
 pub struct Forward {
     /// The clusters that get the requests, with their weights. Never empty.
     pub targets: Vec<Target>,
-    /// Timeout of the whole request; zero disables it. `None`: Envoy's 15 s.
+    /// Timeout of the whole request. Zero disables it. If absent, Envoy's default of 15 s applies.
     pub timeout: Timeout,
-    /// Timeout of an idle stream; zero disables it. `None`: the listener's.
+    /// Timeout of an idle stream. Zero disables it. If absent, the listener's timeout applies.
     pub idle_timeout: Timeout,
     pub retry: Option<RetryPolicy>,
     pub host_rewrite: Option<String>,
@@ -133,7 +133,7 @@ pub struct Forward {
     /// Hash policies, for clusters whose [`Balancer`](crate::policy::load_balancing::Balancer) chooses by hash.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hash: Vec<HashPolicy>,
-    /// Largest body that a filter may hold, in bytes. Absent: Envoy's 1 MiB.
+    /// Maximum body size that a filter may buffer, in bytes. If absent, Envoy's default of 1 MiB applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub buffer_limit: Option<u64>,
 }
@@ -158,7 +158,7 @@ pub struct Redirect {
     pub scheme: Option<String>,
     pub host: Option<String>,
     pub port: Option<u32>,
-    /// 301, 302, 303, 307 or 308.
+    /// The HTTP status of the redirect: 301, 302, 303, 307 or 308.
     pub status: u32,
     pub path: Option<RedirectPath>,
 }

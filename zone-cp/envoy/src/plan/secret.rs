@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, fmt};
 use serde::Serialize;
 use ursa_zone_world::given::SecretText;
 
-/// The secret of a SPIRE agent with its own and all federated trust bundles. Source: SPIRE Agent Configuration Reference, "Envoy SDS Support".
+/// Name of the SDS secret in which a SPIRE agent serves its own and all federated trust bundles.
+/// Source: SPIRE Agent Configuration Reference, "Envoy SDS Support".
 pub const SPIRE_BUNDLES: &str = "ALL";
 
 /// The cluster of the SPIRE agent.
@@ -15,9 +16,10 @@ pub const SPIRE_AGENT: &str = "system_identity_sds-spire-agent";
 #[derive(Clone, PartialEq, Serialize)]
 pub enum Secret {
     Identity {
-        /// Leaf first, PEM.
+        /// The certificate chain in PEM, with the leaf first.
         chain_pem: String,
-        /// Left out of every serialisation: the chain tells certificates apart, and a dry run must not show keys.
+        /// The private key in PEM. It is never serialised, because a dry run must not show keys and
+        /// the chain already identifies the certificate.
         #[serde(skip_serializing)]
         key_pem: String,
     },

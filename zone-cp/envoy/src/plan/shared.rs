@@ -1,4 +1,4 @@
-//! A part that several proxies' plans have in common: worked out once, encoded once.
+//! A part of a plan that several proxies share, so that it is built and encoded only once.
 
 use std::{
     ops::Deref,

@@ -10,7 +10,7 @@ pub struct TlsTerms {
     pub oldest: TlsVersion,
     /// Maximum version; at least `oldest`.
     pub newest: TlsVersion,
-    /// Cipher suites for TLS 1.2. Empty: Envoy's defaults.
+    /// Cipher suites for TLS 1.2. If empty, Envoy's defaults apply.
     pub ciphers: Vec<Cipher>,
 }
 

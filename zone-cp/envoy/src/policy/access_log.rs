@@ -102,7 +102,8 @@ fn over(route: &Kri) -> String {
     format!("xds.route_name.startsWith(\"{}\")", route.clone().with_section("rule_"))
 }
 
-/// Returns the CEL condition for connections of these callers. For a caller without a certificate it has no value, and nothing is logged.
+/// Returns the CEL condition for connections of these callers. If a caller has no certificate, the
+/// condition has no value and nothing is logged.
 fn of_caller(matching: &Match) -> String {
     let id = matching.spiffe_id.as_ref().map(|id| match id.kind {
         SpiffeIdMatchType::Exact => format!("connection.uri_san_peer_certificate == \"{}\"", id.value),
@@ -138,7 +139,7 @@ fn of_node(field: &str) -> String {
     format!("%CEL(xds.node.metadata['{PROXY}'].{field})%")
 }
 
-/// The values of Kuma's format commands.
+/// The values that replace Kuma's `%KUMA_...%` placeholders in a log format.
 struct Traffic {
     direction: &'static str,
     source: String,

@@ -31,20 +31,22 @@ impl Effect for CircuitBreakers {
 
     fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
         limit_to(rules, to, cluster, to.destination.spans_zones());
-        // `at_once` marks the failover defaults. A policy's own outlier detection keeps Envoy's threshold.
+        // Lower the panic threshold only for the failover defaults, which `at_once` marks. A
+        // policy's own outlier detection keeps Envoy's threshold.
         if let Some(outliers) = cluster.breaker.outliers.as_mut().filter(|outliers| outliers.at_once) {
             outliers.healthy_panic_millionths.get_or_insert(failover::PANIC_MILLIONTHS);
         }
     }
 
-    /// Only the egress sees the servers' responses and the total number of connections to them.
+    /// Applies the limits at the egress, because only the egress sees the servers' responses and
+    /// the total number of connections to them.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         let servers = to.destination.outside().map_or(0, |service| service.spec.endpoints.len());
         limit_to(rules, to, &mut way.cluster, servers > 1);
     }
 }
 
-/// Applies the limits. With `fails_over`, unset fields get defaults that switch to another endpoint at once.
+/// Applies the limits. If `fails_over` is set, unset fields get defaults that switch to another endpoint immediately.
 fn limit_to(rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster, fails_over: bool) {
     let conf: Option<Conf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
     let outliers = conf.as_ref().and_then(|conf| conf.outlier_detection.as_ref());

@@ -1,7 +1,9 @@
-//! Builds the clusters of the collectors for logs and traces. Collectors are outside of the mesh, so no policy applies to them.
+//! Builds the clusters of the collectors for logs and traces. Collectors are outside of the mesh,
+//! so no policy applies to them.
 //!
-//! A proxy gets every collector that its policies name, for whichever listener, because several proxies may share outbound listeners. A collector
-//! that does not exist gets a cluster without hosts, so that nothing waits for it, and the proxy gets a warning. Source: Kuma,
+//! A proxy gets a cluster for every collector that any of its policies names, because several
+//! proxies may share outbound listeners. A collector that does not exist gets a cluster without
+//! hosts, so that nothing waits for it, and the proxy gets a warning. Source: Kuma,
 //! `pkg/plugins/policies/core/xds/otel.go`.
 
 use std::{collections::BTreeMap, time::Duration};

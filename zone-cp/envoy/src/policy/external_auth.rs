@@ -1,4 +1,5 @@
-//! The filters by which a proxy asks a service whether a request may pass. Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
+//! Builds the filters that ask an external authorization service whether a request is allowed.
+//! Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
 
 use envoy_types::{
     pb::{
@@ -28,14 +29,16 @@ use crate::{
     plan::{Extension, TextMatch},
 };
 
-/// Headers that carry a caller's credentials. They stay although the service may replace them, because the service must read them.
+/// Headers that carry a caller's credentials. They are not removed before the check, even if the
+/// service may overwrite them, because the service must read them.
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
-/// Headers that describe one connection or one body, and so do not belong to the copy of a request.
+/// Headers that describe one connection or one body. They are not sent to the authorization service.
 const OF_CONNECTION: [&str; 5] = ["connection", "upgrade", "transfer-encoding", "expect", "te"];
-/// Headers of an answer that `*` does not copy into the request, because they describe the answer itself.
+/// Headers of the authorization response that `*` does not copy into the request, because they
+/// describe that response itself.
 const OF_ANSWER: &str = "content-.*|transfer-encoding|connection|date|server|host|set-cookie|x-envoy-.*";
-/// The headers in which services for HTTP, such as oauth2-proxy and Authelia, look for the original request. The proxy sets them, so that a
-/// caller cannot name another path.
+/// The headers in which HTTP authorization services, such as oauth2-proxy and Authelia, expect the
+/// original request. The proxy sets them, so that a caller cannot claim another path.
 const ORIGINAL_REQUEST: [(&str, &str); 4] = [
     ("x-forwarded-method", "%REQ(:method)%"),
     ("x-forwarded-host", "%REQ(:authority)%"),
@@ -85,7 +88,7 @@ impl Check {
                 }),
             }),
             failure_mode_allow: conf.fail_open,
-            // Envoy's default is 403, which would look like a denial.
+            // Answer 503 if the check fails. Envoy's default is 403, which would look like a denial.
             status_on_error: Some(HttpStatus {
                 code: StatusCode::ServiceUnavailable.into(),
             }),
@@ -122,7 +125,7 @@ impl Check {
                 http_upstream_type: Some(HttpUpstreamType::Cluster(self.cluster.clone())),
                 timeout: Some(duration(self.conf.timeout())),
             }),
-            // The request's path begins with a slash of its own.
+            // Remove a trailing slash, because the appended request path begins with one.
             path_prefix: self.conf.path_prefix.trim_end_matches('/').to_owned(),
             authorization_request: Some(AuthorizationRequest {
                 headers_to_add: added.collect(),
@@ -139,7 +142,7 @@ impl Check {
     }
 }
 
-/// Matches headers by name. `None` if there is no name.
+/// Builds a matcher for these header names. Returns `None` if there are no names.
 fn headers(names: impl IntoIterator<Item = impl AsRef<str>>) -> Option<ListStringMatcher> {
     let pattern = |name: &str| match name {
         ALL_HEADERS => TextMatch::Regex("[^:].*".into()),

@@ -28,16 +28,19 @@ const MAX_RETRIES: u32 = 1000;
 /// Panic threshold: 1 %. With Envoy's 50 %, a dead zone that has most of the instances would still get its share of the calls.
 pub(crate) const PANIC_MILLIONTHS: i64 = 1_000_000;
 
-/// The pause between the attempts of a new TCP connection. Envoy chooses a host for each attempt, and does not remember which ones failed
-/// (`source/common/tcp_proxy/tcp_proxy.cc`). Without a pause, one connection in five uses up its attempts before Envoy's workers learn from the
-/// main thread that a host is ejected. The main thread tells them at once, see [`Outliers::at_once`].
+/// The delay between connection attempts of a TCP proxy. Envoy chooses a host for each attempt, and
+/// does not remember which hosts failed (`source/common/tcp_proxy/tcp_proxy.cc`).
+///
+/// The delay gives Envoy's workers time to learn that a host was ejected (see
+/// [`Outliers::at_once`]). Without it, one connection in five uses up its attempts first.
 const CONNECT_BACK_OFF: BackOff = BackOff {
     base: Duration::from_millis(25),
     max: Some(Duration::from_millis(250)),
 };
 
-/// Returns the HTTP/2 keepalive for connections to other proxies, given the distance of the furthest zone. A new connection gets as much time as a
-/// ping: it needs two round trips, and may lose a packet.
+/// Returns the HTTP/2 keepalive for connections to other proxies, given the distance of the
+/// furthest zone. The ping timeout is also the connect timeout, so it must allow for two round
+/// trips and a lost packet.
 pub(crate) fn pings(distance: Distance) -> Pings {
     Pings {
         interval: Duration::from_secs(1),
@@ -50,7 +53,7 @@ pub(crate) fn pings(distance: Distance) -> Pings {
     }
 }
 
-/// Sets failover defaults in the fields that policies left unset. `is_off`: a policy disables outlier detection.
+/// Sets failover defaults in the fields that policies left unset. Set `is_off` if a policy disables outlier detection.
 pub(crate) fn limit(breaker: &mut CircuitBreakerConf, is_off: bool) {
     breaker.limits.max_retries.get_or_insert(MAX_RETRIES);
     if breaker.outliers.is_none() && !is_off {

@@ -31,7 +31,8 @@ use crate::{
     policy::matches::percentage,
 };
 
-/// Filter names. Each filter injects one fault, so there are as many as a list may have faults.
+/// The names of the fault filters. Each filter injects one fault, so there is one name for each
+/// fault that a policy may list.
 const FILTERS: [&str; MAX_FAULTS] = [
     "envoy.filters.http.fault",
     "envoy.filters.http.fault.2",
@@ -80,7 +81,8 @@ struct Injected {
 }
 
 impl Injected {
-    /// Returns `None` if the fault has no effect. That includes values that a peer accepted and Envoy would reject.
+    /// Converts a fault. Returns `None` if it has no effect, or has only values that another
+    /// control plane accepted but Envoy would reject.
     fn of(fault: &Fault) -> Option<Self> {
         let (abort, delay) = (fault.abort.as_ref(), fault.delay.as_ref());
         let out = Self {
@@ -114,7 +116,8 @@ impl Injected {
                 percentage: share(of),
                 limit_type: Some(LimitType::FixedLimit(FixedLimit { limit_kbps })),
             }),
-            // Otherwise any caller could create statistics with any name, through a header.
+            // Disable these statistics. Otherwise any caller could create statistics with arbitrary
+            // names through a header.
             disable_downstream_cluster_stats: true,
             ..HttpFault::default()
         })

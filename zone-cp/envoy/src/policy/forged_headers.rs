@@ -1,4 +1,5 @@
-//! Removes the headers by which a filter tells the application who calls, before that filter sets them. Otherwise a caller could forge them.
+//! Removes identity headers from a request before a filter sets them for the application. Otherwise
+//! a caller could forge them.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +22,8 @@ pub(super) fn remove<'a>(names: impl Iterator<Item = &'a str>) -> Option<Extensi
     (!names.is_empty()).then(|| Extension::new("envoy.filters.http.header_mutation", names, without))
 }
 
-/// The names that an application may take for the header `name`: CGI, WSGI and PHP write `x-user` and `x_user` alike.
+/// Returns the spellings that an application may treat as the header `name`. CGI, WSGI and PHP do
+/// not distinguish `x-user` from `x_user`.
 fn spellings(name: &str) -> Vec<String> {
     let mut signs = 0;
     name.chars().fold(vec![String::new()], |known, c| {

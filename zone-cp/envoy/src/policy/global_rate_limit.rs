@@ -41,7 +41,7 @@ use crate::{
     quotas::{KEY, PATIENCE, Terms, cluster},
 };
 
-/// The two filters that call the rate limit service. An Envoy uses one of them ([`cluster`]).
+/// The two filters that call the rate limit service. Each Envoy enables exactly one of them (see [`cluster`]).
 const WAYS: [Way; 2] = [
     Way {
         filter: "envoy.filters.http.ratelimit",
@@ -57,11 +57,11 @@ const WAYS: [Way; 2] = [
     },
 ];
 
-/// A filter that asks the control plane.
+/// A rate limit filter, and the cluster through which it calls the control plane.
 #[derive(Clone, Copy, Serialize)]
 struct Way {
     filter: &'static str,
-    /// The control plane, as the bootstrap names it.
+    /// Name of the control plane's cluster in the bootstrap.
     cluster: &'static str,
     /// Runtime key with the percentage of requests for which the filter is enabled.
     runtime_key: &'static str,
@@ -72,7 +72,7 @@ struct Way {
 impl Way {
     fn encode(&self) -> Any {
         pack_any(Filter {
-            // Each route names its mesh instead.
+            // This domain is only a placeholder. Each route overrides it with the name of its mesh.
             domain: "mesh".into(),
             timeout: Some(duration(PATIENCE)),
             rate_limited_as_resource_exhausted: true,

@@ -23,8 +23,9 @@ const UNHEALTHY: u32 = 5;
 const HEALTHY: u32 = 1;
 /// Minimum duration in a check. Envoy counts in milliseconds, so with a shorter timeout no answer would be in time.
 const SHORTEST: Duration = Duration::from_millis(1);
-/// Maximum timeout of a check. Envoy accepts no cluster update until each host of a new cluster has passed or failed its first check. For the same
-/// reason the first check starts at once, and `initialJitter` has no effect.
+/// Maximum timeout of a check. It is limited because Envoy accepts no cluster update until each
+/// host of a new cluster has finished its first check. For the same reason, the first check starts
+/// immediately and `initialJitter` has no effect.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct HealthChecks;
@@ -42,7 +43,8 @@ impl Effect for HealthChecks {
         }
     }
 
-    /// Sidecars check through the egress that some server is healthy. The egress checks each server.
+    /// Makes the egress check each external server. A sidecar's check goes through the egress, and
+    /// shows only that some server is healthy.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         self.cluster(rules, to, &mut way.cluster);
     }
@@ -69,7 +71,8 @@ impl HealthCheck {
 }
 
 impl Question {
-    /// Returns `None` if no check applies. An HTTP or gRPC port gets a TCP check only if its own section is disabled.
+    /// Chooses the check for a port's protocol, or returns `None` if none applies. An HTTP or gRPC
+    /// port gets a TCP check only if the policy disables its `http` or `grpc` section.
     fn of(conf: &Conf, protocol: &str) -> Option<Self> {
         let tcp = || conf.tcp.as_ref().filter(|tcp| tcp.disabled != Some(true)).map(Self::tcp);
         match HttpProtocol::parse(protocol) {

@@ -44,7 +44,8 @@ pub(crate) fn of_listener() -> Extension {
             })),
             // If the control plane is unreachable, the request is forwarded at once.
             failure_mode_allow: true,
-            // Without a list, the control plane would get all headers, with their tokens and cookies.
+            // Send only the method. Without this list, the control plane would get all headers,
+            // including tokens and cookies.
             allowed_headers: Some(ListStringMatcher {
                 patterns: vec![text(&TextMatch::Exact(":method".into()))],
             }),
@@ -55,7 +56,8 @@ pub(crate) fn of_listener() -> Extension {
     })
 }
 
-/// `None`: no backend has to be started. A multi-zone service that runs anywhere needs no start.
+/// Returns the route configuration that holds requests until a backend has started, or `None` if no
+/// backend must be started. A multi-zone service that runs in any zone needs no start.
 pub(crate) fn of_route(builder: &Builder<'_>, backends: &[RouteBackend]) -> Option<Extension> {
     let services: BTreeSet<&str> = backends
         .iter()

@@ -16,12 +16,13 @@ use ursa_model::{
 };
 use ursa_policy::{Backend, Destinations, ResourceRules, RuleOrigin, resolve_backend};
 
-/// Name of the catch-all route that no policy made: the hash of its matches, as Kuma names it.
+/// Name of the default catch-all route. As in Kuma, it is the hash of the route's matches.
 pub const DEFAULT_ROUTE: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
 /// Weight of a route's only destination, as in Kuma.
 const WHOLE: u32 = 100;
 
-/// One route. A prefix match other than `/` stands for two routes in Envoy: the path itself, and what is below it.
+/// One HTTP route. A prefix match other than `/` becomes two Envoy routes: one for the path itself,
+/// and one for the paths below it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// `<KRI of the policy>_rule_<index of its to item>`, or [`DEFAULT_ROUTE`]. Several routes may share a name.
@@ -31,7 +32,7 @@ pub struct Route {
     /// The route's match. Its path is always set.
     pub matching: Match,
     pub filters: Vec<Filter>,
-    /// The backends that get the requests. None has weight 0. Empty only if `all_unresolved`.
+    /// The backends that get the requests. No backend has weight 0. The list is empty only if `all_unresolved` is set.
     pub backends: Vec<RouteBackend>,
     /// Weights of the backends that resolve to no HTTP port.
     pub unresolved_weight: u64,
@@ -39,16 +40,16 @@ pub struct Route {
     pub all_unresolved: bool,
     /// HTTP status for requests without a backend.
     pub error_status: u32,
-    /// Clusters of the RequestMirror filters, by index in `filters`; one that is missing mirrors nothing.
+    /// The clusters of the RequestMirror filters, by index in `filters`. A filter without an entry mirrors nothing.
     pub mirrors: BTreeMap<usize, Kri>,
-    /// The time for the whole answer, instead of that of a MeshTimeout.
+    /// Timeout for the whole response. It overrides the request timeout of a MeshTimeout.
     pub timeout: Option<Duration>,
 }
 
 /// A backend of a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RouteBackend {
-    /// KRI with section: the cluster.
+    /// The KRI of the backend's port, which is also the name of its cluster.
     pub destination: Kri,
     /// The backend's weight. At least 1.
     pub weight: u32,
@@ -60,7 +61,8 @@ impl Route {
         self.filters.iter().any(|f| f.kind == FilterType::RequestRedirect)
     }
 
-    /// The share of requests answered with an error because their backend is unknown, as (part, whole); `None` when there is none.
+    /// Returns the share of requests that fail because their backend is unknown, as (numerator,
+    /// denominator). Returns `None` if no request fails.
     pub fn failing_share(&self) -> Option<(u64, u64)> {
         if self.redirects() {
             return None;
@@ -73,7 +75,8 @@ impl Route {
     }
 }
 
-/// The routes to a port in the order in which they are tried, a catch-all last. Empty when its traffic is not HTTP: then it is proxied as TCP.
+/// Returns the routes to a port in the order in which they are tried, ending with a catch-all.
+/// Returns no routes if the port is not HTTP, and it is then proxied as TCP.
 pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &Destinations) -> Vec<Route> {
     /// An item of `to`, without its target.
     #[derive(Clone, Deserialize)]
@@ -132,7 +135,8 @@ pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &De
     routes
 }
 
-/// The display names by which [`routes`] looks for the backends of routes to this port; `None` for one that it finds by other labels.
+/// Returns the display names of the backends that [`routes`] looks up for this port. An entry is
+/// `None` if the backend is selected by other labels.
 pub fn names_of_backends<'a>(rules: Option<&'a ResourceRules>, to: &Kri) -> Vec<Option<&'a str>> {
     let conf = rules.and_then(|rules| rules.exactly(to)).map(|merged| merged.conf.as_ref());
     let list = |value: &'a Value, field: &str| value.get(field).and_then(Value::as_array).into_iter().flatten();
@@ -153,8 +157,9 @@ fn root() -> PathMatch {
     }
 }
 
-/// One route per match; backends and mirrors resolved. `origin`: the most important policy that has a rule with these matches.
-/// `resolve` gives the cluster of a backend.
+/// Builds one route for each match of a rule, with its backends and mirrors resolved. `origin` is
+/// the policy with the highest precedence that has a rule with these matches. `resolve` returns the
+/// cluster of a backend.
 pub(crate) fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Vec<Route> {
     let policy = &origin.policy;
     let mut cluster = |backend: &BackendRef| if backend.weight > 0 { resolve(backend) } else { None };
@@ -196,9 +201,11 @@ pub(crate) fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMu
     rule.matches.iter().map(for_match).collect()
 }
 
-/// Returns the status for requests without a backend: 404 if no rule of an HTTPRoute matches, 503 if all weights are 0, which disables a route, and
-/// 500 if a backend does not exist. Source: Gateway API, `HTTPRouteSpec.rules`, `HTTPRouteRule.backendRefs`. For weights of 0 it names no status,
-/// and Istio answers 503.
+/// Returns the status for requests without a backend. It is 404 if no rule of an HTTPRoute matches,
+/// 503 if all weights are 0, and 500 if a backend does not exist.
+///
+/// Source: Gateway API, `HTTPRouteSpec.rules`, `HTTPRouteRule.backendRefs`. It names no status for
+/// weights of 0, which disable a route. Istio answers 503 for those.
 fn error_status(backends: &[BackendRef], unresolved_weight: u64) -> u32 {
     let is_unmatched = |backend: &BackendRef| {
         backend

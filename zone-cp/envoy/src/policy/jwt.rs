@@ -40,7 +40,7 @@ const FILTER: &str = "envoy.filters.http.jwt_authn";
 const NO_KEY: &str = "AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 /// Key ID of [`NO_KEY`]. With its own ID and algorithm it matches no token, so Envoy still reports a token's unknown key as missing.
 const NO_KEY_ID: &str = "nobody's key";
-/// An audience for which no token is issued, and the name of its provider.
+/// A name that no token has as its issuer or audience. It is used to refuse all tokens when a provider is missing.
 const NOBODY: &str = "nobody: the provider is missing";
 
 /// Makes an inbound require the tokens that policies ask for. Returns warnings.
@@ -53,7 +53,7 @@ pub(crate) fn conf(matched: &Matched, section: &str) -> Option<Conf> {
     matched.inbound.get(section)?.get(&Kind::MeshJWT)?.for_all()
 }
 
-/// [`require`] for one configuration.
+/// Like [`require`], but takes the merged MeshJWT as an argument.
 pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
     let Handler::Http(http) = &mut inbound.chain.handler else {
         return vec![format!(
@@ -83,7 +83,8 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
         })
         .collect();
     if lost_providers {
-        // The policy with the providers may have been deleted. Only `providers: []` switches authentication off.
+        // Refuse all requests, because the policy with the providers may have been deleted. Only an
+        // explicit `providers: []` turns authentication off.
         problems.push(format!(
             "inbound {section} takes no token: its MeshJWT has requirements, but no provider"
         ));
@@ -117,7 +118,7 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
     }
     rules.push((RouteMatch::all(PathMatch::Prefix("/".into())), TokenNeed::Required, Vec::new()));
     let written = providers.iter().flat_map(|(provider, _)| &provider.claims_to_headers);
-    // Only Envoy 1.40 and newer remove these headers themselves.
+    // Remove forged claim headers here, because Envoy does that itself only from version 1.40.
     http.guards
         .extend(forged_headers::remove(written.map(|claim| claim.header.as_str())));
     let claims = claims::guard(providers.iter().map(|(provider, _)| provider));

@@ -47,7 +47,7 @@ pub(crate) fn route_matches(matching: &Match) -> Vec<RouteMatch> {
 pub(crate) fn matcher(matching: &Match, path: PathMatch) -> RouteMatch {
     let mut headers = Vec::new();
     for header in matching.headers.iter().flatten() {
-        // If several matches name one header, the first counts (Gateway API).
+        // If several matches name the same header, only the first applies (Gateway API).
         if !headers.iter().any(|h: &HeaderMatch| h.name == header.name) {
             headers.push(header.clone());
         }
@@ -67,7 +67,7 @@ pub(crate) fn matcher(matching: &Match, path: PathMatch) -> RouteMatch {
     }
 }
 
-/// A percentage in millionths of the whole; absent means all.
+/// Converts a percentage to millionths. A missing percentage means 100 %.
 pub(crate) fn percentage(percent: Option<&IntOrString>) -> u32 {
     let millionths_of_percent = percent.map_or(Some(100_000_000), IntOrString::millionths).unwrap_or(0);
     u32::try_from(millionths_of_percent / 100).unwrap_or(0).min(WHOLE)

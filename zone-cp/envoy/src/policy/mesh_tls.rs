@@ -23,7 +23,7 @@ impl Effect for MeshTls {
         Kind::MeshTLS
     }
 
-    /// An egress always requires mutual TLS.
+    /// Applies the permissive mode to an inbound. An egress ignores it, and always requires mutual TLS.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         inbound.is_open = is_permissive(rules) && inbound.chain.tls.is_some() && inbound.sni.is_none();
     }
@@ -66,7 +66,8 @@ impl TlsTerms {
         }
     }
 
-    /// Returns the terms for outgoing connections. The server decides the version, so a change that has not reached all proxies breaks less.
+    /// Returns the TLS settings for outgoing connections. They always allow TLS 1.3 and let the
+    /// server choose, so fewer calls fail while a change has not reached all proxies.
     pub(crate) fn of_caller(&self) -> Self {
         Self {
             newest: TlsVersion::V13,

@@ -37,7 +37,7 @@ const CERTIFICATE: &str = "system_meshmetric_certificate";
 /// Default interval of reports to a collector. Source: Kuma.
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Adds what the proxy's MeshMetrics ask for.
+/// Adds the listeners, clusters and sidecar settings that the proxy's MeshMetrics require.
 pub(crate) fn build(builder: &mut Builder<'_>) {
     let rule = builder.matched.proxy.get(&Kind::MeshMetric);
     let Some(conf) = rule.and_then(|rule| rule.conf::<Conf>()) else {

@@ -52,8 +52,9 @@ mod testing;
 pub(super) trait Effect: Sync {
     fn kind(&self) -> Kind;
 
-    /// HTTP filters that every inbound has from the start, switched off: routes switch them on ([`Route::filters`]). So a later policy changes
-    /// no listener, which would close connections.
+    /// Returns the HTTP filters that every inbound always has, disabled by default. Routes enable
+    /// them ([`Route::filters`]). Adding a policy then changes no listener, and so closes no
+    /// connection.
     fn inbound_filters(&self) -> Vec<Extension> {
         Vec::new()
     }
@@ -108,15 +109,15 @@ pub(super) static EFFECTS: &[&dyn Effect] = &[
 
 /// An inbound under construction.
 pub(super) struct Inbound {
-    /// `None` for a TCP inbound.
+    /// The inbound's HTTP protocol, or `None` for a TCP inbound.
     pub(super) protocol: Option<HttpProtocol>,
-    /// Its one filter chain.
+    /// The inbound's only filter chain.
     pub(super) chain: FilterChain,
     /// The cluster of the application.
     pub(super) cluster: Cluster,
     /// The routes of an HTTP inbound: one for each caller that some policy names, and one for all others.
     pub(super) routes: Option<RouteConfig>,
-    /// The SNI of all its connections, if it is a zone egress' chain to an external service.
+    /// The SNI of all connections, if this is a zone egress' chain for an external service.
     pub(super) sni: Option<String>,
     /// Whether callers without the mesh's TLS are accepted too.
     pub(super) is_open: bool,
@@ -125,7 +126,7 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
-    /// The routes, each with the caller that it is for; `None` for the one that is for all others.
+    /// Yields each route with the caller that it matches. The caller is `None` for the default route.
     fn routes(&mut self) -> impl Iterator<Item = (Option<Match>, &mut Route)> {
         let routes = self.routes.iter_mut().flat_map(|config| &mut config.routes);
         routes.map(|route| (route.matcher.caller.clone(), route))
@@ -140,7 +141,7 @@ fn forward(route: &mut Route) -> Option<&mut Forward> {
     }
 }
 
-/// Filters of all kinds for the listener of an HTTP inbound.
+/// Returns the disabled HTTP filters of all policy kinds, for the listener of an HTTP inbound.
 pub(super) fn inbound_filters() -> Vec<Extension> {
     EFFECTS.iter().flat_map(|effect| effect.inbound_filters()).collect()
 }
@@ -201,7 +202,7 @@ pub(super) fn outside(matched: &Matched, to: &Backend<'_>, way: &mut Inbound) {
     each(matched, |effect, rules| effect.outside(rules, to, way));
 }
 
-/// Pieces of the configuration of [`testing::frontend`], as policies make them.
+/// Test helpers that build parts of the configuration of [`testing::frontend`] with policies applied.
 #[cfg(test)]
 mod made {
     use ursa_policy::Policies;
@@ -235,7 +236,7 @@ mod made {
         super::super::inbound::made(&matched(policies), "http", protocol, Some(tls), application)
     }
 
-    /// Where each route of an inbound leads to, by the SPIFFE id that it is for.
+    /// Returns the forwarding action of each route of an inbound, with the SPIFFE ID that the route matches.
     pub(super) fn forwards(inbound: &mut Inbound) -> Vec<(String, Forward)> {
         let id = |caller: Option<Match>| caller.and_then(|c| c.spiffe_id).map_or_else(String::new, |id| id.value);
         let routes = inbound
@@ -261,7 +262,7 @@ mod made {
         (cluster, forward)
     }
 
-    /// What a zone ingress with the section `http` does with this SNI.
+    /// Builds the chain and cluster for this SNI at a zone ingress with the section `http`.
     pub(super) fn ingress(policies: &Policies, sni: &str) -> (FilterChain, Cluster) {
         let mut chain = FilterChain {
             server_names: vec![sni.into()],

@@ -1,7 +1,11 @@
-//! MeshPassthrough: which connections to addresses outside of the mesh get through. It makes the filter chains of the listener to which a machine
-//! redirects them ([`crate::transparent`]), so it is not among [`super::EFFECTS`]. Source: Kuma, `pkg/plugins/policies/meshpassthrough/plugin`;
-//! clusters have Kuma's names. Unlike in Kuma, a connection passes if any match applies to it. Kuma leaves the choice to Envoy's
-//! `filter_chain_match`, which never goes back to a less specific one.
+//! MeshPassthrough decides which connections to addresses outside of the mesh are allowed. It
+//! builds the filter chains of the listener for redirected connections ([`crate::transparent`]), so
+//! it is not among [`super::EFFECTS`].
+//!
+//! A connection is allowed if any match applies to it. Kuma differs here: it uses Envoy's
+//! `filter_chain_match`, which never falls back to a less specific match.
+//!
+//! Source: Kuma, `pkg/plugins/policies/meshpassthrough/plugin`. Clusters have Kuma's names.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +35,8 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Body of the 503 response for a host that no match names.
 const NO_MATCH: &str = "This response comes from the sidecar. No MeshPassthrough lets requests to this host through.\n";
 
-/// Returns the proxy's merged MeshPassthrough. Without one, all connections pass, or none in a closed mesh.
+/// Returns the proxy's merged MeshPassthrough. Without a policy, an open mesh allows all
+/// connections and a closed mesh allows none.
 pub(crate) fn of(matched: &Matched, is_closed: bool) -> Conf {
     let said = matched.proxy.get(&Kind::MeshPassthrough).and_then(|rule| rule.conf());
     said.unwrap_or(Conf {
@@ -97,7 +102,7 @@ impl<'a> Way<'a> {
         }
     }
 
-    /// The name that callers must ask for; `None`: any.
+    /// Returns the host name that callers must request, or `None` if any name matches.
     fn host(&self) -> Option<&str> {
         let is_any = self.network.is_some() || self.of.value == "*";
         (!is_any).then(|| self.of.value.trim_end_matches('.'))
@@ -182,7 +187,8 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
         out.add(&way.name, way.traffic(Some(Speaks::Http)), http(&way.name));
         out.requests(&way.name, &[way]);
     }
-    // Routes distinguish hosts, so hosts share a chain. A chain with a port comes first, and also has the hosts without a port.
+    // Hosts on one port share a chain, and routes tell them apart. A chain for a specific port
+    // comes first, and also includes the hosts that have no port.
     let ports: BTreeSet<Option<u16>> = to_hosts.iter().map(|way| way.port).collect();
     for port in ports.into_iter().rev() {
         let name = name("http", None, port.map(u32::from));

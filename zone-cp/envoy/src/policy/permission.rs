@@ -19,7 +19,8 @@ use crate::{
     },
 };
 
-/// The RBAC filter for callers without an identity. Its name differs from the usual one, so that the permissions of routes do not replace it.
+/// Name of the RBAC filter for callers without an identity. It differs from the usual name, so that
+/// per-route permissions do not replace this filter's rules.
 const DENIALS: &str = "envoy.filters.http.rbac.denials";
 
 pub(super) struct TrafficPermissions;
@@ -29,7 +30,8 @@ impl Effect for TrafficPermissions {
         Kind::MeshTrafficPermission
     }
 
-    /// HTTP permissions are in the routes, which change without closing a connection; TCP permissions can only be in the listener.
+    /// Adds the permissions to an inbound. HTTP permissions go into the routes, which can change
+    /// without closing connections. TCP permissions must go into the listener.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         // Without TLS the caller has no identity to check.
         if inbound.chain.tls.is_none() {
@@ -50,8 +52,9 @@ impl Effect for TrafficPermissions {
     }
 }
 
-/// Applies the entries that name requests where the permissions of routes do not: to callers without an identity. Returns warnings about the
-/// entries that cannot apply as they are written. `title` names the inbound.
+/// Applies the deny entries for methods and paths to callers without an identity, whom the
+/// permissions of routes do not cover. Returns warnings about entries that cannot apply as written.
+/// `title` names the inbound in the warnings.
 pub(crate) fn complete(rules: &InboundRules, title: &str, inbound: &mut Inbound) -> Vec<String> {
     let has_identity = inbound.chain.tls.is_some();
     if has_identity && !inbound.is_open && inbound.protocol.is_some() {
@@ -94,7 +97,7 @@ fn retain(lists: &mut Vec<Permission>, keep: impl Fn(&Access) -> bool) {
 }
 
 impl Permissions {
-    /// Builds the lists for an inbound. An egress has a chain for each SNI, which needs no entries for the others.
+    /// Builds the lists for an inbound. An egress has one chain per SNI, so entries for other SNIs are left out.
     fn of(rules: &InboundRules, inbound: &Inbound) -> Self {
         let mut all = Self::new(rules);
         if let Some(sni) = &inbound.sni {
@@ -111,7 +114,8 @@ impl Permissions {
         for rule in rules.iter() {
             let Some(conf) = rule.conf::<RuleConf>() else { continue };
             let mut add = |list: fn(&mut Self) -> &mut Vec<Permission>, matches: Vec<&Access>| {
-                // An empty match names nobody; validation refuses it, and Envoy would refuse the predicate.
+                // Skip empty matches, which match nobody. Validation refuses them, and Envoy would
+                // reject the predicate.
                 let matches: Vec<Access> = matches.into_iter().filter(|m| !m.is_empty()).cloned().collect();
                 if !matches.is_empty() {
                     list(&mut out).push(Permission {
@@ -127,7 +131,9 @@ impl Permissions {
         out
     }
 
-    /// Makes the lists fit a connection whose requests the proxy cannot see. An entry for some requests allows none, or denies all.
+    /// Adapts the lists to a TCP port, where the proxy cannot see requests. An allow entry with a
+    /// method or path is dropped. A deny entry with a method or path denies all connections of its
+    /// callers.
     fn ignore_requests(&mut self) {
         for lists in [&mut self.allow, &mut self.shadow_deny] {
             retain(lists, |entry| !entry.names_requests());

@@ -1,8 +1,10 @@
-//! MeshProxyPatch: changes the encoded Envoy resources, after everything else, so it is not among [`super::EFFECTS`].
+//! MeshProxyPatch changes the encoded Envoy resources after everything else, so it is not among [`super::EFFECTS`].
 //!
-//! The patched resources replace the originals. Invariant: a modification that cannot be applied changes nothing, and is reported. A patched
-//! resource has fallbacks in case Envoy rejects it ([`ProxySnapshot::fallbacks`]). Source: Kuma, `pkg/plugins/policies/meshproxypatch/plugin`.
-//! Routes come by RDS here, so a virtual host is changed there.
+//! A modification that cannot be applied changes nothing, and is reported. A patched resource has
+//! fallbacks in case Envoy rejects it ([`ProxySnapshot::fallbacks`]).
+//!
+//! Ursa sends routes over RDS, so virtual hosts are patched in the route configuration. Source:
+//! Kuma, `pkg/plugins/policies/meshproxypatch/plugin`.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +28,8 @@ mod merge;
 
 /// Kuma's `origin` for resources that a MeshProxyPatch adds.
 const OWN: &str = "mesh-proxy-patch";
-/// With at most this many modifications of a resource, the fallbacks omit one at a time before they omit all.
+/// Up to this many modifications of a resource, there is one fallback without each modification.
+/// The last fallback always omits all of them.
 const MAX_ALONE: usize = 8;
 
 /// Returns the modifications that apply to a proxy.
@@ -41,11 +44,11 @@ struct Original<'a> {
     name: String,
     origin: &'static str,
     message: DynamicMessage,
-    /// The original encoding. `None`: a modification added the resource.
+    /// The original encoding, or `None` if a modification added the resource.
     encoded: Option<XdsResource>,
     /// The text with which a modification added the resource.
     added: Option<&'a str>,
-    /// Index of the modification from which on the resource exists.
+    /// Index of the first modification that can apply to the resource.
     since: usize,
 }
 
@@ -124,7 +127,7 @@ fn added<'a>(all: &[(usize, &'a Modification)], problems: &mut BTreeSet<String>)
                 name => Ok((name, message)),
             });
             match read {
-                // If two resources have the same name, the later one counts.
+                // If two added resources have the same name, the later one wins.
                 Ok((name, message)) => {
                     out.retain(|other| (other.kind, &other.name) != (kind, &name));
                     out.push(Original {
@@ -170,7 +173,8 @@ fn origin(plan: &Plan, kind: XdsType, name: &str) -> &'static str {
     if name.starts_with("self_zoneegress_") {
         return "egress";
     }
-    // Clusters and routes of a zone proxy have the names of services, as those of outbounds.
+    // The name alone does not show the origin, because zone proxies and outbounds both name their
+    // clusters and routes after services.
     let is_of_zone = plan.listeners.values().any(|listener| listener.direction == Direction::Unspecified);
     let leads_outside = plan
         .clusters

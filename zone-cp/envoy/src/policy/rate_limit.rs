@@ -38,10 +38,13 @@ use crate::{
 
 const HTTP: &str = "envoy.filters.http.local_ratelimit";
 const NETWORK: &str = "envoy.filters.network.local_ratelimit";
-/// Statistics of HTTP limits are `rate_limit.http_local_rate_limit.*`, of connections `local_rate_limit.tcp_rate_limit.*`, as Kuma's.
+/// Prefix of the HTTP rate limit statistics. As in Kuma, the full names are
+/// `rate_limit.http_local_rate_limit.*` for HTTP and `local_rate_limit.tcp_rate_limit.*` for
+/// connections.
 const HTTP_STATS: &str = "rate_limit";
 const NETWORK_STATS: &str = "tcp_rate_limit";
-/// Most clients that are counted at once; Envoy forgets the one that was silent longest. Its own default is 20.
+/// Maximum number of clients that are counted at once. Above it, Envoy forgets the least recently
+/// seen client. Envoy's default is 20.
 const MAX_CLIENTS: u32 = 100_000;
 
 pub(super) struct RateLimits;
@@ -143,10 +146,11 @@ impl RequestLimit {
         let answer = http.on_rate_limit.clone().unwrap_or_default();
         Some(Self {
             bucket: rate.into(),
-            // A peer may have accepted an invalid status.
+            // Ignore an invalid status, which another control plane may have accepted.
             status: answer.status.filter(|code| is_status(*code)),
             headers: answer.headers.unwrap_or_default().into(),
-            // A sidecar sees the addresses of other proxies, not those of clients.
+            // Only a gateway can limit per client. A sidecar sees the addresses of other proxies
+            // instead of the clients.
             per_client: at_gateway && http.per_client == Some(true),
         })
     }

@@ -36,9 +36,14 @@ impl Effect for Retries {
         }
     }
 
-    /// Only exactly `http` and `grpc` have retries. A route whose policy has no section for the protocol has the destination's retries, as in
-    /// Kuma. One that says `numRetries: 0` has none; Kuma would leave it the destination's.
-    /// If a MeshRetry applies and has no `grpc` section, undelivered gRPC calls are retried: `grpc.retryOn` has no value for that.
+    /// Sets the retries of a route. Only ports with the protocol `http` or `grpc` take retries from a policy.
+    ///
+    /// If a route's policy has no section for the protocol, the destination's retries apply, as in
+    /// Kuma. With `numRetries: 0` the route has no retries, whereas Kuma would use the
+    /// destination's.
+    ///
+    /// If a MeshRetry applies and has no `grpc` section, gRPC calls that were not delivered are
+    /// retried. `grpc.retryOn` has no value that expresses this.
     fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
         let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
         let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);
@@ -58,7 +63,8 @@ const GRPC_RETRY_ON: &str = "cancelled,connect-failure,gateway-error,refused-str
 const RETRIABLE_STATUS_CODES: &str = "retriable-status-codes";
 const BASE_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The retries of a protocol: `None` when the conf has no section for it, `Some(None)` when it switches them off.
+/// Returns the retries for a protocol. Returns `None` if the policy has no section for it, and
+/// `Some(None)` if the policy turns retries off.
 #[allow(clippy::option_option)]
 fn retry_policy(conf: &Conf, protocol: &str) -> Option<Option<RetryPolicy>> {
     match protocol {
@@ -120,7 +126,9 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
         host_selection_max_attempts: conf.host_selection_max_attempts,
         ..RetryPolicy::default()
     };
-    // If the conditions are those of a new mesh, a user's request headers replace them and decide alone. Any other list of conditions has Kuma's meaning.
+    // With the default conditions of a new mesh, only idempotent methods are retried, unless the
+    // user lists retriable request headers. Any other list of conditions has the same meaning as in
+    // Kuma.
     let is_default = conf.retry_on.as_ref().is_some_and(|list| *list == defaults::HTTP_RETRY_ON);
     out.idempotent_only = is_default && out.retriable_request_headers.is_empty();
     let listed = conf.retry_on.iter().flatten().filter(|_| !is_default);

@@ -1,6 +1,8 @@
-//! MeshTCPRoute: the services that connections to a destination go to. It makes the TCP proxy that other policies change, so it is not among
-//! [`super::EFFECTS`]. Source: Kuma, `pkg/plugins/policies/meshtcproute/plugin`; Gateway API, TCPRoute, whose rule for backends that do not exist
-//! applies here: their share of the connections is refused.
+//! MeshTCPRoute sends the connections for a destination to weighted backends. It builds the TCP
+//! proxy that other policies change, so it is not among [`super::EFFECTS`].
+//!
+//! If a backend does not exist, its share of the connections is refused, as in the Gateway API's
+//! TCPRoute. Source: Kuma, `pkg/plugins/policies/meshtcproute/plugin`.
 
 use serde::Deserialize;
 use ursa_model::{
@@ -17,7 +19,7 @@ use super::http_route::RouteBackend;
 /// The weighted backends of TCP connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Split {
-    /// The backends that exist. None has weight 0.
+    /// The backends that exist and have a weight above 0.
     pub(crate) backends: Vec<RouteBackend>,
     /// Total weight of the backends that do not exist. Above 0 if no backend exists.
     pub(crate) nowhere: u32,

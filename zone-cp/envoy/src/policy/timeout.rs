@@ -19,20 +19,20 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Timeouts of a destination, a route or an inbound. Zero switches one off (`connect` is never zero).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TimeoutConf {
-    /// Cluster: connect_timeout. Default 5 s.
+    /// The cluster's `connect_timeout`. The default is 5 s.
     connect: Duration,
-    /// HTTP and HTTP/2 (not gRPC) cluster: common_http_protocol_options.idle_timeout; tcp_proxy: idle_timeout. Default 1 h.
-    /// The connection manager's own idle timeout is switched off.
+    /// The `idle_timeout` of a TCP proxy, or of an HTTP or HTTP/2 cluster (not gRPC). The default
+    /// is 1 h. The connection manager's own idle timeout is disabled.
     idle: Duration,
-    /// Route: timeout. Default 15 s.
+    /// The route's `timeout`. The default is 15 s.
     request: Duration,
-    /// Route: idle_timeout. Default 30 min.
+    /// The route's `idle_timeout`. The default is 30 min.
     stream_idle: Duration,
-    /// HTTP and HTTP/2 cluster: max_stream_duration. Off by default.
+    /// The `max_stream_duration` of an HTTP or HTTP/2 cluster. It is off by default.
     max_stream: Duration,
-    /// HTTP and HTTP/2 cluster: max_connection_duration. Off by default.
+    /// The `max_connection_duration` of an HTTP or HTTP/2 cluster. It is off by default.
     max_connection: Duration,
-    /// Connection manager: request_headers_timeout. Off by default.
+    /// The connection manager's `request_headers_timeout`. It is off by default.
     request_headers: Duration,
 }
 
@@ -52,8 +52,8 @@ impl Default for TimeoutConf {
 }
 
 impl TimeoutConf {
-    /// An inbound's timeouts for callers that no policy names, when policies name only some. They are Kuma's generator values: twice the outbound's,
-    /// or off. So the caller's timeouts fire first.
+    /// An inbound's timeouts for all other callers, when policies name only some callers. As in
+    /// Kuma, each is twice the outbound default or off, so the caller's timeouts fire first.
     const UNTOUCHED_INBOUND: Self = Self {
         connect: Duration::from_secs(10),
         idle: Duration::from_secs(2 * 3600),
@@ -75,7 +75,7 @@ impl TimeoutConf {
 }
 
 impl From<&Conf> for TimeoutConf {
-    /// A merged conf, with defaults for what is absent.
+    /// Converts a merged MeshTimeout, and uses the defaults for missing fields.
     fn from(conf: &Conf) -> Self {
         let default = Self::default();
         let or = |set: Option<GoDuration>, default: Duration| set.map_or(default, |d| d.0);
@@ -153,8 +153,8 @@ impl Effect for Timeouts {
         forward.idle_timeout = Some(timeout.stream_idle);
     }
 
-    /// Applies the connection timeouts, because the egress opens the connections to the servers. Request timeouts come from the caller, or from
-    /// `rules` for the egress.
+    /// Applies the connection timeouts at the egress, because it opens the connections to the
+    /// servers. Request timeouts are set at the caller, or by the egress' own `rules`.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         let Some(conf) = rules.get(&to.kri()).and_then(|rule| rule.conf::<Conf>()) else {
             return;
@@ -174,8 +174,8 @@ impl Effect for Timeouts {
     }
 }
 
-/// Whether a cluster gets connection and stream timeouts. gRPC clusters get none, because their calls may last indefinitely. Neither do clusters
-/// without HTTP.
+/// Whether a cluster gets connection and stream timeouts. Only HTTP and HTTP/2 clusters do. gRPC
+/// clusters do not, because their calls may last indefinitely.
 fn has_limits(protocol: Option<HttpProtocol>) -> bool {
     matches!(protocol, Some(HttpProtocol::Http1 | HttpProtocol::Http2))
 }

@@ -46,11 +46,11 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct Tracer {
     backend: Backend,
     conf: Conf,
-    /// Name of the cluster.
+    /// Name of the collector's cluster.
     cluster: String,
     collector: Collector,
     service: String,
-    /// Tags that every span has, unless the policy says something else.
+    /// Default tags of every span. A policy's tag with the same name overrides them.
     own: BTreeMap<&'static str, String>,
 }
 
@@ -124,7 +124,7 @@ impl Tracer {
         plan.clusters.insert(self.cluster.clone(), cluster);
     }
 
-    /// Traces the requests of all listeners.
+    /// Enables tracing on all HTTP listeners of the plan.
     pub(crate) fn trace(&self, plan: &mut Plan) {
         for (name, listener) in &mut plan.listeners {
             for chain in &mut listener.chains {

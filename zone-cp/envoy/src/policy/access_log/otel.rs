@@ -29,7 +29,7 @@ struct Otel {
     attributes: Vec<(String, String)>,
 }
 
-/// Returns `None` if the backend names no collector.
+/// Builds the OpenTelemetry access logger of a backend. Returns `None` if the backend names no collector.
 pub(super) fn sink(backend: &OtelBackend, traffic: &Traffic, default: &str) -> Option<Extension> {
     let said: &[Field] = backend.attributes.as_deref().unwrap_or_default();
     let own = OWN.iter().filter(|(key, _)| !said.iter().any(|field| field.key == *key));
@@ -48,7 +48,7 @@ pub(super) fn sink(backend: &OtelBackend, traffic: &Traffic, default: &str) -> O
     Some(Extension::new("envoy.access_loggers.open_telemetry", conf, Otel::encode))
 }
 
-/// Replaces every text in a value; names of fields stay.
+/// Applies `change` to every string in a JSON value. Field names are not changed.
 fn each_text(value: &mut Value, change: &dyn Fn(&str) -> String) {
     match value {
         Value::String(text) => *text = change(text),
@@ -68,7 +68,7 @@ fn text(text: &str) -> AnyValue {
     }
 }
 
-/// Parses protobuf's JSON form of an `AnyValue`. Any other value becomes a string: itself, or its JSON.
+/// Parses protobuf's JSON form of an `AnyValue`. A plain string is kept, and any other value becomes its JSON text.
 fn any_value(value: &Value) -> AnyValue {
     let list = |value: &Value| value.get("values").and_then(Value::as_array).cloned().unwrap_or_default();
     let read = |name: &str, value: &Value| {

@@ -20,7 +20,7 @@ fn abort(status: u32) -> Value {
     json!({"abort": {"httpStatus": status, "percentage": "12.5"}})
 }
 
-/// Name and configuration of the filters that an inbound's routes switch on, by the caller that each route is for.
+/// Returns the filters that each route of an inbound enables, and whether the route is for a specific caller.
 fn faults(policies: &Policies) -> Vec<(bool, Value)> {
     let mut inbound = made::inbound(policies, Some(HttpProtocol::Http1));
     let routes = inbound

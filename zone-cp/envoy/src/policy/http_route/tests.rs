@@ -109,7 +109,8 @@ fn order_of_routes() {
         m.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         m
     };
-    // In falling precedence; each must come out before the next, in whatever order they are written.
+    // The matches are listed from highest to lowest precedence. The routes must have this order,
+    // whatever the order in the policy.
     let want = [
         path("Exact", "/a/very/long/path"),
         path("PathPrefix", "/long/prefix"),
@@ -132,7 +133,7 @@ fn order_of_routes() {
             order.into_iter().map(|m| rule(json!([m]), json!({}))).collect(),
         )))
     };
-    // Absent paths are filled in, and header types.
+    // The routes have default paths and header types filled in, so fill them in here too.
     let mut expected: Vec<Value> = want
         .iter()
         .map(|m| serde_json::to_value(serde_json::from_value::<Match>(m.clone()).unwrap()).unwrap())
@@ -268,7 +269,7 @@ fn a_route_is_named_after_the_most_important_policy_with_its_matches_and_the_to_
             ("/", DEFAULT_ROUTE)
         ]
     );
-    // Merged: the backends are the lower policy's.
+    // After merging, the backends come from the policy with the lower precedence.
     assert_eq!(split(&all[0]), [(EAST.into(), 1)]);
 }
 
@@ -329,7 +330,7 @@ proptest! {
             prop_assert!(all.iter().any(|r| r.matching == m));
         }
         let with_path: Vec<_> = all.iter().filter(|r| r.matching != catch_all).map(|r| precedence(&r.matching)).collect();
-        // Filled-in paths sort as they were written: after all others.
+        // A match without a path gets the default path, but still sorts after all other matches.
         let first_filled = with_path.windows(2).position(|w| w[0] > w[1]).map_or(with_path.len(), |i| i + 1);
         prop_assert!(with_path[first_filled..].iter().all(|key| key.0 == 1));
     }

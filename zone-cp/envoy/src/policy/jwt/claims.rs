@@ -1,5 +1,5 @@
-//! The `claims` of a MeshJWT's providers: a valid token without the wanted claims gets 403. The filter that checks tokens leaves their claims in
-//! metadata, under the provider's name.
+//! Checks the `claims` of a MeshJWT's providers, and answers 403 if a valid token lacks them. The
+//! claims are read from the metadata that the JWT filter writes under the provider's name.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,8 @@ use crate::{
     plan::{Extension, TextMatch},
 };
 
-/// Filter name. It differs from that of the permission filter, whose per-route rules would replace these.
+/// Name of the claims filter. It differs from the name of the permission filter, whose per-route
+/// rules would otherwise replace the claim rules.
 const FILTER: &str = "ursa.jwt_claims";
 
 /// The accepted values, by provider and claim.
@@ -44,7 +45,8 @@ pub(super) fn guard<'a>(providers: impl Iterator<Item = &'a Provider>) -> Option
 
 fn encode(claims: &Claims) -> Any {
     let refused = |(provider, wanted): (&String, &BTreeMap<String, Vec<String>>)| {
-        // Every checked token has `iss`. Envoy does not see an object as present, only a value in it.
+        // Test `iss` to see whether this provider verified a token. Every verified token has it,
+        // and Envoy can test only a value for presence, not an object.
         let has_token = claim(provider, "iss", MatchPattern::PresentMatch(true));
         let fits = all(wanted.iter().map(|(name, values)| claim(provider, name, one_of(values))).collect());
         let policy = Policy {
@@ -83,7 +85,8 @@ fn value(pattern: MatchPattern) -> ValueMatcher {
     }
 }
 
-/// The claim is one of the values, or a list with one of them. `true` and `false` also mean the booleans, as in `email_verified`.
+/// Builds a pattern that matches a claim equal to one of the values, or a list that contains one.
+/// The strings `true` and `false` also match booleans, as in `email_verified`.
 fn one_of(values: &[String]) -> MatchPattern {
     let ways = |wanted: &String| {
         let same = MatchPattern::StringMatch(text(&TextMatch::Exact(wanted.clone())));

@@ -29,15 +29,17 @@ const MOST_OVERPROVISIONING: u64 = 100_000;
 pub(crate) struct Order {
     /// The preferred groups within the caller's zone, best first.
     near: Vec<Near>,
-    /// The caller's topology labels with their values, the most preferred first. Each is a priority before the rest of the caller's zone.
+    /// The caller's topology labels and their values, most preferred first. Each label gets its own
+    /// priority, ahead of the rest of the caller's zone.
     nearest: Vec<(&'static str, String)>,
     far: Far,
-    /// Whether groups have weights. Then all need one, because Envoy sends nothing to a group without a weight.
+    /// Whether groups have weights. If so, every group needs a weight, because Envoy sends nothing
+    /// to a group without one.
     is_weighted: bool,
     overprovisioning: Option<u32>,
 }
 
-/// Endpoints that have the caller's value of a label.
+/// A preferred group: the endpoints that have the same value for a label as the caller.
 #[derive(Clone, Debug, PartialEq)]
 struct Near {
     label: String,
@@ -62,7 +64,8 @@ pub(super) fn tags(conf: &Conf) -> &[AffinityTag] {
     local.and_then(|local| local.affinity_tags.as_deref()).unwrap_or_default()
 }
 
-/// The caller's labels that policies compare with those of endpoints: callers that differ in them may prefer others.
+/// Returns the caller's labels that policies compare with the labels of endpoints. Callers that
+/// differ in these labels may prefer different endpoints.
 pub(crate) fn compared(matched: &Matched, destinations: &Destinations, caller: &Resource) -> Labels {
     let rules = matched.outbound.get(&Kind::MeshLoadBalancingStrategy);
     let confs = rules
@@ -84,7 +87,7 @@ impl Order {
         let nearest: Vec<_> = topology
             .filter_map(|label| Some((*label, caller.label(label)?.to_owned())))
             .collect();
-        // A policy that says what to prefer within the zone wins over the Service.
+        // A policy's preference within the zone overrides the Service's `trafficDistribution`.
         if nearest.is_empty() || order.as_ref().is_some_and(|order| order.is_weighted || order.far == Far::Alike) {
             return order;
         }

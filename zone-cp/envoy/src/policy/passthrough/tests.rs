@@ -10,7 +10,7 @@ fn chains(ways: &Ways) -> Vec<&str> {
     ways.chains.iter().map(|chain| chain.name.as_deref().unwrap()).collect()
 }
 
-/// The hosts that a route configuration knows, by cluster.
+/// Returns the name and host pattern of each route of a chain.
 fn hosts(ways: &Ways, chain: &str) -> Vec<(String, String)> {
     let routes = ways.routes[chain].routes.iter();
     routes

@@ -20,7 +20,7 @@ fn requests(num: u32) -> Value {
     json!({"local": {"http": {"requestRate": {"num": num, "interval": "1s"}}}})
 }
 
-/// The configurations of an inbound's routes, by the caller that each is for.
+/// Returns the filter configurations of each route of an inbound, and whether the route is for a specific caller.
 fn limits(policies: &Policies) -> Vec<(bool, Value)> {
     let mut inbound = made::inbound(policies, Some(HttpProtocol::Http1));
     let routes = inbound

@@ -1,10 +1,16 @@
-//! The default retries, which need no policy. They repeat a request only if it is idempotent or never reached the application.
+//! The default retries, which need no policy. They repeat a request only if it is idempotent or
+//! never reached the application.
 //!
-//! A retry policy of Envoy has one set of conditions for all methods, so a route is encoded twice: for idempotent methods, and for the others. A
-//! caller sees its own connection failures, also those behind a zone ingress, which closes the connection during the TLS handshake. If the
-//! destination's sidecar or an egress cannot connect, the caller sees only a 503, so that proxy adds [`crate::plan::retry::UNDELIVERED_HEADER`].
-//! Source: Envoy, `wouldRetryFromReset` and `wouldRetryFromHeaders` in `source/common/router/retry_state_impl.cc`. Tests:
-//! `zone-cp/tests/it/envoy_retries.rs`.
+//! An Envoy retry policy has one set of conditions for all methods. So each route is encoded twice:
+//! for idempotent methods, and for all others.
+//!
+//! A caller detects its own connection failures. This includes failures behind a zone ingress,
+//! which closes the connection during the TLS handshake. If the destination's sidecar or an egress
+//! cannot connect, the caller sees only a 503, so that proxy adds
+//! [`crate::plan::retry::UNDELIVERED_HEADER`].
+//!
+//! Source: Envoy, `wouldRetryFromReset` and `wouldRetryFromHeaders` in
+//! `source/common/router/retry_state_impl.cc`. Tests: `zone-cp/tests/it/envoy_retries.rs`.
 
 use std::time::Duration;
 
@@ -12,7 +18,7 @@ use super::{BASE_INTERVAL, BackOff, HTTP_RETRY_ON, RetryPolicy};
 
 pub(in crate::policy) const NUM_RETRIES: u32 = 5;
 
-/// The retries where no policy has a section for the protocol. They equal those of a new mesh.
+/// Returns the retries that apply if no policy has a section for the protocol. They equal the defaults of a new mesh.
 pub(in crate::policy) fn default_policy() -> RetryPolicy {
     RetryPolicy {
         retry_on: HTTP_RETRY_ON.into(),

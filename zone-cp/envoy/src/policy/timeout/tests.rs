@@ -25,7 +25,7 @@ fn caller(value: &str) -> Value {
     json!([{"spiffeID": {"type": "Exact", "value": value}}])
 }
 
-/// Seconds of a cluster's connection attempt and idle connection, of a request, of an idle stream.
+/// Returns the connect, idle connection, request and idle stream timeouts, in seconds.
 fn seconds(cluster: &Cluster, forward: &Forward) -> [u64; 4] {
     let idle = cluster.http.as_ref().and_then(|http| http.idle_timeout);
     [Some(cluster.connect_timeout), idle, forward.timeout, forward.idle_timeout].map(|time| time.unwrap().as_secs())

@@ -43,7 +43,8 @@ fn endpoints() -> Endpoints {
     }
 }
 
-/// The order of a caller at node `a`, for the service of all zones or that of its own.
+/// Returns the endpoint order of a caller on node `a`. `spans_zones` selects the multi-zone service
+/// instead of the local one.
 fn order(locality: Value, spans_zones: bool) -> Option<Order> {
     let policies = policies(
         Kind::MeshLoadBalancingStrategy,
@@ -70,7 +71,7 @@ fn order(locality: Value, spans_zones: bool) -> Option<Order> {
     Order::of(&matched, &to, &caller.resource, &"east".into())
 }
 
-/// Priority, zone with its part, weight and number of endpoints of each group.
+/// Returns the priority, `zone/sub-zone`, weight and number of endpoints of each group.
 fn arranged(order: &Order) -> Vec<(u32, String, Option<u32>, usize)> {
     let groups = order.arrange(&endpoints()).groups.into_iter();
     groups
