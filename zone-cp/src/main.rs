@@ -11,8 +11,8 @@ use ursa_zone_cp::{
 };
 use ursa_zone_envoy::Encoder;
 
-/// A control plane allocates from all threads, mostly small objects, and runs for months. The system's allocator would take a sixth of the
-/// processor time under load, and more memory.
+/// Use mimalloc, because a control plane allocates many small objects from all threads and runs for
+/// months. The system allocator would take a sixth of the CPU time under load, and more memory.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,6 +1,10 @@
-//! Measures three costs. The first is a change of one endpoint with 1,000 proxies, when all are rebuilt and when only those that read it are. The
-//! second is the next world alone, as zones grow. The third is one proxy that calls every service by name. Run with `--ignored --nocapture`.
-//! Figures that are compared come from one run.
+//! Measures the cost of three things:
+//!
+//! - Changing one endpoint with 1,000 proxies, when all proxies are rebuilt and when only the affected ones are.
+//! - Building the next world, as the zone grows.
+//! - Building one proxy that calls every service by name.
+//!
+//! Run with `--ignored --nocapture`. Compare only figures from the same run.
 
 #![allow(clippy::unwrap_used)]
 

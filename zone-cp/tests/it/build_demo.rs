@@ -160,7 +160,7 @@ fn an_application_listens_where_its_dataplane_says_and_by_default_beside_the_pro
         (json!({"servicePort": 18080, "address": "127.0.2.77"}), "127.0.2.77:18080"),
         (json!({"servicePort": 18080, "serviceAddress": "127.0.0.1"}), "127.0.0.1:18080"),
         (json!({"serviceAddress": "127.0.0.9"}), "127.0.0.9:8080"),
-        // With its own address, the proxy would call itself.
+        // The default is loopback here, because with the inbound's own address the proxy would call itself.
         (json!({}), "127.0.0.1:8080"),
         (json!({"servicePort": 8080}), "127.0.0.1:8080"),
     ] {
@@ -171,7 +171,7 @@ fn an_application_listens_where_its_dataplane_says_and_by_default_beside_the_pro
     assert!(itself.contains("where the proxy itself listens"), "{itself}");
 }
 
-/// A Kuma 2.14.3 proxy whose explicit outbound says port 8080 asks for that, whatever the port's name.
+/// A Kuma 2.14.3 proxy with an explicit outbound to port 8080 sends `8080` in the SNI, whatever the port's name is.
 #[test]
 fn a_port_is_also_known_by_its_number_unless_another_is_named_so() {
     let (_, mut west) = demo();
@@ -294,7 +294,7 @@ fn a_route_policy_brings_clusters_and_leaves_listeners_alone() {
         "sni.msvc.default.east.backend.http"
     );
 
-    // A weight of 0 sends nothing there, not even a cluster.
+    // A backend with weight 0 gets no traffic and no cluster.
     put_route(
         &mut east,
         json!([{"matches": root(), "default": {"backendRefs": [backend("west", 0), backend("east", 100)]}}]),
@@ -401,7 +401,7 @@ fn what_is_not_there_is_answered_with_500() {
 #[test]
 fn huge_weights_are_scaled_to_what_envoy_counts_with() {
     let (mut east, _) = demo();
-    // Validation refuses this, but a peer might still send it.
+    // Validation refuses these weights, but another control plane might still send them.
     let backends = [backend("west", u32::MAX), backend("east", u32::MAX), backend("east", 1)];
     let rules = json!([{"matches": root(), "default": {"backendRefs": backends}}]);
     let target = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "west"}});

@@ -44,7 +44,7 @@ fn inline(pem: &str) -> Value {
     json!({"type": "InsecureInline", "insecureInline": {"value": pem}})
 }
 
-/// What each server of the egress' cluster is: priority, address and host.
+/// Returns the priority, address and host of each server in the egress' cluster.
 fn servers(cluster: &Cluster) -> Vec<(u32, String, Option<&str>)> {
     let Members::Outside(servers) = &cluster.members else {
         panic!("{cluster:?}");
@@ -292,7 +292,7 @@ fn a_service_pinned_to_another_zone_leaves_through_the_egress_there_alone() {
     assert!(west.plan("zone-egress").clusters.contains_key(API));
 }
 
-/// The zone's chart runs such proxies.
+/// The zone's Helm chart runs proxies that are both ingress and egress.
 #[test]
 fn a_proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_other() {
     let mut west = west(&Addresses::default());

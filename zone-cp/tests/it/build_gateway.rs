@@ -54,7 +54,7 @@ fn a_new_certificate_wakes_the_gateway_alone_and_changes_only_its_secret() {
     );
 }
 
-/// The policies whose routes a host tries, in order.
+/// Returns the names of the policies whose routes are tried for a host, in order.
 fn tried(plan: &Plan, host: &str) -> Vec<String> {
     let host = plan.routes["self_gateway_dp_80"]
         .hosts

@@ -85,7 +85,7 @@ fn services(snapshot: &ProxySnapshot) -> Vec<String> {
     listeners.map(|kri| kri.name).collect()
 }
 
-/// Returns the ranges that wait, and those that are excepted.
+/// Returns the address ranges whose connections wait for the control plane, and the ranges that are excluded.
 fn waiting(snapshot: &ProxySnapshot) -> [Vec<String>; 2] {
     let listener = without_keys(XdsType::Listener, &snapshot.of(XdsType::Listener)[OUTBOUND]).unwrap();
     let condition = &listener["filterChainMatcher"]["matcherList"]["matchers"][0]["predicate"];

@@ -19,7 +19,7 @@ use crate::{
 
 const OUTBOUND: &str = "self_transparentproxy_passthrough_outbound_ipv4";
 
-/// Zone east of the demo, with a frontend that names no outbounds and whose machine redirects.
+/// Builds zone east of the demo, with a frontend that has transparent proxying and no explicit outbounds.
 fn redirected(of_proxy: Value) -> Zone {
     let mut zone = east(&Addresses::default());
     let mut proxying = json!({"redirectPortInbound": 15006, "redirectPortOutbound": 15001, "ipFamilyMode": "IPv4"});

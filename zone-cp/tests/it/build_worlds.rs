@@ -111,7 +111,8 @@ proptest! {
         }
     }
 
-    /// So a change of a service's state rebuilds no proxy. These zones have no service that scales from zero.
+    /// This property lets a change of a service's state skip all rebuilds. The generated zones have
+    /// no service that scales from zero.
     #[test]
     fn no_configuration_depends_on_the_state_of_a_service(zone in any_zone()) {
         let mut zone = zone;
@@ -130,7 +131,7 @@ proptest! {
         let (mut zone, mut other) = (zone, other);
         let encoder = Encoder::default();
         let first = content(&all_snapshots(&zone.world(), &encoder));
-        // Another world in between, through the same cache.
+        // Build another world in between, with the same cache.
         all_snapshots(&other.world(), &encoder);
         prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &encoder)));
         prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &Encoder::default())));
@@ -158,7 +159,7 @@ proptest! {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1_000))]
 
-    /// A full build shows whether a change could safely be skipped.
+    /// Checks with a full build that every skipped rebuild would have given the same configuration.
     #[test]
     fn what_a_build_did_not_read_changes_nothing(
         zone in any_zone(),
@@ -212,7 +213,7 @@ proptest! {
         let (mut zone, mut other) = (zone, other);
         let (first, encoder) = (zone.world(), Encoder::default());
         let before = PROXIES.map(|name| build_tracked(&first, &ProxyId::new(MESH, name), &encoder));
-        // One proxy becomes like any of either zone.
+        // Replace one proxy with a copy of any Dataplane from either zone.
         let worlds = [&first, &other.world()];
         let all: Vec<_> = worlds.iter().filter_map(|world| world.mesh(MESH)).flat_map(|mesh| mesh.dataplanes.values()).collect();
         let Some(like) = all.get(from % all.len().max(1)).map(|proxy| &proxy.resource) else { return Ok(()) };
@@ -265,7 +266,7 @@ fn a_change_concerns_those_that_read_it() {
     let ports = json!([{"name": "http", "port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
     zone.put_service("other", "east", ports, &[crate::support::spiffe_id("east", "other")], true);
     zone.put_dataplane("other-1", "other", json!({"address": "10.0.0.1", "inbound": inbound}));
-    // Reaches the backend of its own zone.
+    // This proxy calls the backend of its own zone.
     let outbound = json!([{"port": 20001, "backendRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "port": 8080}}]);
     zone.put_dataplane("caller-1", "caller", json!({"address": "10.0.0.2", "outbound": outbound}));
     zone.issue("caller-1", "caller");
@@ -348,7 +349,7 @@ fn a_change_concerns_those_that_read_it() {
     assert_eq!(concerned(&five.next_world(&first)).len(), 4, "the mesh is gone");
 }
 
-/// The frontend of east calls the backends of west and north, each behind an ingress; its own zone has one too.
+/// The frontend of east calls the backends of west and north, each behind an ingress. East has a backend too.
 #[test]
 fn ingresses_that_do_not_answer_are_called_last() {
     let mut zone = crate::support::east(&crate::support::Addresses::default());

@@ -64,7 +64,7 @@ impl Zone {
         self.run(Command::Change(set));
     }
 
-    /// Derives until nothing follows; returns how many rounds it took.
+    /// Derives resources until nothing changes, and returns the number of rounds.
     fn settle(&mut self, now: Timestamp) -> usize {
         for round in 0..10 {
             self.problems.clear();
@@ -181,7 +181,7 @@ fn instances_on_one_machine_need_a_port_each_and_are_found_by_name() {
     assert_eq!(target(&z), "http");
     let told = "backend-3: inbound web at port 8082 gets no calls";
     assert!(z.problems.iter().any(|problem| problem.contains(told)), "{:?}", z.problems);
-    // With the port's name as the target, the other proxy of the first port would be missed.
+    // The target must be the port number again. With the name, `backend-4` would be missed.
     z.apply(vec![instance("backend-4", 8080, "other")]);
     z.settle(Timestamp(7));
     assert_eq!(target(&z), 8080);
@@ -222,7 +222,7 @@ fn an_identity_gives_ca_trust_ids_and_tls() {
         "{ready}"
     );
 
-    // TLS is a latch: a proxy that no identity selects does not turn it off.
+    // Once TLS is ready it stays ready, even when a proxy without an identity joins.
     z.apply(vec![dataplane(
         "backend-9",
         "backend",

@@ -89,7 +89,7 @@ async fn the_keys_of_a_zone_are_readable_nowhere_on_its_disk() {
         found.len() == 1 && found[0].starts_with("admin-user-token:0: key"),
         "the token for people alone: {found:?}"
     );
-    // Test the search itself.
+    // Plant a key, to prove that the search can find one.
     std::fs::write(data.join("log/planted"), [b"..", &values[0][..]].concat()).unwrap();
     assert!(
         scanner

@@ -44,7 +44,8 @@ impl Authorization for Judge {
 async fn a_sidecar_asks_a_service_of_the_mesh_and_fails_closed() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
-    // The judge is the frontend's application, so the policy for the whole mesh also selects its own inbound.
+    // The authorization service is the frontend's application, so the mesh-wide policy also selects
+    // the service's own inbound.
     let judge = TcpListener::bind((it.a.frontend.as_str(), it.a.app_port)).await.unwrap();
     let server = tonic::transport::Server::builder().add_service(AuthorizationServer::new(Judge));
     tokio::spawn(server.serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(judge)));
@@ -89,7 +90,8 @@ async fn a_sidecar_asks_a_service_of_the_mesh_and_fails_closed() {
     }
 }
 
-/// Serves an authorization service for HTTP below `/check`. It allows the token `good`, and tells the application what it was told.
+/// Serves an HTTP authorization service under `/check`. It allows the token `good`, and passes what
+/// it received on to the application.
 pub(crate) async fn serve_http_judge(ip: &str) -> Value {
     let judge = async |request: Request| {
         let (request, body) = request.into_parts();

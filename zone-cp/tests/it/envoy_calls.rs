@@ -42,7 +42,7 @@ async fn the_calls_of_a_stock_sidecar_are_counted() {
     dataplane["networking"]["outbound"] = [(9001, "backend"), (9002, "broken"), (9003, "db")].map(outbound).into();
     let _stock = life.stock_of("old-1", "old", dataplane).await;
     until_answered_by(at(20, 9001), "backend-1").await;
-    // Envoy leaves out the first period of a cluster, so calls go on until they are seen.
+    // Envoy does not report the first interval of a new cluster, so keep calling until the calls are counted.
     wait::until("a call to each service is counted", async || {
         for port in [9001, 9002, 9003] {
             let _answer = ask(at(20, port)).await;

@@ -24,7 +24,8 @@ use ursa_zone_envoy::Encoder;
 /// How long the application takes for `/slow`.
 const SLOW: Duration = Duration::from_millis(1500);
 
-/// An application that answers with its name and the headers it got. Over a WebSocket it answers in capitals, without frames.
+/// Starts an application that answers with its name and the request headers. On a WebSocket, it
+/// echoes the data in upper case, without frames.
 pub(crate) async fn echo(instance: &'static str, address: String) {
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     let answer = move |request: Request| async move {
@@ -155,10 +156,10 @@ async fn traffic_between_zones_follows_the_policies() {
         listeners.contains("self_zoneingress_dp_ingress") && !listeners.contains("transport_socket"),
         "{listeners}"
     );
-    // A caller without a certificate gets nowhere.
+    // A caller without a certificate is refused.
     assert!(get(&format!("{}:{}", a.backend_west, a.backend_inbound), "/", &[]).await.is_err());
 
-    // A canary by header, then everything to east, then a split; headers change on the way.
+    // Test a canary by header, then all traffic to east, then a weighted split. The routes also modify headers.
     let by_header = json!([
         {"matches": [{"path": {"type": "PathPrefix", "value": "/"}, "headers": [{"type": "Exact", "name": "x-canary", "value": "yes"}]}],
          "default": {"backendRefs": [demo.backend("east", 1)]}},
@@ -297,12 +298,12 @@ impl OneZone {
         envoy
     }
 
-    /// Where the backend's proxy takes HTTP.
+    /// Returns the address of the backend's HTTP inbound.
     pub(crate) fn backend_inbound(&self) -> String {
         format!("{}:{}", self.a.backend_east, self.a.backend_inbound)
     }
 
-    /// Serves what the zone says now and waits until all proxies have taken it.
+    /// Serves the zone's current configuration, and waits until all proxies have accepted it.
     pub(crate) async fn push(&mut self) {
         assert_eq!(self.push_with_warnings().await, Vec::<String>::new());
     }
@@ -343,7 +344,7 @@ pub(crate) async fn say(address: &str, text: &str) -> String {
     }
 }
 
-/// A TCP application that answers in capitals.
+/// Starts a TCP application that echoes its input in upper case.
 pub(crate) async fn shout(address: String) {
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {
@@ -427,7 +428,7 @@ async fn callers_are_told_apart_on_open_connections() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
-    // No retries, so that a timeout is seen as one.
+    // Turn retries off, so that the test sees the timeout itself.
     it.zone.put_policy(
         Kind::MeshRetry,
         "none",

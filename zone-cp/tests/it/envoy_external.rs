@@ -31,7 +31,7 @@ use crate::{
 /// The name in the certificate of the server outside.
 const SERVER: &str = "api.example.test";
 
-/// Answers every HTTP/1.1 request on a connection with the request's own head.
+/// Answers every HTTP/1.1 request on a connection with its own request line and headers.
 async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let mut head = Vec::new();
     while let Ok(byte) = stream.read_u8().await {
@@ -46,7 +46,7 @@ async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     }
 }
 
-/// A server outside of the mesh. With `tls` it asks for a certificate.
+/// Starts a server outside of the mesh. With `tls`, it requires a client certificate.
 async fn server(address: (&str, u16), tls: Option<TlsAcceptor>) {
     let listener = TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {
@@ -66,7 +66,7 @@ async fn server(address: (&str, u16), tls: Option<TlsAcceptor>) {
     });
 }
 
-/// A CA outside of the mesh, and a certificate for [`SERVER`] that is good for clients too: all in PEM.
+/// A CA outside of the mesh, and a certificate for [`SERVER`] that is valid for clients too. All are in PEM.
 struct Outside {
     ca: String,
     certificate: String,
@@ -99,7 +99,7 @@ impl Outside {
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// TLS of an external service with a server of this CA, and a certificate of it.
+    /// Returns the `tls` settings of an external service, with this CA and the client certificate.
     fn tls(&self) -> Value {
         let inline = |pem: &str| json!({"type": "InsecureInline", "insecureInline": {"value": pem}});
         json!({"enabled": true, "verification": {"serverName": SERVER, "caCert": inline(&self.ca),
@@ -125,7 +125,7 @@ impl Lab {
         }
     }
 
-    /// Lets the frontend call out; `sni`: only to this service.
+    /// Allows the frontend to call external services. If `sni` is set, only that service is allowed.
     async fn allow(&mut self, sni: Option<&str>) {
         let mut caller = json!({"spiffeID": {"type": "Exact", "value": spiffe_id("east", "frontend")}});
         if let Some(sni) = sni {
@@ -223,7 +223,7 @@ async fn servers_outside_are_reached_through_the_egress_by_those_who_may() {
     assert_eq!(refused.status, 503, "it is not who it should be: {refused:?}");
     assert!(envoys[1].stat("stranger_80.ssl.fail_verify_error").await > 0);
 
-    // Without an egress calls fail at once, and nothing leaves the mesh past it.
+    // Without an egress, calls fail immediately. No traffic bypasses the egress.
     lab.zone.delete(Kind::Dataplane, "zone-egress");
     lab.ads.serve("default.frontend-1", lab.zone.snapshot("frontend-1", &lab.encoder));
     wait_answer("no egress", plain_at, "/", &[], |r| r.status == 503).await;
@@ -233,7 +233,8 @@ async fn servers_outside_are_reached_through_the_egress_by_those_who_may() {
     }
 }
 
-/// The call goes from the sidecar in east through the ingress of west, which reads nothing, to the egress there, which checks the caller.
+/// The call goes from the sidecar in east through the ingress of west to the egress of west. The
+/// ingress passes TLS through, and the egress checks the caller.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_pinned_to_another_zone_is_reached_through_the_egress_there() {
     let Some(binary) = binary() else { return };

@@ -1,5 +1,8 @@
-//! Whatever protects a service fails closed. The test draws routes, JWT rules and permissions, spoils or removes one part that is no denial, and
-//! sends the same requests through real Envoys. No request may reach the application that did not reach it before. Needs `ENVOY_BIN`.
+//! Tests that everything that protects a service fails closed.
+//!
+//! The test generates random routes, JWT rules and permissions, and sends requests through real
+//! Envoys. It then breaks or removes one part, other than a deny rule, and sends the same requests
+//! again. A request that was refused before must not reach the application. Needs `ENVOY_BIN`.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +33,7 @@ const POLICIES: [(Kind, &str); 4] = [
     (Kind::MeshTrafficPermission, "edge"),
 ];
 
-/// Draws the specs of [`POLICIES`], the issuer's keys and the gateway's backends, in one document.
+/// Generates random specs for [`POLICIES`], the issuer's keys and the gateway's backends, in one JSON document.
 fn draw(random: &mut StdRng, issuer: &Issuer, judge: &Value) -> Value {
     let mut paths = || {
         let mut two = PATHS.sample(random, 2).copied();
@@ -58,7 +61,7 @@ fn draw(random: &mut StdRng, issuer: &Issuer, judge: &Value) -> Value {
     })
 }
 
-/// Returns each form of a setup in which one part is missing or spoiled, with its name.
+/// Returns each variant of a setup in which one part is missing or broken, with the variant's name.
 fn spoiled(whole: &Value) -> Vec<(String, Value)> {
     let mut all = Vec::new();
     for part in [

@@ -30,8 +30,9 @@ fn hex(bytes: impl AsRef<[u8]>) -> String {
     bytes.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// The id of the key that has signed a request. The secret of a key is `secret-of-` and its id. The query must be sorted.
-/// Source: <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html>.
+/// Verifies an AWS signature, and returns the ID of the signing key. A key's secret is `secret-of-`
+/// followed by its ID. The query must be sorted. Source:
+/// <https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv-create-signed-request.html>.
 fn signer(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Option<String> {
     let header = |name: &str| headers.get(name)?.to_str().ok();
     let parts = header("authorization")?.strip_prefix("AWS4-HMAC-SHA256 ")?.split(',');
@@ -60,7 +61,8 @@ fn signer(method: &Method, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> Optio
     (is_complete && hex(signature) == *parts.get("Signature")?).then(|| id.to_owned())
 }
 
-/// Answers with who has called: the id of a key of AWS, or the bearer token. Azure's tokens are given out here too, and last two seconds.
+/// Builds a mock cloud function that answers with the caller's AWS key ID or bearer token. It also
+/// issues Azure tokens, which last two seconds.
 fn cloud() -> Router {
     let function = async |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
         let bearer = headers
@@ -212,7 +214,7 @@ async fn the_egress_proves_who_calls_and_a_new_key_fails_no_call() {
         "no cluster leads to a metadata address"
     );
 
-    // Only built: an Envoy with this configuration would call the metadata address.
+    // Only build this configuration. Do not give it to an Envoy, which would call the instance metadata service.
     let config = json!({"url": url, "region": "eu-west-1", "credentials": {"type": "MachineRole"}});
     let spec = json!({"match": {"port": 80, "protocol": "http"}, "extension": {"type": "AWSLambda", "config": config}});
     zone.put_policy(Kind::MeshExternalService, "aws", spec);

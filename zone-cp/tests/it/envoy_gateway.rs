@@ -76,7 +76,7 @@ async fn certificates_and_host_names_change_without_a_failed_request() {
         assert_eq!(kept.get(path, &[("host", host)]).await.unwrap().status, status, "{host}{path}");
     }
 
-    // One connection stays open and busy, and new ones are made all the time, while the certificate is renewed and other hosts come.
+    // Keep one connection busy and keep opening new ones, while the certificate is renewed and hosts are added.
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
     let load = tokio::spawn(async move {
         let mut answers = 0;
@@ -129,7 +129,7 @@ async fn certificates_and_host_names_change_without_a_failed_request() {
     assert_eq!(it.complaints().await, NO_WARNINGS);
 }
 
-/// A request from this address of the machine, after `first` was sent.
+/// Connects from the local address `client`, writes `first`, and then sends a request.
 async fn from(client: &str, to: &str, first: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(format!("{client}:0").parse().unwrap()).unwrap();

@@ -137,7 +137,7 @@ async fn what_a_write_accepts_envoy_accepts() {
         let taken = taken.get(&kind).copied().unwrap_or_default();
         assert!(taken >= 100, "only {taken} valid ones of {kind}: they show nothing");
     }
-    // Every command that a header value may hold.
+    // List every format command that a header value may contain.
     let with_arguments = [
         "START_TIME(%Y-%m-%dT%H:%M:%S.%3fZ %s %z %F)",
         "REQ(:path?x-a):7",
@@ -238,7 +238,7 @@ async fn what_other_resources_hold_envoy_accepts() {
         };
         taken += 1;
         proxy.zone = whole.clone();
-        // The remote service that an ingress' address is for, and an outbound to the service with odd ports.
+        // Add a remote service that uses the ingress address, and an outbound to the service with unusual ports.
         proxy
             .zone
             .put_service("backend", "west", ports.clone(), &[spiffe_id("west", "backend")], true);
@@ -321,7 +321,7 @@ async fn odd_worlds_are_accepted_too() {
     let encoder = Encoder::default();
     let mut runner = TestRunner::deterministic();
     let a = free_addresses();
-    // Mostly ports that are free right now, and some that never can be.
+    // Use mostly free ports, and some invalid ones.
     let good = [a.frontend_outbound, a.frontend_inbound, a.app_port].map(u32::from);
     let ports: &'static [u32] = Vec::leak([good, good, good].concat().into_iter().chain([0, 70_000]).collect());
     let mut addresses = vec![
@@ -341,7 +341,8 @@ async fn odd_worlds_are_accepted_too() {
             continue;
         };
         listeners += snapshot.of(ursa_zone_envoy::snapshot::XdsType::Listener).len();
-        // Without a step in between, a listener could ask for a socket that another listener is about to free.
+        // Serve an empty configuration in between. Otherwise a listener could need a socket that an
+        // old listener has not freed yet.
         for (step, snapshot) in [("it", snapshot), ("nothing", ProxySnapshot::default())] {
             ads.serve(node, snapshot);
             assert_eq!(ads.settled(node).await, Vec::<String>::new(), "round {round}, {step}: {zone:?}");

@@ -146,7 +146,7 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
     wait::until("the traffic goes on", async || traffic.so_far().right() > so_far + u64::from(RATE)).await;
     life.start_plane().await;
     wait::until("all streams are back", async || life.connections().now().size() == 3).await;
-    // By then every pending change has been made.
+    // Once this change is applied, all earlier pending changes are applied too.
     let revision = life
         .store
         .put(vec![put(
@@ -170,7 +170,8 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
     drop(backends);
 }
 
-/// With the defaults a proxy asks at `localhost`. Envoy finds two addresses for that, `::1` first, and here the control plane has only the other.
+/// By default a proxy connects to `localhost`. Envoy resolves that to `::1` first and 127.0.0.1
+/// second, and this control plane listens only on 127.0.0.1.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_proxy_finds_a_control_plane_that_is_called_localhost() {
     let Some(binary) = binary() else { return };

@@ -25,7 +25,8 @@ fn fields(form: &str) -> BTreeMap<String, String> {
     form_urlencoded::parse(form.as_bytes()).into_owned().collect()
 }
 
-/// The token endpoint. A code is the name of a user. The first token lasts two seconds. `renewals` counts the uses of refresh tokens.
+/// Builds a mock token endpoint. The authorization code is a user name. The first token lasts two
+/// seconds. `renewals` counts the uses of refresh tokens.
 fn provider(issuer: Arc<Issuer>, url: Arc<str>, renewals: Arc<AtomicU32>) -> Router {
     let token = async move |form: String| {
         let form = fields(&form);
@@ -45,7 +46,7 @@ fn provider(issuer: Arc<Issuer>, url: Arc<str>, renewals: Arc<AtomicU32>) -> Rou
     Router::new().route("/token", post(token))
 }
 
-/// Keeps cookies, whatever their age is.
+/// A mock browser that keeps cookies and ignores their expiry.
 #[derive(Clone, Default)]
 struct Browser(BTreeMap<String, String>);
 
@@ -173,7 +174,7 @@ async fn a_browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
         "joe is not of the staff"
     );
 
-    // Programs bring a token.
+    // Programs send their own bearer token.
     let claims = |groups: Value| json!({"iss": url, "aud": "api", "sub": "robot", "groups": groups});
     for (token, wanted) in [
         (issuer.sign(claims(json!("staff")), 60), (200, json!("robot"))),
@@ -255,7 +256,7 @@ async fn no_preflight_reaches_a_service_without_a_token() {
 
     let token = format!("Bearer {}", issuer.sign(json!({"iss": "https://id.test"}), 600));
     for (host, without_token) in [("shop.test", 302), ("api.test", 401)] {
-        // The status, the allowed origin, and whether the service answered.
+        // Sends a preflight request. Returns the status, the allowed origin, and whether the service answered.
         let preflight = async |path: &str, origin: &str, more: &[(&str, &str)]| {
             let headers = [
                 &[("host", host), ("origin", origin), ("access-control-request-method", "PUT")],

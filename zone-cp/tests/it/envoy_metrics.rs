@@ -163,7 +163,7 @@ async fn prometheus_asks_over_tls_where_the_policy_says_so() {
         .unwrap();
     let connector = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
     let at = address(&life.ip(20), PORT);
-    // The certificate is the control plane's.
+    // The metrics listener uses the control plane's certificate, so the server name is the control plane's address.
     let host: std::net::IpAddr = life.ip(1).parse().unwrap();
     wait::until("metrics over TLS", async || {
         let Ok(stream) = TcpStream::connect(at).await else { return false };
@@ -175,14 +175,14 @@ async fn prometheus_asks_over_tls_where_the_policy_says_so() {
     })
     .await;
     assert!(envoy::get(&at.to_string(), "/metrics", &[]).await.is_err(), "not in plain text");
-    // With the mesh's certificates, this caller is refused, because it has none.
+    // With mesh TLS, this caller is refused because it has no certificate.
     all(
         &life,
         json!({"backends": [{"type": "Prometheus", "prometheus": {"tls": {"mode": "ActiveMTLSBackend"}}}]}),
     );
     wait::until("a caller without a certificate is refused", async || {
         let Ok(stream) = TcpStream::connect(at).await else { return false };
-        // In TLS 1.3 a server refuses a client after its handshake.
+        // In TLS 1.3, the client sees the refusal only after its handshake has finished.
         match connector.connect(host.into(), stream).await {
             Ok(stream) => envoy::Connection::new(stream).get("/metrics", &[]).await.is_err(),
             Err(_) => true,
@@ -202,7 +202,7 @@ impl MetricsService for Collector {
     }
 }
 
-/// Waits for the metric of orders, and returns who reported it.
+/// Waits for the metric `orders_total`, and returns the attributes that identify its sender.
 async fn orders(reports: &mut mpsc::Receiver<ExportMetricsServiceRequest>) -> Vec<(String, String)> {
     let find = |metric: Metric| match metric.data {
         Some(metric::Data::Sum(sum)) if metric.name == "orders_total" => sum.data_points.into_iter().next(),

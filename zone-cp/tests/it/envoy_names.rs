@@ -1,5 +1,6 @@
-//! A real Envoy whose machine redirects connections to it: it takes its listeners, and tells a stock `kuma-dp` the names. Needs Envoy.
-//! Connections that are redirected for real: `chaos-tests/tests/it/machines.rs`.
+//! Tests that a real Envoy with transparent proxying accepts its listeners, and serves the DNS
+//! names to a stock `kuma-dp`. Needs Envoy. Real redirection is tested in
+//! `chaos-tests/tests/it/machines.rs`.
 
 use serde_json::{Value, json};
 use tokio::net::UnixStream;

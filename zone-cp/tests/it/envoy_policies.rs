@@ -82,7 +82,7 @@ async fn connections_go_where_a_route_sends_them() {
     it.zone.allow_frontend();
     it.push().await;
     assert_eq!(it.say("hello").await, "HELLO");
-    // The same proxy, but for the other service it is asked at its HTTP port.
+    // Add a second service that selects the same proxy, but targets its HTTP port.
     let spec = json!({
         "state": "Available", "selector": {"dataplaneLabels": {"matchLabels": {labels::WORKLOAD: "backend"}}},
         "ports": [{"name": "web", "port": 80, "targetPort": it.a.backend_inbound, "appProtocol": "http"}],

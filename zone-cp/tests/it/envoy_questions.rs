@@ -144,7 +144,7 @@ async fn the_envoy_of_a_stock_program_opens_a_door_for_the_control_plane_alone()
     .await;
     let dump = ask(&life, &proxy, Question::ConfigDump { include_endpoints: false }).await.unwrap();
     assert!(dump.contains("[redacted]") && !dump.contains("eyJhbGciOi") && !dump.contains("PRIVATE KEY"));
-    // Any other client has no certificate, or one from another CA, possibly with the same name.
+    // Other clients must be refused, whether they have no certificate or one from another CA with the same name.
     let request = b"GET /stats HTTP/1.1\r\nhost: a\r\n\r\n";
     for certified in [true, false] {
         let stream = TcpStream::connect(&at).await.unwrap();

@@ -35,7 +35,7 @@ use crate::{
 
 const OUTBOUND: u16 = 20001;
 
-/// The leader of a global, which another zone asks as well.
+/// A mock of the global control plane's leader, which also grants quota to another zone.
 #[derive(Clone, Default)]
 struct Global {
     ledger: Arc<Mutex<Ledger>>,
@@ -69,7 +69,7 @@ impl Quotas for Global {
     }
 }
 
-/// The policy `name`: so many requests a day for the workload.
+/// Stores a MeshGlobalRateLimit that allows `requests` requests to the workload in 31 days.
 fn limit(life: &Life, name: &str, workload: &str, requests: u32) {
     let headers = json!({"set": [{"name": "x-limited", "value": "100 % yes"}]});
     let http = json!({"requestRate": {"num": requests, "interval": "744h"}, "onRateLimit": {"headers": headers}});
@@ -77,7 +77,7 @@ fn limit(life: &Life, name: &str, workload: &str, requests: u32) {
     life.store.put(vec![put(Kind::MeshGlobalRateLimit, MESH, name, &[], spec)]);
 }
 
-/// Statuses of so many requests, one after the other.
+/// Sends `requests` requests one after the other, and returns their statuses.
 async fn statuses(call: SocketAddr, requests: u32) -> Vec<u16> {
     let mut connection = Connection::open(call).await.unwrap();
     let mut statuses = Vec::new();
@@ -110,13 +110,13 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     })
     .await;
     let (asked, before) = global.asked.lock().clone();
-    // Another zone takes four of what is left.
+    // Another zone takes four requests of the remaining quota.
     let mut of_east = asked.unwrap();
     of_east.asks.truncate(1);
     (of_east.asks[0].want, of_east.asks[0].window) = (4, 0);
     let taken = global.answer("east", of_east).unwrap();
     assert_eq!(taken.grants[0].granted, 4);
-    // For a second, the other zone has a reserve, which it does not use.
+    // For one second, the other zone holds a reserve that it does not use, so the test keeps trying.
     let mut passed = before;
     wait::until("what is left has passed", async || {
         passed += statuses(call, 1).await.iter().filter(|status| **status == 200).count();

@@ -56,7 +56,7 @@ async fn application(address: String, received: Received) {
             };
             let response = match head.uri.path().split('/').nth(1).unwrap() {
                 "reset" => return Err("the application resets the request"),
-                // An application that is a proxy may pass the header on from a call of its own.
+                // An application that is itself a proxy may copy this header from one of its own calls.
                 "relayed" => Response::builder().status(503).header(UNDELIVERED, "true"),
                 "unavailable" => grpc("14"),
                 "ok" => grpc("0"),
@@ -87,7 +87,7 @@ struct TwoZones {
     a: Addresses,
     grpc_port: u16,
     zones: [(Zone, Ads); 2],
-    /// By zone index and proxy name.
+    /// The running Envoys, by zone index and proxy name.
     envoys: BTreeMap<(usize, &'static str), Envoy>,
     received: Received,
     local: Destination,
@@ -199,7 +199,8 @@ impl TwoZones {
         }
     }
 
-    /// Sends one request that asks the application for `response`. Returns the status (for gRPC its own), and how often applications received it.
+    /// Sends one request that asks the application for `response`. Returns the HTTP or gRPC status,
+    /// and how often applications received the request.
     async fn call(&self, to: &Destination, method: &str, response: &str) -> (u16, usize) {
         self.call_with(to, method, response, HeaderMap::new()).await
     }
@@ -263,7 +264,7 @@ async fn a_delivered_request_is_retried_only_if_it_is_idempotent() {
     }
     it.assert_delivered_once("multi-zone", &it.multi_zone).await;
 
-    // Without a MeshRetry, only fail-over retries.
+    // Without a MeshRetry, only calls to a multi-zone service are retried.
     it.zones[EAST].0.delete_policy(Kind::MeshRetry, DEFAULT_RETRY);
     it.push().await;
     wait::until("retries are off", async || it.call(&it.local, "GET", "504").await == (504, 1)).await;
@@ -324,7 +325,7 @@ async fn a_users_policy_keeps_its_meaning() {
     let mut it = TwoZones::start(&binary).await;
     it.start_application(&it.a.backend_east).await;
     let policy = |conf: Value| json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
-    // Its name sorts after that of the default policy.
+    // This policy's name sorts after the name of the default policy.
     let own = policy(json!({"http": {"retryOn": ["GatewayError"]}, "grpc": {"numRetries": 2}}));
     it.zones[EAST].0.put_policy(Kind::MeshRetry, "own", own);
     it.push().await;

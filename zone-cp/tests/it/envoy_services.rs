@@ -104,7 +104,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
         assert_eq!(instance(&kept.get("/", &[]).await.unwrap().body), "east", "its own zone goes first");
     }
 
-    // The backend of its own zone is not ready any more: the other zone's answers, through its ingress.
+    // The local backend is no longer ready, so the other zone's backend answers through its ingress.
     let gone: Value = json!({"address": a.backend_east, "inbound": [{"port": a.backend_inbound, "servicePort": a.app_port,
         "serviceAddress": a.backend_east, "name": "http", "protocol": "http", "state": "NotReady"}]});
     east.put_dataplane("backend-1", "backend", gone);
@@ -117,7 +117,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
     }
 }
 
-/// Both endpoints of the caller's zone are dead, and its Envoy does not know that yet, because it gets them anew each time.
+/// Both endpoints in the caller's zone are dead. Each round uses new endpoints, so Envoy has not ejected them yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_connection_finds_the_other_zone_when_all_of_the_own_are_dead() {
     let Some(binary) = binary() else { return };
@@ -157,7 +157,7 @@ async fn a_new_connection_finds_the_other_zone_when_all_of_the_own_are_dead() {
     let address = format!("{}:{}", a.frontend, a.frontend_outbound);
     let (mut lost, mut all) = (0, 0);
     for round in 0..10 {
-        // Nobody listens there.
+        // Nothing listens at these addresses.
         for nth in 1..=2 {
             east.put_dataplane(
                 &format!("backend-{nth}"),

@@ -114,7 +114,8 @@ async fn only_requests_with_a_valid_token_reach_the_application() {
     assert_eq!(ask("/both", Some(issuer.token("shop", 60))).await, jane);
     assert_eq!(ask("/both", Some(stranger.token("shop", 60))).await.0, 401);
 
-    // Without keys no token is valid. The frontend may still use a connection that is older, so this asks over a new one.
+    // Without keys, no token is valid. Call the inbound over a new connection, because the frontend
+    // may still use one with the old keys.
     let open = json!({"rules": [{"default": {"mode": "Permissive"}}]});
     it.zone.put_policy(Kind::MeshTLS, "open", open);
     let inbound = it.backend_inbound();
@@ -146,7 +147,7 @@ async fn a_preflight_needs_a_token_unless_a_requirement_exempts_it() {
         .put_policy(Kind::MeshJWT, "customers", policy(json!({"providers": [provider]})));
     it.push().await;
     let http = it.http.clone();
-    // The status, and whether the application answered.
+    // Sends a request. Returns the status, and whether the application answered.
     let send = async |method: &str, headers: &[(&str, &str)]| {
         let mut connection = Connection::new(TcpStream::connect(&http).await.unwrap());
         let answer = connection.request(method, "/admin", headers).await.unwrap();

@@ -146,7 +146,7 @@ async fn a_refused_proxy_is_found_with_its_reason_also_after_a_restart_and_follo
     zone.refuse("web-2").await;
     hear(&mut stream, &mut heard, "web-2").await;
     assert!(!String::from_utf8_lossy(&heard).contains("web-1"), "only what is new");
-    // The follower is told when the control plane stops.
+    // A client that follows the events is told when the control plane stops.
     let pid = zone.process.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     hear(

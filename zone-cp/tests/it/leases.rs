@@ -95,7 +95,7 @@ fn dataplane(name: &str, host: u8) -> Op {
     put(Kind::Dataplane, MESH, name, &LABELS, spec(host))
 }
 
-/// Notes that a proxy drains, as this run asked.
+/// Marks a Dataplane as draining at the request of `run`.
 fn drain(store: &MemoryStore, name: &str, run: Option<&str>) {
     let stored = store
         .view()
@@ -126,7 +126,7 @@ fn names(store: &MemoryStore) -> Vec<String> {
     store.view().list(Kind::Dataplane).map(|d| d.name().to_owned()).collect()
 }
 
-/// Lets that much time pass, in steps, so that everything that is due in between happens.
+/// Advances the clock in steps, so that every timer in between fires.
 async fn pass(time: Duration) {
     let mut left = time;
     while !left.is_zero() {
@@ -235,7 +235,8 @@ async fn after_a_start_one_that_drains_has_its_lease_too() {
     );
 }
 
-/// Only the run that requested the drain has left in order. Here the previous run requested it late, while this run's stream was broken.
+/// A proxy counts as stopped gracefully only if its own run requested the drain. Here a late
+/// request came from the previous run, while the current run's stream was broken.
 #[tokio::test(start_paused = true)]
 async fn a_run_that_did_not_ask_to_drain_has_its_lease_and_serves_when_it_returns() {
     let store = store();
@@ -283,7 +284,7 @@ async fn a_run_that_asked_to_drain_drains_on_when_it_returns() {
     assert!(is_draining(&store, "dp-3"), "of a stock proxy its Envoy's health tells");
 }
 
-/// Both fields have the values of a draining proxy.
+/// The operator sets `state` and `health` to the same values that a drain would set.
 #[tokio::test(start_paused = true)]
 async fn what_an_operator_calls_not_ready_is_no_drain() {
     let store = store();

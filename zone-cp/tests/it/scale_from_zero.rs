@@ -28,7 +28,7 @@ use crate::{
     support::{MESH, Zone, labels},
 };
 
-/// The Service `web` of the namespace `shop`, with this value of the label.
+/// Stores the Service `web` in the namespace `shop`. `deployment` is the value of its scale-from-zero label.
 fn put_web(zone: &mut Zone, state: &str, deployment: &str) {
     let labels = labels([
         (label::DISPLAY_NAME, "web"),
@@ -115,11 +115,11 @@ struct Plane {
     starter: Starter,
     worlds: watch::Sender<Arc<World>>,
     events: mpsc::Receiver<Report>,
-    /// How often the cluster was asked.
+    /// Number of scale requests that the cluster received.
     asked: Arc<AtomicUsize>,
 }
 
-/// `answer` is the cluster's answer to each scale request.
+/// Builds a control plane whose cluster gives `answer` to each scale request.
 fn plane(answer: Result<bool, String>) -> Plane {
     let worlds = watch::Sender::new(Arc::new(zone_with_web("Unavailable", "web-v2").world()));
     let ((recorder, events), asked) = (Recorder::new(), Arc::new(AtomicUsize::new(0)));
@@ -165,7 +165,7 @@ async fn many_requests_cause_one_start_and_go_on_when_the_service_runs() {
         plane.worlds.send_replace(Arc::new(zone_with_web("Available", "web-v2").world()));
     });
     assert!(times.iter().all(|time| (start..LONGEST).contains(time)), "{times:?}");
-    // A proxy with an old route, and names of other services, start nothing.
+    // Nothing is scaled for a service that already runs, as with an outdated route, or for other services.
     for service in ["web.shop", "backend", "nothing"] {
         assert!(held(&plane.starter, service).await < start);
     }

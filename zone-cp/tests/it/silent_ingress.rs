@@ -16,7 +16,7 @@ use crate::common::{MESH, TestZone, first_request, put};
 
 const ENDPOINTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 
-/// The backend of another zone, and where its ingress is.
+/// Returns the ops that store another zone's backend and its ingress address.
 fn other_zone(zone: &str, ingress: SocketAddr) -> [Op; 2] {
     let labels = |name| {
         [

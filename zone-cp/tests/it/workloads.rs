@@ -32,7 +32,7 @@ async fn a_workload_counts_its_proxies_and_goes_with_the_last() {
     let stream = zone
         .stream(Some(&token), first_request("default.backend-1", Some(&backend("backend-1"))))
         .await;
-    // Its Envoy does not listen yet.
+    // The proxy's Envoy does not listen yet.
     until_seen(&zone, numbers(1, 1, 2)).await;
     drop(stream);
     until_seen(&zone, numbers(0, 1, 2)).await;

@@ -157,7 +157,8 @@ fn names(response: &Response) -> Vec<&str> {
     resources.map(|(name, _)| &**name).collect()
 }
 
-/// What `machine` sends to a client that refuses every response with a bad resource in it as a whole, in order.
+/// Returns the resource names in each response that `machine` sends, to a client that rejects every
+/// response with a `bad` resource.
 fn dialogue(machine: &mut Machine, mut actions: Vec<Action>, bad: &[&str]) -> Vec<Vec<String>> {
     let mut sent = Vec::new();
     while let Some(at) = actions.iter().position(|a| matches!(a, Action::Send { .. })) {
@@ -227,7 +228,7 @@ fn what_changes_meanwhile_does_not_wait_for_the_search() {
         error_detail: Some(ErrorDetail::default()),
         ..Envoy::request(XdsType::Cluster)
     }));
-    // While the first half is under way, c15 (of the second) changes, and a cluster is new.
+    // While the first half is unanswered, change c15 from the second half, and add a new cluster.
     config.clusters.insert("c15".into(), 2);
     config.clusters.insert("new".into(), 1);
     assert!(machine.handle(Event::Snapshot(snapshot(&config, 2))).is_empty());
@@ -345,7 +346,7 @@ fn acknowledge(machine: &mut Machine, actions: Vec<Action>) -> Vec<Action> {
     after
 }
 
-/// The client's refusal of a response.
+/// Rejects the response in `actions` with this message, and returns the machine's next actions.
 fn refuse(machine: &mut Machine, actions: &[Action], message: &str) -> Vec<Action> {
     let [Action::Send { kind, response, .. }] = actions else {
         panic!("{actions:?}")
@@ -381,7 +382,7 @@ fn a_listener_without_a_socket_is_tried_again_and_one_that_is_bad_is_not() {
         assert!(sends(&refuse(&mut machine, &actions, message)).is_empty(), "not at once");
         assert!(machine.refuses() && !machine.runs_all());
         assert_eq!(machine.wants_retry(), again);
-        // The same once more, and a change of something else.
+        // Send the same listener again, together with a change of a cluster.
         config.clusters.insert("c0".into(), 2);
         let actions = machine.handle(Event::Snapshot(snapshot(&config, 3)));
         assert!(!sends(&actions).iter().any(|(kind, _)| *kind == XdsType::Listener), "{actions:?}");
@@ -466,7 +467,7 @@ fn clusters_stay_while_a_refused_route_keeps_its_older_form() {
             .any(|a| matches!(a, Action::Report(Report::Settled { refused: true, .. }))),
         "{actions:?}"
     );
-    // Once the refused content is gone, nothing is refused any more, and the old cluster goes.
+    // Once the rejected content is replaced, nothing counts as rejected, and the old cluster is removed.
     config.routes.insert("r0".into(), (BTreeSet::new(), 1));
     let actions = machine.handle(Event::Snapshot(snapshot(&config, 3)));
     let actions = acknowledge(&mut machine, actions);

@@ -47,7 +47,7 @@ async fn bad_proxies_get_a_typed_refusal_and_change_nothing() {
     let none = {
         let real = zone.token_for("dp-1", "backend");
         let payload = real.split('.').nth(1).unwrap();
-        // {"alg":"none","typ":"JWT","kid":"1"}
+        // The token's header is {"alg":"none","typ":"JWT","kid":"1"}.
         format!("eyJhbGciOiJub25lIiwidHlwIjoiSldUIiwia2lkIjoiMSJ9.{payload}.")
     };
     let unlabelled = backend("dp-1").replace("kuma.io/workload", "team");

@@ -60,7 +60,8 @@ async fn a_bad_bootstrap_request_gets_a_reason() {
     }
 }
 
-/// The sidecar process learns of the refusal at the bootstrap. Only Envoy would see a refused stream.
+/// A proxy must be refused at the bootstrap, so that the sidecar process sees the reason. Only
+/// Envoy would see a refused stream.
 #[tokio::test]
 async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() {
     let zone = TestZone::start().await;

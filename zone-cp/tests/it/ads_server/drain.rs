@@ -137,7 +137,7 @@ async fn the_last_one_that_serves_is_not_withdrawn_before_its_successor_serves()
     acks.abort();
 }
 
-/// The last proxy is not withdrawn, or its callers would be refused for the whole drain.
+/// The last proxy of a service is not withdrawn. Otherwise its callers would fail during the whole drain.
 #[tokio::test]
 async fn one_whose_calls_nobody_else_can_take_keeps_them() {
     let zone = TestZone::start().await;
@@ -210,7 +210,7 @@ async fn a_run_that_was_replaced_while_it_asked_does_not_end_the_next() {
     let zone = TestZone::start().await;
     let token = |name: &str| zone.token_for(name, "backend");
     let first = |name: &str, run: &str| with_instance(first_request(&format!("default.{name}"), Some(&backend(name))), run);
-    // A successor that starts and never serves delays the drain.
+    // Start a replacement that never becomes ready, to delay the drain.
     let (_starting, mut other) = zone.stream(Some(&token("dp-1")), first("dp-1", "other")).await;
     other.message().await.unwrap().unwrap();
     let (_one, mut responses) = zone.stream(Some(&token("dp-2")), first("dp-2", "run-1")).await;
@@ -238,7 +238,8 @@ fn phase_of(zone: &TestZone, name: &str) -> Phase {
     Phase::of(view.get(&ResourceKey::new(Kind::Dataplane, MESH, name).unwrap()).unwrap())
 }
 
-/// Waits until the control plane has handled all earlier changes and stored what it derives from them. It does that before it handles the next change.
+/// Waits until the control plane has handled all earlier changes and stored the derived resources.
+/// It makes two more changes, because each change is finished before the next is handled.
 async fn looked(zone: &TestZone) {
     let mut worlds = zone.worlds.clone();
     let timeouts = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": "1h"}}}]});

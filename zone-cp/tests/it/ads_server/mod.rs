@@ -95,7 +95,7 @@ fn ingress_request() -> DeltaDiscoveryRequest {
     request
 }
 
-/// A token that lets that ingress publish its address.
+/// Returns a token that allows the ingress to publish its address.
 fn ingress_token(zone: &TestZone) -> String {
     let tags = [("kuma.io/listener-zoneingress".to_owned(), vec!["enabled".to_owned()])];
     zone.token(&DataplaneClaims {

@@ -30,7 +30,7 @@ impl DeltaAds for Reader {
     }
 }
 
-/// The requests of a client that sends these pieces.
+/// Returns the request stream of a client that sends these body chunks.
 async fn requests(pieces: Vec<Bytes>) -> Requests {
     let (sender, mut streams) = mpsc::unbounded_channel();
     let pieces = pieces.into_iter().map(|piece| Ok::<_, Infallible>(Frame::data(piece)));

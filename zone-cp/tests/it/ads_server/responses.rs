@@ -50,7 +50,7 @@ fn request() -> hyper::Request<Body> {
         .unwrap()
 }
 
-/// The pieces that a client is sent, and the status at the end.
+/// Returns the body chunks that a client receives, and the final status.
 async fn sent(answers: Vec<Answer>) -> (Vec<Bytes>, Code) {
     let mut body = Server::new(Answers(answers)).call(request()).await.unwrap().into_body();
     let mut pieces = Vec::new();

@@ -44,9 +44,10 @@ pub struct Ads {
 /// The progress of one proxy.
 #[derive(Clone, Debug, Default)]
 struct Progress {
-    /// The newest snapshot that was looked at, by address.
+    /// The newest snapshot that the server has processed for this proxy. It is compared by pointer.
     seen: Option<Arc<ProxySnapshot>>,
-    /// Newest response without an answer, by type. Envoy may answer several at once, with the newest nonce.
+    /// The nonce of the newest unanswered response, by type. Envoy may answer several responses at
+    /// once with the newest nonce.
     open: BTreeMap<XdsType, String>,
 }
 
@@ -69,7 +70,7 @@ impl Ads {
         ads
     }
 
-    /// Serves this to the proxy with this node id from now on.
+    /// Serves this snapshot to the proxy with this node ID from now on.
     pub fn serve(&self, node: &str, snapshot: ProxySnapshot) {
         self.snapshots.send_modify(|all| {
             all.insert(node.to_owned(), Arc::new(snapshot));
@@ -94,7 +95,7 @@ impl Ads {
     }
 }
 
-/// What one stream knows of one type.
+/// The state of one resource type on one stream.
 #[derive(Default)]
 struct Subscription {
     names: BTreeSet<String>,

@@ -197,7 +197,7 @@ fn arb_permission() -> impl Strategy<Value = Value> {
         .prop_map(|(deny, shadow, allow)| json!({"rules": [{"default": {"deny": deny, "allowWithShadowDeny": shadow, "allow": allow}}]}))
 }
 
-/// Policies by which proxies of one mesh differ in their endpoints and in TLS.
+/// Generates policies that give the proxies of one mesh different endpoints and TLS settings.
 fn arb_preference() -> impl Strategy<Value = (Kind, Value)> {
     let locality = |conf: Value| {
         let to = json!([{"targetRef": {"kind": "Mesh"}, "default": {"localityAwareness": conf}}]);

@@ -38,7 +38,7 @@ pub fn targets(route: &Route) -> Vec<(&str, u32)> {
     forward(route).targets.iter().map(|t| (t.cluster.as_str(), t.weight)).collect()
 }
 
-/// Puts a route of the frontend's to backend in west.
+/// Stores a MeshHTTPRoute for calls to the backend in west.
 pub fn put_route(zone: &mut Zone, rules: Value) {
     let to =
         json!([{"targetRef": {"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "west"}}, "rules": rules}]);
@@ -61,7 +61,7 @@ pub fn versions(snapshot: &ProxySnapshot) -> BTreeMap<(XdsType, String), String>
     all.collect()
 }
 
-/// Type and name of what differs.
+/// Returns the type and name of each resource that differs between two snapshots.
 pub fn changed(before: &ProxySnapshot, after: &ProxySnapshot) -> Vec<(XdsType, String)> {
     let (before, after) = (versions(before), versions(after));
     let keys = before.keys().chain(after.keys()).filter(|k| before.get(k) != after.get(k));

@@ -19,7 +19,7 @@ use ursa_test_kit::{network, patience, wait};
 
 use crate::support::Addresses;
 
-/// Isolates the test in a network namespace, and returns the path of Envoy. `None`: the test is skipped.
+/// Isolates the test in a network namespace, and returns the path of Envoy. If it returns `None`, skip the test.
 pub fn binary() -> Option<PathBuf> {
     network::isolate();
     ursa_test_kit::envoy::find()
@@ -31,7 +31,7 @@ const EXPECTED: [&str; 2] = [
     "gRPC config stream to system_ads closed",
 ];
 
-/// A running Envoy; killed when dropped. Its files go with it, unless a test fails.
+/// A running Envoy. Dropping it kills the process and deletes its files, unless the test failed.
 pub struct Envoy {
     child: Child,
     dir: Option<TempDir>,
@@ -138,7 +138,7 @@ impl Drop for Envoy {
     }
 }
 
-/// One answer.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     pub status: u16,
@@ -152,7 +152,7 @@ impl Answer {
         self.headers.iter().find(|(n, _)| n == name).map_or("", |(_, value)| value)
     }
 
-    /// The body as JSON; null if it is none.
+    /// Returns the body as JSON, or null if it is not JSON.
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.body).unwrap_or_default()
     }
@@ -279,7 +279,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 }
 
-/// A request over a connection of its own.
+/// Sends a GET request over a new connection.
 pub async fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
     let stream = TcpStream::connect(address).await.map_err(|e| e.to_string())?;
     Connection::new(stream).get(path, headers).await

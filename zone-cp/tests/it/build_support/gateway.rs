@@ -26,7 +26,7 @@ pub fn secret(name: &str) -> Value {
     json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}})
 }
 
-/// A listener of HTTPS whose Secret has its name.
+/// Builds an HTTPS listener whose certificate Secret has the listener's name.
 pub fn https(name: &str, port: u16, hostname: &str) -> Value {
     json!({"name": name, "port": port, "protocol": "HTTPS", "hostname": hostname, "tls": {"certificates": [secret(name)]}})
 }
@@ -66,7 +66,7 @@ impl Zone {
         );
     }
 
-    /// Connects a proxy with a token for this workload, on a machine that trusts the authorities in a file.
+    /// Connects a proxy with a token for this workload. `authorities` is the CA bundle of its machine.
     pub fn connect_bound(&mut self, proxy: &str, workload: Option<&str>, authorities: &Path) {
         let stream = NewStream {
             workload: workload.map(Arc::from),
@@ -140,7 +140,7 @@ impl Edge {
         warnings
     }
 
-    /// A port of `edge-1`.
+    /// Returns the address of `edge-1` with this port.
     pub fn at(&self, port: u16) -> String {
         format!("{}:{port}", self.a.frontend)
     }
@@ -150,7 +150,7 @@ impl Edge {
         self.ca.connect(stream, name).await.map(Connection::new)
     }
 
-    /// A request by HTTPS, over a connection of its own.
+    /// Sends an HTTPS request over a new connection.
     pub async fn get(&self, address: &str, host: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
         self.connect(address, host)
             .await?

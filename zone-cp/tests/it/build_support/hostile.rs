@@ -12,7 +12,7 @@ mod values;
 pub use values::arb_regex;
 use values::{decimal, duration, flag, header_name, hostname, list, number, path, pick, regex, some_of, text};
 
-/// The kinds generated.
+/// The policy kinds that are generated.
 pub const KINDS: [Kind; 18] = [
     Kind::MeshTrafficPermission,
     Kind::MeshHTTPRoute,

@@ -35,14 +35,14 @@ impl PublicCa {
         self.file.path().to_owned()
     }
 
-    /// A certificate and its key, in one text.
+    /// Issues a certificate, and returns it with its key in one PEM text.
     pub fn issue(&self, names: &[&str]) -> String {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
         params.signed_by(&key, &self.issuer).unwrap().pem() + &key.serialize_pem()
     }
 
-    /// TLS over a connection, to a server with a certificate of this CA for `name`.
+    /// Starts TLS on a connection. The server must have a certificate from this CA for `name`.
     pub async fn connect(&self, stream: TcpStream, name: &str) -> Result<TlsStream<TcpStream>, String> {
         let mut roots = RootCertStore::empty();
         roots.add(self.issuer.der().clone()).unwrap();

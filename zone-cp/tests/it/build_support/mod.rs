@@ -43,7 +43,7 @@ fn made(zone: &str) -> (CaMaterial, Arc<CertificateAuthority>) {
         .clone()
 }
 
-/// An operator's CA below two others, in one file, and its key.
+/// The certificate chain and key of an operator's CA that has two CAs above it.
 pub const COMPANY: (&str, &str) = (
     include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../shared/pki/tests/data/company.crt")),
     include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../shared/pki/tests/data/company.key")),
@@ -167,7 +167,7 @@ impl Zone {
         before.next(self.state.view(), inputs, Arc::new(self.svids.clone()), &mut self.problems)
     }
 
-    /// The world that follows another one of this zone, and shares with it what did not change.
+    /// Builds the world that follows `before`, and reuses its unchanged parts.
     pub fn next_world(&mut self, before: &World) -> World {
         let mut inputs = before.inputs.clone();
         if *inputs.silent != self.silent {
@@ -176,7 +176,7 @@ impl Zone {
         before.next(self.state.view(), inputs, before.svids.clone(), &mut self.problems)
     }
 
-    /// Takes over a resource of another zone, whatever it replaces.
+    /// Copies the `nth` resource of another zone into this zone, and replaces any resource with the same key.
     pub fn take_from(&mut self, other: &Self, nth: usize) {
         let all: Vec<_> = other.state.view().iter().filter(|r| r.key.kind() != Kind::Mesh).cloned().collect();
         let Some(r) = all.get(nth % all.len().max(1)) else { return };
@@ -215,7 +215,7 @@ impl Zone {
         ursa_zone_envoy::build(&world, &ProxyId::new(MESH, proxy), encoder).unwrap_or_else(|| panic!("no proxy {proxy}"))
     }
 
-    /// Connects a proxy whose program has these files.
+    /// Connects a proxy whose sidecar process has these files.
     pub fn connect(&mut self, proxy: &str, files: Files) {
         self.connect_as(
             proxy,
@@ -235,7 +235,7 @@ impl Zone {
         self.seen = Arc::new([(ProxyId::new(MESH, proxy), stream)].into_iter().collect());
     }
 
-    /// Gives a proxy the certificate it would have.
+    /// Gives a proxy a certificate from its zone's CA.
     pub fn issue(&mut self, proxy: &str, workload: &str) {
         self.issue_from(&ca(&self.name), proxy, workload);
     }
@@ -259,7 +259,7 @@ impl Zone {
         self.svids.insert_mut(ProxyId::new(MESH, proxy), Arc::new(issued));
     }
 
-    /// The identity that selects everything, as it came from the global, and the CA that this zone made for it.
+    /// Stores a global MeshIdentity that selects all proxies, and the CA that this zone generated for it.
     pub fn put_identity(&mut self) {
         let stored = made(&self.name).0;
         for (name, pem) in [("identity-root-ca", stored.cert_pem), ("identity-private-key", stored.key_pem)] {
@@ -269,7 +269,7 @@ impl Zone {
         self.put_identity_with(json!({"type": "Bundled", "bundled": bundled}), false);
     }
 
-    /// Stores the identity with this provider. `was_ready`: its status says that it has issued before.
+    /// Stores the identity with this provider. If `was_ready` is set, its status says that it has issued before.
     pub fn put_identity_with(&mut self, provider: Value, was_ready: bool) {
         let spec = json!({
             "selector": {"dataplane": {"matchLabels": {}}},

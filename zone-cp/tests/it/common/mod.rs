@@ -43,7 +43,7 @@ use ursa_zone_cp::{
 use ursa_zone_envoy::Encoder;
 use ursa_zone_world::world::World;
 
-/// State and index of its newest entry; views of it.
+/// The store's state with the index of its newest entry, and the channel that publishes its views.
 type Shared = (Mutex<(State, u64)>, watch::Sender<View>);
 
 /// A store of one process, without disk.
@@ -219,7 +219,7 @@ impl TestZone {
         }
     }
 
-    /// From now on ingresses of other zones are probed, as the program does.
+    /// Starts probing the ingresses of other zones, as the real control plane does.
     pub fn probe_ingresses(&self) {
         let prober = Prober {
             worlds: self.worlds.clone(),
@@ -282,7 +282,7 @@ impl TestZone {
         self.post("/drain", body.to_string()).await
     }
 
-    /// One POST over HTTP/1.1; status and body.
+    /// Sends one POST over HTTP/1.1, and returns the status and body.
     pub async fn post(&self, path: &str, body: String) -> (u16, String) {
         self.post_for("*/*", path, body).await
     }

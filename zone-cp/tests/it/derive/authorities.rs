@@ -30,7 +30,7 @@ fn secret(name: &str, content: &[u8]) -> Op {
     )
 }
 
-/// Status of the condition `Ready`, and what the status says otherwise.
+/// Returns the status of the `Ready` condition, and all conditions as text.
 fn ready(z: &Zone, identity: &str) -> (Value, String) {
     let conditions = z.get(Kind::MeshIdentity, identity).unwrap()["status"]["conditions"].clone();
     for condition in conditions.as_array().unwrap() {

@@ -114,7 +114,7 @@ impl Bed {
         self.zone.apply(vec![put(Kind::MeshIdentity, "id", spec, &[])]);
     }
 
-    /// Runs one pass of the reconciler, this many days from now.
+    /// Runs one pass of the reconciler, with the clock `days` days ahead.
     fn look(&mut self, days: i64) {
         self.zone.unsigned = self.signing.failures();
         self.zone.settle(Timestamp(1));

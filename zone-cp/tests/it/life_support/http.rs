@@ -1,4 +1,4 @@
-//! An HTTP/1.1 client that asks once and keeps a connection if it may. No retry.
+//! An HTTP/1.1 client with keep-alive and without retries.
 
 use std::net::SocketAddr;
 
@@ -9,16 +9,16 @@ use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time::timeout};
 use ursa_test_kit::patience;
 
-/// One answer.
+/// An HTTP response.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub status: u16,
     pub body: String,
-    /// The server closes the connection.
+    /// Whether the server closes the connection after this response.
     pub closes: bool,
 }
 
-/// A connection that may be kept.
+/// An HTTP/1.1 connection that can be reused.
 pub struct Connection(http1::SendRequest<Empty<Bytes>>);
 
 impl Connection {
@@ -29,7 +29,7 @@ impl Connection {
         Ok(Self(sender))
     }
 
-    /// The server has not closed it.
+    /// Whether the server has kept the connection open.
     pub fn is_open(&self) -> bool {
         !self.0.is_closed()
     }

@@ -77,10 +77,10 @@ pub struct Life {
     tls: ServerTls,
     envoy: PathBuf,
     subnet: network::Subnet,
-    /// What proxies call the control plane: a name, or its address.
+    /// The host name or address that proxies use for the control plane.
     host: String,
     pub address: SocketAddr,
-    /// The global that its rate limits are counted at.
+    /// The mock global control plane that counts the zone's rate limits.
     quotas: Option<Arc<dyn Quotas>>,
     pub plane: Option<Plane>,
 }
@@ -91,13 +91,13 @@ pub struct Plane {
     pub connections: Connections,
     pub metrics: XdsMetrics,
     pub inspection: Inspection,
-    /// Takes `POST /traffic`.
+    /// The router that handles `POST /traffic`.
     pub reports: Router,
 }
 
 impl Life {
-    /// A mesh without any policy, so without retries; every workload has an identity whose certificates live `expiry`, and may call
-    /// every other.
+    /// Starts a zone in which every workload has an identity and may call every other workload.
+    /// There are no retries. Certificates are valid for `expiry`.
     pub async fn start(envoy: PathBuf, expiry: &str) -> Self {
         Self::start_as(envoy, expiry, None, None).await
     }
@@ -282,7 +282,7 @@ impl Life {
         self.token_with(name, workload, &[])
     }
 
-    /// Issues a token. `enabled` are labels that its proxy must have, and that allow it to be a zone proxy.
+    /// Issues a token. `enabled` lists the labels that the proxy must have, which allow it to be a zone proxy.
     fn token_with(&self, name: &str, workload: &str, enabled: &[&str]) -> String {
         let tags = enabled.iter().map(|label| ((*label).to_owned(), vec!["enabled".to_owned()]));
         let claims = DataplaneClaims {
@@ -297,7 +297,7 @@ impl Life {
             .token
     }
 
-    /// An application at `host`, and a sidecar in front of it, as [`Self::proxy`].
+    /// Starts an application at `host`, and a sidecar in front of it as [`Self::proxy`] does.
     pub async fn workload(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Sidecar {
         application(name, SocketAddr::new(self.ip(host).parse().unwrap(), APPLICATION)).await;
         self.proxy(name, workload, host, outbound).await
@@ -347,7 +347,7 @@ impl Life {
         }
     }
 
-    /// Whether its Envoy has reported over HDS that it is live: it looks once a second, and reports as often.
+    /// Whether a stock proxy's Envoy has reported over HDS that it is live. Envoy checks and reports once a second.
     pub async fn stock_is_live(&self, stock: &Stock) -> bool {
         let stats = stock.admin.stats("system_envoy_admin.health_check.success").await.unwrap();
         let text = String::from_utf8_lossy(&stats).into_owned();
@@ -379,14 +379,15 @@ impl Life {
         json!({"type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": workload}, "networking": networking})
     }
 
-    /// A sidecar with a real Envoy, ready. `outbound`: a port, and the workload that it leads to.
+    /// Starts a sidecar with a real Envoy, and waits until it is ready. `outbound` is a local port
+    /// and the workload that it leads to.
     pub async fn proxy(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Sidecar {
         let mut spec = ProxySpec::new(MESH, name);
         spec.dataplane = Some(self.dataplane(name, workload, host, outbound).to_string());
         self.sidecar(spec, self.token(name, workload)).await
     }
 
-    /// As [`Self::proxy`], with a certificate and its key for whoever asks for its metrics.
+    /// Like [`Self::proxy`], with a certificate and key for the metrics listener.
     pub async fn proxy_with_certificate(&self, name: &str, host: u8, certificate: (PathBuf, PathBuf)) -> Sidecar {
         let mut spec = ProxySpec::new(MESH, name);
         spec.dataplane = Some(self.dataplane(name, name, host, None).to_string());
@@ -394,7 +395,7 @@ impl Life {
         self.sidecar(spec, self.token(name, name)).await
     }
 
-    /// A proxy with this `networking`, and its name for a workload. `enabled`: see [`Self::token_with`].
+    /// Starts a proxy with this `networking`, whose workload is its name. See [`Self::token_with`] for `enabled`.
     pub async fn run(&self, name: &str, networking: Value, enabled: &[&str]) -> Sidecar {
         let dataplane =
             json!({"type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": name}, "networking": networking});
@@ -485,7 +486,8 @@ impl Sidecar {
         self.tasks.shutdown(Duration::from_secs(5)).await;
     }
 
-    /// Sum of the statistics whose names this RE2 expression (of letters, digits, `.`, `_`, `*`) matches.
+    /// Returns the sum of the statistics whose names match `filter`. The filter is an RE2
+    /// expression of letters, digits, `.`, `_` and `*`.
     pub async fn stat(&self, filter: &str) -> u64 {
         let page = self.admin.stats(filter).await.unwrap();
         String::from_utf8_lossy(&page)

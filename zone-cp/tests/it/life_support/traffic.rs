@@ -25,8 +25,8 @@ impl Outcome {
     }
 }
 
-/// Constant traffic: `rate` requests per second whatever comes back. Every other request has a connection of its own, the others share
-/// kept ones.
+/// Traffic at a constant `rate` of requests per second, whatever the responses are. Every second
+/// request opens a new connection, and the others reuse connections.
 pub struct Traffic {
     stop: CancellationToken,
     task: JoinHandle<()>,

@@ -26,7 +26,8 @@ pub fn message(response: &Response) -> DeltaDiscoveryResponse {
     message
 }
 
-/// Clusters by name with a version; listener `l<i>` uses route `r<i>`, which names clusters and has a version too.
+/// A test configuration, in which each resource has a version. Listener `l<i>` uses route `r<i>`,
+/// and a route names clusters.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     pub clusters: BTreeMap<String, u8>,
@@ -37,7 +38,7 @@ pub struct Config {
 
 pub const KINDS: [XdsType; 4] = [XdsType::Cluster, XdsType::Endpoint, XdsType::Listener, XdsType::Route];
 
-/// Whatever has this version is refused by the model.
+/// The model rejects every resource with this version.
 pub const BAD: u8 = 3;
 
 /// Maximum number of responses that may contain one bad resource until it is rejected alone. With 6 names per type these are the whole set, three
@@ -119,9 +120,10 @@ pub struct Envoy {
     pub busy: BTreeSet<String>,
     pub held: BTreeMap<XdsType, BTreeMap<String, String>>,
     pub asked: BTreeMap<XdsType, BTreeSet<String>>,
-    /// What was refused alone, by name.
+    /// The content that was rejected when it was sent alone, by type and name.
     pub alone: BTreeMap<(XdsType, String), String>,
-    /// Clusters of which some content was refused alone on this stream. It stays refused, also when it comes back after another one.
+    /// Clusters with a version that was rejected alone on this stream. That version stays rejected,
+    /// even if it returns after another version.
     pub lacking: BTreeSet<String>,
     /// How often each content arrived in a row.
     pub came: BTreeMap<(XdsType, String), (String, usize)>,
@@ -141,7 +143,7 @@ impl Envoy {
     pub fn connect(&mut self) {
         self.inbox.clear();
         self.outbox.clear();
-        // A new stream may try again what the last one refused.
+        // A new stream may resend content that was rejected on the previous stream.
         self.alone.clear();
         self.lacking.clear();
         self.came.clear();
@@ -227,7 +229,7 @@ impl Envoy {
         }
         if bad.is_empty() || matches!(self.refusal, Refusal::Named) {
             for (name, version) in good {
-                // Envoy no longer waits for this resource: the response crossed the unsubscription.
+                // Ignore a resource that Envoy unsubscribed from while the response was in transit.
                 let unasked = !kind.is_wildcard() && !self.asked.get(&kind).is_some_and(|a| a.contains(&name));
                 if unasked {
                     continue;

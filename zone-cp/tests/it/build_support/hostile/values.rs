@@ -77,7 +77,7 @@ pub fn list(of: impl Strategy<Value = Value> + 'static, most: usize) -> BoxedStr
     prop::collection::vec(of, 0..=most).prop_map(Value::from).boxed()
 }
 
-/// Texts in places where Envoy expects a header's value.
+/// Generates texts for places where Envoy expects a header value.
 pub fn text() -> BoxedStrategy<String> {
     prop_oneof![
         pick(&[
