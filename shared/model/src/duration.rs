@@ -1,4 +1,4 @@
-//! Go's duration texts ("1h30m", "15s", "250ms", "0s"), as every Kuma resource and token request writes them.
+//! Parses and formats durations in Go's syntax ("1h30m", "15s", "250ms", "0s"), which Kuma's resources and token requests use.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -77,7 +77,7 @@ impl FromStr for GoDuration {
 }
 
 impl fmt::Display for GoDuration {
-    /// Go's `Duration.String`: "1h30m0s", "1.5s", "250ms", "0s".
+    /// Formats the duration like Go's `Duration.String`: "1h30m0s", "1.5s", "250ms", "0s".
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fn decimal(f: &mut fmt::Formatter<'_>, nanos: u128, scale: u128, unit: &str) -> fmt::Result {
             let (whole, part) = (nanos / scale, nanos % scale);

@@ -17,7 +17,7 @@ pub const VIRTUAL_HOST: &str = "envoy.config.route.v3.VirtualHost";
 pub const HTTP_FILTER: &str = "envoy.extensions.filters.network.http_connection_manager.v3.HttpFilter";
 const ANY: &str = "google.protobuf.Any";
 
-/// Deepest nesting of YAML, in levels.
+/// Maximum nesting depth of a YAML document.
 const MAX_DEPTH: usize = 64;
 
 /// Envoy's descriptors. Decoded on first use, because they are large.
@@ -51,6 +51,8 @@ pub fn from_json(name: &str, json: &Value, strict: bool) -> Result<DynamicMessag
     DynamicMessage::deserialize_with_options(descriptor(name)?, json, &options).map_err(|error| error.to_string())
 }
 
+/// Converts a message to JSON.
+///
 /// # Errors
 /// The message contains a message of an unknown type.
 pub fn to_json(message: &DynamicMessage) -> Result<Value, String> {
@@ -60,7 +62,7 @@ pub fn to_json(message: &DynamicMessage) -> Result<Value, String> {
         .map_err(|error| error.to_string())
 }
 
-/// Like [`to_json`], for people. Envoy gives a meaning to an `Any` without a type, which JSON cannot express: it is shown as `google.protobuf.Empty`.
+/// Like [`to_json`], but for display. Envoy allows an `Any` without a type, which JSON cannot express. Such an `Any` is shown as `google.protobuf.Empty`.
 ///
 /// # Errors
 /// The message contains a type that is not known.
@@ -91,6 +93,8 @@ fn type_empty_ones(message: &mut DynamicMessage) {
     }
 }
 
+/// Decodes the Envoy message `name` from protobuf bytes.
+///
 /// # Errors
 /// The bytes are not a message of this type.
 pub fn decode(name: &str, bytes: &[u8]) -> Result<DynamicMessage, String> {
@@ -124,7 +128,7 @@ pub fn pack(message: &DynamicMessage) -> Result<DynamicMessage, String> {
 mod tests {
     use super::*;
 
-    /// A gateway with a login has such routes.
+    /// The routes of a gateway with a login contain such a filter configuration.
     #[test]
     fn a_filter_that_is_switched_on_by_an_empty_configuration_is_shown() {
         let switch = decode("envoy.config.route.v3.FilterConfig", &[0x0a, 0]).unwrap();

@@ -1,15 +1,16 @@
-//! The hash suffix that names synced resources. Source: Kuma, `pkg/kds/hash` (64-bit FNV-1a, Kubernetes' safe encoding). Not injective ("0" and "f"
-//! map to the same letter); it must still match Kuma's exactly.
+//! The hash suffix in the names of synced resources. Source: Kuma, `pkg/kds/hash` (64-bit FNV-1a, Kubernetes' safe encoding).
+//!
+//! The encoding maps "0" and "f" to the same letter, so different hashes can give the same suffix. Do not fix this: the suffix must equal Kuma's.
 
 /// Longest name a resource may have, in bytes (a Kubernetes object name).
 pub const MAX_NAME: usize = 253;
-/// `-` and 16 characters.
+/// Length of the suffix: a `-` and 16 characters.
 const SUFFIX: usize = 17;
 /// Kubernetes' alphabet without vowels and look-alikes.
 const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 
-/// `<name cut to 236 bytes>-<16 characters>`, where the characters encode FNV-1a over mesh, name and each extra value.
-/// `extra` holds the zone and the Kubernetes namespace, each only if its label is present.
+/// Returns `<name cut to 236 bytes>-<16 characters>`. The characters encode the FNV-1a hash of the mesh, the name and each extra value. `extra` holds the
+/// resource's zone and Kubernetes namespace, if it has those labels.
 pub fn hashed(mesh: &str, name: &str, extra: &[&str]) -> String {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for part in [mesh, name].into_iter().chain(extra.iter().copied()) {

@@ -1,9 +1,9 @@
 //! Checks whether Envoy accepts a header value as it is.
 //!
-//! Envoy substitutes `%COMMAND%`, `%COMMAND(argument)%` and `%COMMAND(argument):length%`, and reads `%%` as a percent sign. Any other percent sign
-//! makes it reject the whole route configuration, but users also write literal values such as `100%`.
-//! Source: Envoy, "Access log command operators". A test with a real Envoy 1.40 checks which of them work in a header. Access logs accept the same
-//! ones.
+//! Envoy substitutes `%COMMAND%`, `%COMMAND(argument)%` and `%COMMAND(argument):length%`, and reads `%%` as a percent sign. Any other percent sign makes Envoy
+//! reject the whole route configuration. Users also write literal values such as `100%`, so these must be escaped.
+//!
+//! Source: Envoy, "Access log command operators". A test with a real Envoy 1.40 checks which commands work in a header. Access logs accept the same commands.
 
 /// Commands without an argument.
 pub const PLAIN: &[&str] = &[
@@ -150,13 +150,13 @@ pub const PLAIN: &[&str] = &[
     "VIRTUAL_CLUSTER_NAME",
 ];
 
-/// Commands whose argument is the name of a header, and maybe that of a second one: `a?b`.
+/// Commands whose argument is a header name, optionally with a fallback header: `a?b`.
 const OF_HEADERS: &[&str] = &["REQ", "RESP", "TRAILER"];
 
 /// Commands whose argument is a path of names, `a:b`.
 const OF_NAMES: &[&str] = &["DYNAMIC_METADATA", "CLUSTER_METADATA", "UPSTREAM_METADATA"];
 
-/// Commands whose argument is the format of a time, which may be left out.
+/// Commands whose optional argument is a time format.
 const OF_TIMES: &[&str] = &[
     "START_TIME",
     "START_TIME_LOCAL",
@@ -314,8 +314,8 @@ impl<'a> Command<'a> {
     }
 }
 
-/// Whether a CEL expression only reads an attribute, as `request.method` and `request.headers['x-id']` do. Ursa has no parser for other
-/// expressions, and Envoy refuses a whole listener over one that it cannot parse.
+/// Whether a CEL expression only reads an attribute, as `request.method` and `request.headers['x-id']` do. Ursa cannot check other expressions, and Envoy
+/// rejects the whole listener if it cannot parse an expression.
 fn is_attribute(expression: &str) -> bool {
     let (path, key) = match expression.split_once("['") {
         Some((path, rest)) => (path, rest.strip_suffix("']")),
@@ -352,11 +352,11 @@ const RESERVED_IN_CEL: &[&str] = &[
     "while",
 ];
 
-/// Letters of `strftime` whose text stays in one line. Envoy sets no locale, so that names of months and days are English.
+/// The `strftime` specifiers that produce no line break. Envoy sets no locale, so the names of months and days are English.
 const TIME_LETTERS: &str = "aAbBcCdDeFgGhHIjklmMpPrRsSTuUVwWxXyYzZ%";
 
-/// Envoy takes the letters of `strftime`, fractions of a second such as `%3f`, and what `absl::FormatTime` adds, such as `%Ez`. It refuses line breaks.
-/// Source: Envoy, `DateFormatter` in `source/common/common/utility.cc` and `getSystemTimeFormatNewlinePattern`.
+/// Whether Envoy accepts a time format. It accepts `strftime` specifiers, fractions of a second such as `%3f`, and the extensions of `absl::FormatTime` such
+/// as `%Ez`. It rejects line breaks. Source: Envoy, `DateFormatter` in `source/common/common/utility.cc` and `getSystemTimeFormatNewlinePattern`.
 fn is_time_format(format: &str) -> bool {
     let mut rest = format;
     while let Some((_, specifier)) = rest.split_once('%') {
@@ -399,7 +399,7 @@ pub fn refusal(command: &str) -> String {
 mod tests {
     use super::*;
 
-    /// A request may have 2 MiB, and a single format may be that long.
+    /// An API request may have 2 MiB, so a single format can be that long.
     #[test]
     fn a_long_text_takes_no_longer_than_its_length_explains() {
         let text = "%R(".repeat(600_000);

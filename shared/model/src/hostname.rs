@@ -1,5 +1,5 @@
-//! Host names of gateways and their routes: a name, `*.` and a domain for all names below it at any depth, or [`ANY`].
-//! Source: Gateway API, `Hostname` in `apis/v1/shared_types.go`.
+//! Host name patterns of gateways and their routes. A pattern is an exact name, `*.DOMAIN` for all subdomains at any depth, or [`ANY`]. Source: Gateway API,
+//! `Hostname` in `apis/v1/shared_types.go`.
 
 use std::{cmp::Reverse, net::IpAddr};
 
@@ -19,7 +19,7 @@ pub fn validate(at: &str, pattern: &str, out: &mut Violations) {
     }
 }
 
-/// Whether every host of `narrow` is also one of `wide`.
+/// Whether every host that matches the pattern `narrow` also matches the pattern `wide`.
 pub fn covers(wide: &str, narrow: &str) -> bool {
     wide == narrow || wide.strip_prefix('*').is_some_and(|domain| narrow.ends_with(domain))
 }
@@ -29,12 +29,12 @@ pub fn intersection<'a>(a: &'a str, b: &'a str) -> Option<&'a str> {
     if covers(a, b) { Some(b) } else { covers(b, a).then_some(a) }
 }
 
-/// A key that sorts the most specific pattern first: names, then the longer wildcard.
+/// Returns a key that sorts the most specific pattern first: exact names, then wildcards from the longest to the shortest.
 pub fn precedence(pattern: &str) -> (bool, Reverse<usize>) {
     (pattern.starts_with('*'), Reverse(pattern.len()))
 }
 
-/// The patterns that cover this one, the most specific first.
+/// Returns all patterns that cover `pattern`, the most specific first.
 pub fn covering(pattern: &str) -> Vec<String> {
     let domains = pattern.match_indices('.').filter_map(|(at, _)| pattern.get(at..));
     let mut all: Vec<String> = [pattern.to_owned()].into();

@@ -1,5 +1,5 @@
-//! The labels by which a zone tells other zones the ready instances of a MeshService. Labels are needed because a status does not reach other
-//! zones, as in Kuma.
+//! The labels that list the ready instances of a MeshService for other zones. The list cannot be in the status, because a status is not synced to other zones
+//! (as in Kuma).
 //!
 //! An instance has an id of three letters or digits. A label value has at most 63 characters, so the ids fill several labels.
 use sha2::{Digest, Sha256};
@@ -20,7 +20,7 @@ const IDS_PER_LABEL: usize = 20;
 /// The characters of an id. They are valid in a label value and in an SNI.
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// The id of the Dataplane that its zone stores under `name`. A later `attempt` gives another id, for the case that the first is taken.
+/// Computes the instance id of a Dataplane from its stored `name`. If the id is already in use, call again with a higher `attempt`.
 pub fn id(name: &str, attempt: u8) -> String {
     let digest = Sha256::new().chain_update([attempt]).chain_update(name).finalize();
     let letter = |byte: &u8| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()]);
@@ -38,7 +38,7 @@ pub fn to_labels(ids: &[String]) -> impl Iterator<Item = (String, String)> {
     LABELS.into_iter().map(str::to_owned).zip(values)
 }
 
-/// Reads the ids from a service's labels. Another zone wrote them, so a label in any other form counts as absent.
+/// Reads the instance ids from a service's labels. Malformed labels are ignored, because another zone wrote them.
 pub fn from_labels(labels: &Labels) -> Vec<&str> {
     let is_valid = |value: &&String| {
         let is_plain = value.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());

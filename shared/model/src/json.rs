@@ -13,19 +13,19 @@ use std::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-/// Bytes of one node of an object's tree.
+/// Size of one B-tree node of a JSON object, in bytes.
 const NODE: u64 = 640;
-/// Deepest value that is kept as text. `serde_json` reads at most 127 levels (`Deserializer::new`, `remaining_depth`).
+/// Maximum depth of a value that is kept as text. `serde_json` reads at most 127 levels (`Deserializer::new`, `remaining_depth`).
 const MAX_TEXT_DEPTH: usize = 100;
 
 /// An immutable JSON value, kept as text if that saves memory. Clones share their data.
 ///
-/// It dereferences to a [`Value`], and **keeps that tree from then on**. Code that goes through all resources uses [`Json::value`] or [`Json::read`].
+/// Dereferencing it builds a [`Value`] tree, **which then stays in memory**. In a loop over all resources, use [`Json::value`] or [`Json::read`] instead.
 #[derive(Clone)]
 pub struct Json(Arc<Inner>);
 
 struct Inner {
-    /// Empty if the value is kept as a tree from the start.
+    /// The value as JSON text. Empty if the value is kept as a tree from the start.
     text: Box<str>,
     /// The type that was serialized into `text`, with its own field order. `None` if the text came from a tree, whose fields are sorted.
     written_by: Option<&'static str>,
@@ -64,10 +64,10 @@ fn objects(value: &Value, depth: usize) -> Option<u64> {
 impl Json {
     fn new(value: Cow<'_, Value>) -> Self {
         let length = length(&value);
-        // A secret is one object with a long string: its tree is hardly larger, and needs no parsing.
+        // A value with a single object, such as a secret, stays a tree. The tree is hardly larger than the text, and needs no parsing.
         let is_smaller = objects(&value, MAX_TEXT_DEPTH).is_some_and(|objects| objects > 1 && objects * NODE > length);
         let (text, tree) = match is_smaller.then(|| serde_json::to_string(&value)) {
-            // A copy has the exact size. The allocator may not shrink the string's own buffer.
+            // Copy the text into an allocation of the exact size. Shrinking the string's own buffer might not free any memory.
             Some(Ok(text)) => (text.as_str().into(), OnceLock::new()),
             _ => (Box::default(), value.into_owned().into()),
         };
@@ -79,7 +79,7 @@ impl Json {
         }))
     }
 
-    /// The JSON of a value, without making a tree first. Use it for specs that are written much more often than they are read.
+    /// Serializes a value directly to JSON text, without building a tree. Use it for specs that are written much more often than they are read.
     ///
     /// Equal values of `T` must give the same text, so `T` must not contain hash maps. It must be less than 127 levels deep.
     ///
@@ -99,12 +99,12 @@ impl Json {
         self.0.tree.get().map_or_else(|| Cow::Owned(self.parse()), Cow::Borrowed)
     }
 
-    /// A copy of the tree, to change it or to write it again.
+    /// Returns a copy of the tree that the caller can modify.
     pub fn to_value(&self) -> Value {
         self.value().into_owned()
     }
 
-    /// Reads some fields without making a tree.
+    /// Deserializes the value as `T` without building a tree. Use it to read a few fields.
     ///
     /// # Errors
     /// The value does not have the form of `T`.
@@ -149,7 +149,7 @@ impl From<&Value> for Json {
 }
 
 impl PartialEq for Json {
-    /// Compares like the trees. Equal values have the same text if the same type wrote both, except that `-0.0` equals `0.0`.
+    /// Compares the JSON values. If the same type wrote both texts, comparing the texts is enough, unless one contains `-0.0`, which equals `0.0`.
     fn eq(&self, other: &Self) -> bool {
         let (a, b) = (&*self.0.text, &*other.0.text);
         if Arc::ptr_eq(&self.0, &other.0) || (!a.is_empty() && a == b) {

@@ -35,6 +35,8 @@ fn at<'a>(document: &'a mut Value, tokens: &[String]) -> Option<&'a mut Value> {
     tokens.iter().try_fold(document, |value, token| child(value, token))
 }
 
+/// Applies one patch operation to `document`.
+///
 /// # Errors
 /// A path of the patch does not exist.
 pub fn apply(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
@@ -61,7 +63,7 @@ pub fn apply(document: &mut Value, patch: &JsonPatch) -> Result<(), String> {
     }
 }
 
-/// Creates missing parent objects and lists, as Kuma does.
+/// Adds `value` at `path`. Creates missing parent objects and lists, as Kuma does.
 fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
     let tokens = tokens(path);
     let Some((last, way)) = tokens.split_last() else {
@@ -97,7 +99,7 @@ fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Removing a missing value is not an error, as in Kuma.
+/// Removes the value at `path`. A missing value is not an error, as in Kuma.
 fn remove(document: &mut Value, path: &str) {
     let tokens = tokens(path);
     let Some((last, way)) = tokens.split_last() else { return };

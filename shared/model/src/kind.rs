@@ -1,5 +1,6 @@
-//! Resource kinds: one table row each. To add a kind: one file in `kind/`, one row in [`kinds!`] below.
-//! A row's facts come from Kuma's generated descriptors (`zz_generated.resource.go` beside each kind's schema); the tiers are ours.
+//! The table of resource kinds. To add a kind, add a file in `kind/` and a row in [`kinds!`] below.
+//!
+//! The values of a row come from Kuma's generated descriptors (`zz_generated.resource.go` beside each kind's schema). The storage tiers are specific to Ursa.
 
 use std::{fmt, str::FromStr};
 
@@ -58,7 +59,7 @@ pub mod workload;
 pub mod zone;
 pub mod zone_insight;
 
-/// A typed spec. Deserialising ignores unknown fields, as Kuma does; serialising gives the canonical JSON that is stored.
+/// The typed spec of a kind. Deserializing ignores unknown fields, as Kuma does. Serializing gives the canonical JSON that is stored.
 pub trait Spec: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Adds the spec's violations to `out`. Field paths are relative to the spec (`rules[0].default`); the caller adds `spec.`.
     fn validate(&self, out: &mut Violations);
@@ -67,8 +68,8 @@ pub trait Spec: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// them. `written` is the original document, which shows the omitted fields.
     fn validate_written(&self, _written: &Value, _out: &mut Violations) {}
 
-    /// Adds violations that reject a new write but leave an existing resource in force. For example, dropping a faulty identity would make its
-    /// proxies use plain text. They are not enforced when a resource is only read again, such as from the Kubernetes API.
+    /// Adds violations that reject a new write, but are ignored when an existing resource is read again, such as from the Kubernetes API. Use it when dropping
+    /// the resource would do harm: without their identity, for example, proxies would use plain text.
     fn validate_new(&self, _out: &mut Violations) {}
 
     /// Adds warnings for valid fields that have no effect or a surprising one. Each warning begins with the field's path.
@@ -82,7 +83,7 @@ pub enum Scope {
     Mesh,
 }
 
-/// The directions in which a kind is synced. These are Kuma's six bits, so every rule can test a single one. Source: Kuma,
+/// The directions in which a kind is synced. The six bits are the same as Kuma's, so a sync rule can test the same bit as in Kuma. Source: Kuma,
 /// `pkg/core/resources/model/resource.go`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KdsFlags(pub u8);
@@ -95,17 +96,17 @@ impl KdsFlags {
     pub const SYNCED_ACROSS_ZONES: u8 = 32;
     pub const DISABLED_BY_DEFAULT: u8 = 64;
 
-    /// Global-owned objects flow to zones.
+    /// Whether resources that the global control plane owns are synced to the zones.
     pub const fn global_to_zones(self) -> bool {
         self.0 & 17 == 17
     }
 
-    /// Zone-owned objects flow to the global.
+    /// Whether resources that a zone owns are synced to the global control plane.
     pub const fn zone_to_global(self) -> bool {
         self.0 & 12 == 12
     }
 
-    /// Zone-owned objects are sent on to the other zones.
+    /// Whether resources that a zone owns are forwarded to the other zones.
     pub const fn across_zones(self) -> bool {
         self.0 & Self::SYNCED_ACROSS_ZONES != 0
     }
@@ -118,7 +119,7 @@ impl KdsFlags {
         self.0 & Self::PROVIDED_BY_GLOBAL != 0
     }
 
-    /// A zone asks for the kind on GlobalToZoneSync.
+    /// Whether a zone subscribes to the kind on the GlobalToZoneSync stream.
     pub const fn requested_by_zone(self) -> bool {
         self.global_to_zones() || self.across_zones()
     }
@@ -127,9 +128,9 @@ impl KdsFlags {
 /// How spec and status are encoded in KDS and in the REST API. Source: Kuma, `ToAny` in `pkg/core/resources/model/utils.go`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
-    /// Raw JSON in an `Any` without type URL; `spec` and `status` keys in REST.
+    /// KDS carries raw JSON in an `Any` without a type URL. The REST API uses the keys `spec` and `status`.
     Json,
-    /// The protobuf message of this full name; fields beside the meta in REST.
+    /// KDS carries the protobuf message with this full name. The REST API puts the spec's fields at the top level, beside the metadata.
     Proto(&'static str),
 }
 
@@ -138,7 +139,7 @@ pub enum Encoding {
 pub enum Tier {
     /// Stored as a Raft entry, so it survives restarts and the loss of a node.
     Durable,
-    /// Kept in memory and checkpointed; never a Raft entry.
+    /// Kept in memory and saved in checkpoints. It is never written to the Raft log.
     Observed,
 }
 
@@ -185,11 +186,11 @@ impl PolicyInfo {
 #[derive(Debug)]
 pub struct Descriptor {
     pub kind: Kind,
-    /// Type name on every wire, such as `MeshService`.
+    /// The type name in the REST API and in KDS, such as `MeshService`.
     pub name: &'static str,
     /// Path segment of the REST API, such as `meshservices`.
     pub path: &'static str,
-    /// A second path segment that is accepted.
+    /// An alternative path segment that the REST API also accepts.
     pub path_alias: Option<&'static str>,
     pub singular_display: &'static str,
     pub plural_display: &'static str,
@@ -198,12 +199,12 @@ pub struct Descriptor {
     pub short: &'static str,
     pub flags: KdsFlags,
     pub encoding: Encoding,
-    /// The name gets a hash suffix on its way from global to zone.
+    /// Whether the name gets a hash suffix when the resource is synced from the global control plane to a zone.
     pub hashed: bool,
     pub has_status: bool,
-    /// Every access needs an administrator.
+    /// Whether only administrators may read and write the kind.
     pub admin_only: bool,
-    /// Never writable over REST.
+    /// Whether the REST API rejects all writes of the kind.
     pub read_only: bool,
     /// The kind has no REST path.
     pub internal: bool,
@@ -216,8 +217,8 @@ pub struct Descriptor {
     pub policy: Option<PolicyInfo>,
     pub tier_global: Tier,
     pub tier_zone: Tier,
-    /// Parses, validates and canonicalises a spec that is stored already or comes from a peer: defaults are filled in, unknown fields are dropped.
-    /// Violations' fields are relative to the spec. A spec that a user writes goes through [`Kind::written`].
+    /// Parses and validates a spec that is already stored or comes from a peer. Returns the canonical form, with defaults filled in and unknown fields
+    /// dropped. Field paths in violations are relative to the spec. For a spec that a user writes, use [`Kind::written`].
     pub canonical: fn(Value) -> Result<Value, Violations>,
     written: fn(&Value) -> Result<Written, Violations>,
     /// Whether a stored spec can be read as the kind's type.
@@ -266,7 +267,7 @@ const fn row(
 
 macro_rules! kinds {
     ($( $kind:ident($spec:ty), $path:literal, [$singular:literal, $plural:literal], { $($field:ident : $value:expr),* $(,)? } ; )*) => {
-        /// A resource kind. Ordered by the table, which is the order in which a set is written: a mesh comes before its resources.
+        /// A resource kind. Kinds sort in table order, which is also the order in which several resources are written: a mesh comes before its resources.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Kind { $($kind),* }
 
@@ -297,10 +298,10 @@ const Z2G: KdsFlags = KdsFlags(12);
 const BOTH: KdsFlags = KdsFlags(29);
 const Z2G_ACROSS: KdsFlags = KdsFlags(12 | 32);
 const POLICY: KdsFlags = KdsFlags(29 | 32);
-/// Synced from global to zones. A zone may also create its own, which stay local. Kuma sends a zone's HostnameGenerators to the global, which does
-/// not use them.
+/// The kind is synced from the global control plane to the zones. A zone may also create resources of it, which are not synced. (Kuma sends a zone's
+/// HostnameGenerators to the global control plane, which does not use them.)
 const DOWN_AND_OWN: KdsFlags = KdsFlags(25);
-/// Each control plane manages its own; never on KDS.
+/// The kind is never synced: each control plane manages its own resources.
 const OWN: KdsFlags = KdsFlags(24);
 
 kinds! {
@@ -431,7 +432,7 @@ impl Kind {
     }
 }
 
-/// A type name that names no kind known here.
+/// The error for a type name that is not a known kind.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown resource type {0:?}")]
 pub struct UnknownKind(pub String);

@@ -1,11 +1,11 @@
-//! KRIs, Kuma's resource identifiers: `kri_<short>_<mesh>_<zone>_<namespace>_<name>_<section>`.
-//! Source: Kuma, `pkg/core/kri/kri.go`. Quirk kept: a parsed section is the join of the tail without its underscores.
+//! KRIs, Kuma's resource identifiers: `kri_<short>_<mesh>_<zone>_<namespace>_<name>_<section>`. Source: Kuma, `pkg/core/kri/kri.go`. As in Kuma, parsing
+//! removes any underscores from the section.
 
 use std::{fmt, str::FromStr};
 
 use crate::{kind::Kind, labels, resource::Resource};
 
-/// A resource identifier; empty parts stay empty.
+/// A Kuma resource identifier. A part that does not apply is an empty string.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Kri {
     pub short: String,

@@ -34,15 +34,17 @@ pub const UNIVERSAL: &str = "universal";
 pub const KUBERNETES: &str = "kubernetes";
 pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
 pub const DELETION_GRACE: &str = "kuma.io/deletion-grace-period-started-at";
-/// The namespace in which a service joins others. In a cluster it is always the service's own. A machine chooses it; the default is `default`.
+/// The label with the namespace of a multi-zone service. In Kubernetes it is always the service's own namespace. A VM can choose any namespace, and the
+/// default is `default`.
 pub const MULTI_ZONE_NAMESPACE: &str = "ursa.io/multi-zone-namespace";
-/// Label of the MeshMultiZoneService that the global control plane generates for joined services. Its value is their name.
+/// The label that holds the service's name on a MeshMultiZoneService that the global control plane generated.
 pub const MULTI_ZONE_SERVICE: &str = "ursa.io/multi-zone-service";
 /// Value of `kuma.io/managed-by` on a generated MeshMultiZoneService.
 pub const MULTI_ZONE_GENERATOR: &str = "multi-zone-generator";
-/// With the value `true`, a MeshService has a ServiceExport, or one of the services of a generated MeshMultiZoneService has.
+/// The label that is `true` on a MeshService with a ServiceExport. It is also `true` on a generated MeshMultiZoneService if any of its services has a
+/// ServiceExport.
 pub const EXPORTED: &str = "ursa.io/exported";
-/// With the value `true`, a MeshService stands for all Pods of a headless Service.
+/// The label that is `true` on a MeshService that represents all Pods of a headless Service.
 pub const WHOLE_HEADLESS: &str = "ursa.io/whole-headless-service";
 
 /// Maximum number of labels of a resource. It also limits the memory that a peer's resource can take.
@@ -56,7 +58,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// The origin a resource names itself; `None` when the label is absent or unknown.
+    /// Reads the origin from a resource's labels. Returns `None` if the label is absent or has an unknown value.
     pub fn of(labels: &Labels) -> Option<Self> {
         match labels.get(ORIGIN).map(String::as_str) {
             Some("global") => Some(Self::Global),
@@ -93,9 +95,8 @@ pub enum Site<'a> {
     Zone(&'a str),
 }
 
-/// The labels stored for a write: the request's, with the computed ones set, as in Kuma's
-/// `pkg/core/resources/labels/compute.go`. `zone_listeners` tells, for a
-/// Dataplane, whether it has an ingress and an egress listener.
+/// Returns the labels to store for a write: the request's labels plus the computed ones, as in Kuma's `pkg/core/resources/labels/compute.go`. `zone_listeners`
+/// tells, for a Dataplane, whether it has an ingress and an egress listener.
 pub fn computed(site: Site<'_>, kind: Kind, mesh: &str, name: &str, mut labels: Labels, zone_listeners: Option<(bool, bool)>) -> Labels {
     labels.insert(DISPLAY_NAME.into(), name.into());
     if kind.descriptor().scope == Scope::Mesh {
@@ -169,7 +170,7 @@ fn is_label_part(s: &str) -> bool {
     b.len() <= 63 && alnum(b.first()) && alnum(b.last()) && b.iter().all(|c| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_' | b'.'))
 }
 
-/// A Kubernetes label value: empty, or 1..=63 bytes.
+/// Whether `s` is a valid Kubernetes label value. It may be empty, and has at most 63 bytes.
 pub fn is_label_value(s: &str) -> bool {
     s.is_empty() || is_label_part(s)
 }

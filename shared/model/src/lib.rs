@@ -1,6 +1,6 @@
-//! The resource model: kinds and their schemas, identities, labels, names and hashes, and how resources look on the wires.
-//! Pure: no I/O and no clock except [`resource::Timestamp::now`], which only proposers call.
-//! Source: Kuma's resource model, 3.0 line.
+//! The resource model: kinds and their schemas, keys, labels, names, hashes and wire formats. Source: Kuma's resource model, 3.0 line.
+//!
+//! The crate does no I/O. Only [`resource::Timestamp::now`] reads the clock, and only code that proposes a write calls it.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")

@@ -1,5 +1,6 @@
-//! Texts of access logs: Envoy's commands, as in header values ([`crate::header_format`]), and Kuma's `%KUMA_…%`, which stand for the proxy and the
-//! destination of its traffic. Source: Kuma, `pkg/xds/envoy/listeners/v3/access_log_configurer.go`.
+//! The format strings of access logs. They contain Envoy's command operators, as header values do ([`crate::header_format`]), and Kuma's placeholders. A
+//! placeholder such as `%KUMA_MESH%` describes the proxy or the destination of its traffic. Source: Kuma,
+//! `pkg/xds/envoy/listeners/v3/access_log_configurer.go`.
 
 use crate::{
     header_format::{self, Reading},
@@ -75,7 +76,7 @@ pub fn validate(at: &str, text: &str, out: &mut Violations) {
 mod tests {
     use super::*;
 
-    /// A request may have 2 MiB, and a single format may be that long.
+    /// An API request may have 2 MiB, so a single format can be that long.
     #[test]
     fn a_long_text_takes_no_longer_than_its_length_explains() {
         assert_eq!(parts(&"%KUMA_MESH%".repeat(180_000)).len(), 360_001);

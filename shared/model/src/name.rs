@@ -1,5 +1,5 @@
-//! Names: of resources, meshes and zones, and the DNS syntaxes they follow.
-//! Source: Kuma, `pkg/core/resources/apis/mesh/meta_validator.go`; RFC 1035 and RFC 1123 as Kubernetes reads them.
+//! The syntax rules for the names of resources, meshes and zones. Source: Kuma, `pkg/core/resources/apis/mesh/meta_validator.go`; RFC 1035 and RFC 1123 as
+//! Kubernetes reads them.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -49,7 +49,7 @@ pub fn is_dns1123_subdomain(s: &str) -> bool {
         })
 }
 
-/// An IP address or a DNS name, and no wildcard address.
+/// Whether `text` is a DNS name, or an IP address other than the wildcard address.
 pub fn is_address(text: &str) -> bool {
     match text.parse::<std::net::IpAddr>() {
         Ok(ip) => !ip.is_unspecified(),
@@ -57,7 +57,7 @@ pub fn is_address(text: &str) -> bool {
     }
 }
 
-/// The rule for the name of any resource on a write: non-empty, at most 253 bytes, an RFC 1123 subdomain.
+/// Checks the name of a resource on a write. It must be an RFC 1123 subdomain of 1..=253 bytes.
 pub fn check_resource_name(s: &str) -> Result<(), InvalidName> {
     if s.is_empty() {
         return Err(InvalidName::Empty);
@@ -72,7 +72,7 @@ pub fn check_resource_name(s: &str) -> Result<(), InvalidName> {
     }
 }
 
-/// The looser rule for a stored name and for a reference to a mesh: `[0-9a-z-_.]`, 1..=253 bytes.
+/// Checks a stored name or a reference to a mesh. This is less strict than the check on a write: it allows 1..=253 bytes of `[0-9a-z-_.]`.
 pub fn check_stored_name(s: &str) -> Result<(), InvalidName> {
     if s.is_empty() {
         return Err(InvalidName::Empty);

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The feature by which a sidecar says that it asks the zone for names, and sets [`ZONE_IS_AWAY`].
+/// The feature that a sidecar announces if it supports destinations on demand. Such a sidecar asks the zone to resolve names, and sets [`ZONE_IS_AWAY`].
 pub const FEATURE: &str = "feature-destinations-on-demand";
 /// The runtime value by which a sidecar tells its Envoy that the zone's control plane is unreachable.
 pub const ZONE_IS_AWAY: &str = "ursa.zone_is_away";
-/// Longest time that a first connection waits for its service.
+/// Maximum time that the first connection to a service waits for the proxy to load that service.
 pub const FIRST_CALL: Duration = Duration::from_secs(5);
 
-/// The services that one proxy has.
+/// The services that one proxy has loaded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Loaded {
@@ -28,7 +28,7 @@ pub struct LoadedService {
     pub cause: Cause,
 }
 
-/// Why a proxy has a service. If several causes apply, the first of them is shown.
+/// Why a proxy has loaded a service. If several causes apply, the first variant is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Cause {
@@ -39,7 +39,7 @@ pub enum Cause {
 }
 
 impl Cause {
-    /// Says the cause in words.
+    /// Describes the cause for display.
     pub fn text(self) -> &'static str {
         match self {
             Self::Called => "it has called it",

@@ -1,4 +1,5 @@
-//! Resources of the global control plane that a Kubernetes cluster owns: its zone writes them from objects with the label [`SCOPE`].
+//! Ownership of global resources by a Kubernetes cluster. The cluster's zone writes such a resource to the global control plane, from a Kubernetes object with
+//! the label [`SCOPE`].
 
 use crate::{Kind, Labels, kind::rollout};
 
@@ -25,7 +26,8 @@ pub fn rollout_prefix(zone: &str) -> String {
     format!("cluster.{zone}.")
 }
 
-/// Gives the labels of a write the owner of the `stored` resource, unless they name one. An empty [`CLUSTER`] ends the ownership.
+/// Copies the ownership labels of the `stored` resource into the `labels` of a write, unless the write names an owner. An empty [`CLUSTER`] label removes the
+/// owner.
 pub fn keep_owner(labels: &mut Labels, stored: Option<&Labels>) {
     match labels.get(CLUSTER).map(String::as_str) {
         Some("") => labels.retain(|key, _| !is_label(key)),

@@ -1,28 +1,30 @@
-//! Whether a regular expression is one that Envoy compiles. Envoy's engine is RE2, and it refuses the whole route configuration
-//! for one expression that RE2 does not take, so such an expression must not get past a write.
-//! In: a pattern. Out: why RE2 would refuse it. Invariant: what is accepted here compiles in RE2, also within its memory; the few
-//! expressions refused beyond that use character classes with uncommon names.
-//! Source: <https://github.com/google/re2/wiki/Syntax>, Perl syntax on bytes (Latin-1), as Envoy 1.40 was seen to compile them;
-//! RE2's limits: repetitions of at most 1000, nested ones multiplied, and a program of at most 8 MiB * 2/3 / 4 / 16 instructions.
-//! A test compares this with a real Envoy.
-//! No crate: those of Rust accept other expressions (`a**`, `(?x)`) and refuse some that RE2 takes (`/{id}`, `\Q`).
+//! Checks that Envoy can compile a regular expression. Envoy uses RE2, and rejects the whole route configuration if one expression is invalid. So such an
+//! expression must be rejected when it is written.
+//!
+//! Every pattern that this module accepts compiles in RE2, within RE2's memory limit. The module also rejects a few valid patterns, which use uncommon
+//! character class names. A test compares it with a real Envoy.
+//!
+//! RE2 allows repetition counts of at most 1000, with nested counts multiplied. A program has at most 8 MiB * 2/3 / 4 / 16 instructions. Source:
+//! <https://github.com/google/re2/wiki/Syntax>, Perl syntax on bytes (Latin-1), as observed with Envoy 1.40.
+//!
+//! Rust's regex crates cannot do this check. They accept patterns that RE2 rejects (`a**`, `(?x)`), and reject some that RE2 accepts (`/{id}`, `\Q`).
 
 use std::collections::BTreeSet;
 
-/// RE2's bound of a repetition, and of the product of nested ones.
+/// RE2's maximum repetition count. It also limits the product of nested counts.
 const MAX_REPEAT: u64 = 1_000;
 /// Maximum nesting of groups. RE2's own limit is 1000.
 const MAX_DEPTH: usize = 250;
-/// Maximum number of instructions, as estimated here: half of what RE2 can hold (87,000), since this is an estimate.
+/// Maximum estimated number of instructions. It is half of RE2's limit (87,000), to allow for errors in the estimate.
 const MAX_COST: u64 = 40_000;
-/// Maximum instructions of a named class. No such class has more than a dozen ranges within 256 bytes.
+/// The estimated instruction count of a named class. No such class has more than a dozen ranges among the 256 byte values.
 const NAMED_CLASS: u64 = 24;
-/// Instructions of `.`, of a range, and of an assertion.
+/// The estimated instruction count of `.`, a range or an assertion.
 const RANGE: u64 = 4;
-/// Instructions of a byte, with its other case.
+/// The estimated instruction count of one byte, including its other letter case.
 const BYTE: u64 = 2;
 
-/// General categories of Unicode, and the scripts that RE2 knows and somebody may write.
+/// The accepted Unicode class names: the general categories, and the common scripts that RE2 knows.
 const UNICODE: [&str; 57] = [
     "Any",
     "C",
@@ -87,7 +89,7 @@ const POSIX: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct", "space", "upper", "word", "xdigit",
 ];
 
-/// Longest text between the braces of a repetition: two numbers of nine digits and a comma, and the brace.
+/// Maximum length of a repetition after its `{`: two numbers of nine digits, a comma and the `}`.
 const MAX_COUNTS: usize = 20;
 
 /// Why RE2 rejects a pattern.
@@ -360,7 +362,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// One character after a backslash.
+    /// Parses a single escaped character, after its backslash.
     fn escaped_character(&mut self) -> Result<char, Invalid> {
         let c = self.take().ok_or(Invalid::TrailingBackslash)?;
         let octal = |c: char| ('0'..='7').contains(&c);
@@ -461,7 +463,7 @@ impl<'a> Parser<'a> {
 mod tests {
     use super::*;
 
-    /// A request may have 2 MiB, and a single pattern may be that long.
+    /// An API request may have 2 MiB, so a single pattern can be that long.
     #[test]
     fn a_long_pattern_takes_no_longer_than_its_length_explains() {
         assert_eq!(check(&"[:a".repeat(600_000)), Err(Invalid::Bracket));

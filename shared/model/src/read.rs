@@ -1,11 +1,10 @@
 //! Parses a document into its kind's type, and reports all its violations at once.
 //!
-//! serde stops at the first invalid value. The parser records that value and reads the document again with a blank (a default value) in its place,
-//! until the whole document parses. Then the kind's validation runs, and violations caused only by blanks are dropped.
+//! serde stops at the first invalid value. The parser records that value and reads the document again with a blank (a default value) in its place, until the
+//! whole document parses. Then the kind's validation runs, and violations caused only by blanks are dropped.
 //!
-//! User input is read strictly ([`Kind::written`]): an unknown field is rejected, because it may be a typo in the field that keeps a policy from
-//! applying to everything. Stored resources and those from peers are read leniently ([`crate::kind::Descriptor::canonical`]), so that nothing once
-//! accepted is lost.
+//! User input is read strictly ([`Kind::written`]): an unknown field is rejected. Otherwise a typo in a selector would make a policy apply to everything.
+//! Stored resources and those from peers are read leniently ([`crate::kind::Descriptor::canonical`]), so that nothing once accepted is lost.
 
 use std::cell::RefCell;
 
@@ -48,7 +47,7 @@ pub struct Written {
 
 /// The options and the collected state of one parse.
 struct Notes<'de> {
-    /// In protobuf's JSON form numbers may stand in quotes, names have a second spelling, and `null` means absent.
+    /// Whether the document is in protobuf's JSON form. In that form, numbers may be quoted, field names may be in snake case, and `null` means absent.
     is_proto: bool,
     is_strict: bool,
     /// The paths at which a blank replaces the value.
@@ -77,7 +76,7 @@ impl<'de> Notes<'de> {
         }
     }
 
-    /// The field of a type that a key names.
+    /// Returns the field of the type `of` that the JSON key refers to.
     fn field(&self, of: Type, key: &str) -> Option<&'static str> {
         let is_named = |field: &&&str| **field == key || (self.is_proto && key.contains('_') && is_snake_case_of(key, field));
         of.fields.iter().find(is_named).copied()
@@ -101,7 +100,7 @@ impl<'de> Notes<'de> {
         self.blanks.iter().filter_map(below).filter(|name| !is_there(name)).collect()
     }
 
-    /// Rejects a null field in strict mode. A user who left only a comment below `labels:` does not mean all proxies.
+    /// Rejects a null field in strict mode. In YAML, `labels:` with only a comment below it is null, and must not select all proxies.
     fn pass_null(&self, place: &FieldPath<'_, 'de>, name: &'de str) {
         if self.is_strict && !self.is_proto {
             self.refuse(place, name, "has no value: write one, or leave the field out".to_owned());
@@ -178,7 +177,7 @@ pub(crate) fn stored<T: Spec>(spec: &Value) -> Result<T, serde_json::Error> {
 pub(crate) fn ask<T: Spec>(tracer: &Tracer<'_>) {
     let (document, mut notes) = (FieldPath::default(), Notes::new(false, false));
     notes.tracer = Some(tracer);
-    // The error is expected: deserializing stops at the latest where the tracer records a request.
+    // Ignore the error: the tracer always ends deserialization with an error after it has recorded a request.
     let _ = T::deserialize(Reader {
         value: None,
         place: &document,

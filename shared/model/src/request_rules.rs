@@ -1,5 +1,5 @@
-//! The form of a policy for a zone that cannot decide about single requests: Kuma, or an Ursa without permissions for paths and external
-//! authorization. Such a zone would skip the fields that it does not know, and so allow more. This form allows less.
+//! Fallback policies for zones that cannot authorize individual requests: Kuma, and Ursa versions without path permissions and external authorization. Such a
+//! zone would ignore the unknown fields, and so allow too much. It gets a stricter policy instead.
 
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ pub enum Fallback {
     /// The policy has no request rules.
     Unchanged,
     Stricter(Value),
-    /// The policy only allows single requests, so the zone gets nothing.
+    /// The policy only allows individual requests, so it is not sent to the zone.
     Withheld,
 }
 
@@ -81,7 +81,7 @@ fn everybody() -> Vec<Access> {
     FIRST_CHARACTERS.chars().map(entry).collect()
 }
 
-/// A rule with external authorization keeps its matches and loses its backends, so the gateway answers 500.
+/// Removes the backends of each rule that has external authorization. The rule keeps its matches, so the gateway responds to those requests with 500.
 fn route(mut policy: MeshHTTPRoute) -> Option<Fallback> {
     let mut is_changed = false;
     let rules = policy.to.iter_mut().flat_map(|to| &mut to.rules);

@@ -1,5 +1,5 @@
-//! The generic resource: what the store keeps, REST shows and KDS carries. Specs are canonical JSON, checked on the way in;
-//! consumers parse them into the typed spec of their kind with [`Resource::spec`].
+//! The generic resource type that the store, the REST API and KDS use. A spec is canonical JSON, validated when it is written. Parse it into its kind's type
+//! with [`Resource::spec`].
 
 use std::{fmt, sync::Arc};
 
@@ -15,8 +15,8 @@ use crate::{
     read,
 };
 
-/// Identity of a resource: kind, mesh (empty for kinds of global scope) and name. Ordered so that a range holds one kind,
-/// and within it one mesh.
+/// The key of a resource: its kind, mesh and name. The mesh is empty for kinds of global scope. Keys sort by kind and then by mesh, so a range query can list
+/// either.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "RawKey", into = "RawKey")]
 pub struct ResourceKey {
@@ -45,7 +45,7 @@ pub enum InvalidKey {
 }
 
 impl ResourceKey {
-    /// Checks length and characters of stored names (which is looser than what a write may use) and the scope.
+    /// Creates a key. Checks that `mesh` fits the kind's scope, and that the names are valid as stored names. A write has stricter rules for names.
     pub fn new(kind: Kind, mesh: &str, name: &str) -> Result<Self, InvalidKey> {
         name::check_stored_name(name).map_err(InvalidKey::Name)?;
         match kind.descriptor().scope {
@@ -69,7 +69,7 @@ impl ResourceKey {
         self.kind
     }
 
-    /// Empty for kinds of global scope.
+    /// Returns the name of the mesh. It is empty for kinds of global scope.
     pub fn mesh(&self) -> &str {
         &self.mesh
     }
@@ -78,7 +78,7 @@ impl ResourceKey {
         &self.name
     }
 
-    /// The smallest possible key of a kind (and mesh): start of a range, never the key of a resource.
+    /// Returns the smallest key of a kind and mesh, for use as the start of a range. No resource has this key.
     pub fn first(kind: Kind, mesh: &str) -> Self {
         Self {
             kind,
@@ -127,7 +127,7 @@ impl fmt::Debug for ResourceKey {
     }
 }
 
-/// Milliseconds since the Unix epoch, UTC. Set by a proposer, never read inside `apply`.
+/// Milliseconds since the Unix epoch, in UTC. The node that proposes a write reads the clock. The state machine's `apply` never reads it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
@@ -140,7 +140,7 @@ impl Timestamp {
         Self(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
-    /// RFC 3339 text; Go's zero time for 0.
+    /// Formats the time as RFC 3339. The value 0 becomes Go's zero time.
     pub fn rfc3339(self) -> String {
         const GO_ZERO: &str = "0001-01-01T00:00:00Z";
         if self.0 == 0 {
@@ -152,7 +152,7 @@ impl Timestamp {
             .unwrap_or_else(|| GO_ZERO.into())
     }
 
-    /// Parses RFC 3339; `None` when it is not that or lies before the epoch (as Go's zero time does).
+    /// Parses an RFC 3339 time. Returns `None` if the text is invalid, or if the time is before the Unix epoch, as Go's zero time is.
     pub fn parse_rfc3339(text: &str) -> Option<Self> {
         let t = OffsetDateTime::parse(text, &Rfc3339).ok()?;
         u64::try_from(t.unix_timestamp_nanos() / 1_000_000).ok().map(Self)
@@ -169,16 +169,16 @@ pub struct Resource {
     pub spec: Json,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<Value>,
-    /// The resource with which this one is deleted.
+    /// The owner. Deleting the owner also deletes this resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<ResourceKey>,
     pub created: Timestamp,
     pub modified: Timestamp,
     /// Kuma's integer version: 1 at creation, +1 per update.
     pub version: u64,
-    /// Revision of the store that created it.
+    /// The store revision at which the resource was created.
     pub create_revision: u64,
-    /// Revision of the store that changed it last.
+    /// The store revision at which the resource was last changed.
     pub mod_revision: u64,
 }
 
@@ -239,17 +239,17 @@ impl Resource {
         Origin::of(&self.labels)
     }
 
-    /// Whether all `wanted` labels match (display name compared by value, label or not).
+    /// Whether the resource has all `wanted` labels. `kuma.io/display-name` is compared with the display name, even if the resource lacks that label.
     pub fn matches_labels(&self, wanted: &Labels) -> bool {
         labels::matches(&self.labels, self.display_name(), wanted)
     }
 
-    /// The typed spec. An error means that what is stored is not of the kind's schema: a bug or a damaged store.
+    /// Parses the spec into its type. An error means that the stored spec does not match the kind's schema, because of a bug or a damaged store.
     pub fn spec<T: Spec>(&self) -> Result<T, serde_json::Error> {
         read::stored(&self.spec.value())
     }
 
-    /// The typed status, the default one where there is none.
+    /// Parses the status into its type. Returns the default if the resource has no status.
     pub fn status<T: serde::de::DeserializeOwned + Default>(&self) -> Result<T, serde_json::Error> {
         self.status.as_ref().map_or_else(|| Ok(T::default()), T::deserialize)
     }

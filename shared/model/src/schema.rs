@@ -1,10 +1,9 @@
-//! The schema of a kind's spec, as Kubernetes wants it (an OpenAPI schema that is "structural": every value has a type). `kubectl explain` shows it.
+//! The OpenAPI schema of a kind's spec, for its CRD. Kubernetes requires a "structural" schema, in which every value has a type. `kubectl explain` shows it.
 //!
-//! The schema is derived from the Rust types. Each type is deserialized from blanks, and a [`Tracer`] records what it requests at one path; then
-//! reading fails. A struct's fields are known only once the struct is requested, so each field takes another pass.
+//! The schema is derived from the Rust types. Each type is deserialized from blanks, and a [`Tracer`] records what it requests at one path; then reading
+//! fails. A struct's fields are known only once the struct is requested, so each field takes another pass.
 //!
-//! The schema describes fields but does not validate: unknown fields pass, and enum values appear only in descriptions. [`Kind::written`] does the
-//! validation.
+//! The schema describes fields but does not validate: unknown fields pass, and enum values appear only in descriptions. [`Kind::written`] does the validation.
 //! Source: <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#specifying-a-structural-schema>.
 
 use std::cell::RefCell;
@@ -19,7 +18,7 @@ use crate::{
 
 /// Maximum depth of the schema. A limit is needed because types may be recursive.
 const DEPTH: usize = 16;
-/// The step into a map or a list.
+/// The path step that the tracer uses to descend into a map or a list.
 const ANY: &str = "key";
 
 /// The kind of value that a type requests at a path.

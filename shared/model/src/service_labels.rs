@@ -1,26 +1,26 @@
-//! Labels by which a service says how it wants to be called. A Kubernetes Service or a machine's Dataplane has them, and its MeshService gets a copy.
+//! Labels that configure how a service is called. They are set on a Kubernetes Service or on a VM's Dataplane, and copied to the MeshService.
 
 use std::time::Duration;
 
 pub use crate::labels::{MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE};
 use crate::{Labels, Resource, duration::GoDuration, hash::hashed, labels};
 
-/// With the value `true`, the service joins those of the same name and namespace in other zones, and calls to it fail over to them.
+/// The label that makes a service multi-zone, if it is `true`. Calls then fail over to the services with the same name and namespace in other zones.
 pub const MULTI_ZONE: &str = "ursa.io/multi-zone";
-/// The time in which a new instance's share of calls grows to the full one, such as `30s`.
+/// The label with the slow start duration, such as `30s`. During this time, a new instance's share of the calls grows to its full share.
 pub const SLOW_START: &str = "ursa.io/slow-start";
-/// The field `trafficDistribution` of a Kubernetes Service.
+/// The label that holds the `trafficDistribution` field of a Kubernetes Service.
 pub const TRAFFIC_DISTRIBUTION: &str = "ursa.io/traffic-distribution";
 /// The labels that a MeshService takes from a machine's Dataplane.
 pub const OF_DATAPLANE: [&str; 3] = [MULTI_ZONE, MULTI_ZONE_NAMESPACE, SLOW_START];
-/// The labels of a Kubernetes node that say where it is, from the smallest place to the largest.
+/// The topology labels of a Kubernetes node, from the narrowest (host) to the widest (availability zone).
 pub const TOPOLOGY: [&str; 2] = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"];
 
 const LONGEST_SLOW_START: Duration = Duration::from_secs(3600);
-/// Characters of a DNS label that are left beside a hash suffix.
+/// The number of characters of a DNS label that remain for the name when a hash suffix is added.
 const BEFORE_HASH: usize = 46;
 
-/// The services that are one service in all zones.
+/// The name and namespace of a multi-zone service. The MeshServices of all zones that share them form one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group<'a> {
     pub name: &'a str,

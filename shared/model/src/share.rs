@@ -1,7 +1,8 @@
-//! A share of the proxies of a zone. While a rollout's wave is such a share, the zone has both forms of each policy, and a label says which proxies
-//! each form applies to.
+//! Applies a policy to a percentage of a zone's proxies. During a rollout wave below 100 %, the zone has both the old and the new version of each policy. A
+//! label says which proxies each version applies to.
 //!
-//! A hash of its name gives every proxy a number from 0 to 99. So a proxy that is in 10 % is in 50 % too, on every control plane.
+//! Each proxy gets a number from 0 to 99, from a hash of its name. So every control plane selects the same proxies, and a 50 % wave includes those of a 10 %
+//! wave.
 
 use std::{fmt, str::FromStr};
 
@@ -10,7 +11,7 @@ use sha2::{Digest, Sha256};
 pub use crate::kind::rollout::WHOLE;
 use crate::{Resource, labels::K8S_NAMESPACE};
 
-/// On a policy: `in-10` applies it only to 10 % of the proxies, `out-10` only to the others.
+/// The policy label that limits a policy to some proxies. `in-10` applies the policy to 10 % of the proxies, and `out-10` to the other 90 %.
 pub const LABEL: &str = "ursa.io/rollout-share";
 
 /// The value of [`LABEL`].
@@ -35,8 +36,8 @@ impl Share {
     }
 }
 
-/// The proxy's number, from 0 to 99. It depends only on values that are equal in the zone and at the global control plane, where the stored name
-/// has a suffix.
+/// Returns the proxy's number, from 0 to 99. It hashes the display name and namespace, because the stored name has a suffix at the global control plane but
+/// not in the zone.
 fn number(dataplane: &Resource) -> u8 {
     let name = format!(
         "{}.{}",

@@ -5,8 +5,10 @@ use crate::{labels, name::is_dns1123_label, resource::Resource};
 /// Longest SNI, in bytes.
 const MAX_SNI: usize = 253;
 
-/// `sni.<short>.<mesh>[.<zone>[.<namespace>]].<name>.<section>`; the zone and namespace only for a resource of a zone.
-/// `None` when a part is no RFC 1123 label or the whole is too long: such a destination cannot be reached across zones.
+/// Returns the SNI of a destination's port: `sni.<short>.<mesh>[.<zone>[.<namespace>]].<name>.<section>`. Zone and namespace appear only if the resource has a
+/// zone.
+///
+/// Returns `None` if a part is not an RFC 1123 label, or if the SNI is too long. Other zones cannot call such a destination.
 pub fn sni(resource: &Resource, section: &str) -> Option<String> {
     let short = resource.kind().descriptor().short;
     if !resource.kind().descriptor().destination {

@@ -1,6 +1,6 @@
-//! Templates in resources (SPIFFE ids of a MeshIdentity, hostnames of a HostnameGenerator), in the part of Go's template syntax that they use:
-//! `{{ .Name }}` and `{{ label "key" }}`. Source: Kuma, `renderTemplate` in `pkg/core/resources/apis/meshidentity/api/v1alpha1/helpers.go` and
-//! `EvaluateTemplate` in `pkg/core/resources/apis/hostnamegenerator/hostname/generator.go`.
+//! Renders the templates of a MeshIdentity's SPIFFE IDs and a HostnameGenerator's host names. It supports a subset of Go's template syntax: `{{ .Name }}` and
+//! `{{ label "key" }}`. Source: Kuma, `renderTemplate` in `pkg/core/resources/apis/meshidentity/api/v1alpha1/helpers.go` and `EvaluateTemplate` in
+//! `pkg/core/resources/apis/hostnamegenerator/hostname/generator.go`.
 
 use crate::read::nearest;
 
@@ -20,7 +20,7 @@ pub enum Error {
     TooLong,
 }
 
-/// Renders `template`; `value` gives the variables (without the dot), `label` the labels.
+/// Renders `template`. `value` looks up a variable by its name without the dot, and `label` looks up a label.
 pub fn render(template: &str, value: impl Fn(&str) -> Option<String>, label: impl Fn(&str) -> Option<String>) -> Result<String, Error> {
     if template.len() > MAX {
         return Err(Error::TooLong);

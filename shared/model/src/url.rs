@@ -13,7 +13,7 @@ pub struct HttpsUrl {
     /// A DNS name in lower case, or an IP address without brackets.
     pub host: String,
     pub port: u16,
-    /// The path with the query. At least `/`.
+    /// The path and query. It is `/` if the URL has no path.
     pub path: String,
 }
 

@@ -35,7 +35,7 @@ impl Violations {
         self.0.is_empty()
     }
 
-    /// `Ok` when nothing was found.
+    /// Returns `Ok` if there are no violations.
     pub fn into_result(self) -> Result<(), Self> {
         if self.is_empty() { Ok(()) } else { Err(self) }
     }

@@ -1,6 +1,5 @@
-//! How resources look on the KDS wire and, for kinds that are protobuf, how their JSON and bytes correspond.
-//! JSON <-> protobuf goes through the compiled descriptors (protobuf's JSON mapping), so no kind needs hand-written code.
-//! Source: Kuma, `pkg/core/resources/model/utils.go` and `api/mesh/v1alpha1/kds.proto`.
+//! Encodes and decodes resources for KDS. Protobuf kinds are converted to and from JSON with the compiled descriptors, so no kind needs its own conversion
+//! code. Source: Kuma, `pkg/core/resources/model/utils.go` and `api/mesh/v1alpha1/kds.proto`.
 
 use std::sync::LazyLock;
 
@@ -48,7 +47,7 @@ fn message(full_name: &str) -> MessageDescriptor {
         .expect("the table of kinds names messages of our own .proto files")
 }
 
-/// Protobuf JSON mapping of `json` as message `full_name`; unknown fields are ignored.
+/// Encodes `json` as the protobuf message `full_name`. Unknown fields are ignored.
 pub fn json_to_proto(full_name: &str, json: &Value) -> Result<Vec<u8>, serde_json::Error> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let dynamic = DynamicMessage::deserialize_with_options(message(full_name), json, &options)?;
@@ -61,7 +60,7 @@ pub fn proto_to_json(full_name: &str, bytes: &[u8]) -> Result<Value, Error> {
     Ok(dynamic.serialize_with_options(serde_json::value::Serializer, &SerializeOptions::new())?)
 }
 
-/// A resource as KDS carries it, decoded and checked: the spec is canonical and valid by its kind's rules.
+/// A resource that was received over KDS. Its spec is validated and in canonical form.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Incoming {
     pub key: ResourceKey,
@@ -70,7 +69,7 @@ pub struct Incoming {
     pub status: Option<Value>,
 }
 
-/// Encodes a resource. `labels` and `name` are those after the sender's mapping.
+/// Encodes a resource for KDS. Pass the `name` and `labels` that the receiver must see, which may differ from the stored ones.
 pub fn encode(
     kind: Kind,
     mesh: &str,
@@ -154,7 +153,7 @@ pub fn kds_name(mesh: &str, name: &str) -> String {
     format!("{name}.{mesh}")
 }
 
-/// Splits at the last dot, as Kuma does; without a dot the mesh is empty. Errors as [`ResourceKey::new`].
+/// Parses a KDS name into a key. It splits at the last dot, as Kuma does. A name without a dot has no mesh. Fails like [`ResourceKey::new`].
 pub fn parse_kds_name(kind: Kind, text: &str) -> Result<ResourceKey, InvalidKey> {
     let (name, mesh) = text.rsplit_once('.').unwrap_or((text, ""));
     ResourceKey::new(kind, mesh, name)

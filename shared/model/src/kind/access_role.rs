@@ -31,7 +31,7 @@ pub struct Rule {
     /// Resource kinds. Empty means all kinds except the admin-only ones, such as secrets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub types: Vec<String>,
-    /// Names of resources. Empty: all.
+    /// The resource names that the rule applies to. Empty means all names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,
     /// Restricts the rule to the resources in this mesh. `*` means any mesh.
@@ -83,13 +83,13 @@ impl Access {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
-    /// The policy selects these proxies, or fewer of them.
+    /// The policy must select these proxies, or a subset of them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_ref: Option<TargetRef>,
-    /// The policy configures only traffic to these destinations.
+    /// The policy must configure only traffic to these destinations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<Destination>,
-    /// The token of a proxy has these tags.
+    /// The dataplane token must have these tags.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dp_token: Option<TokenCondition>,
 }
@@ -139,18 +139,18 @@ pub enum SubjectKind {
 /// An operation that a user requests.
 #[derive(Clone, Debug)]
 pub enum Action<'a> {
-    /// An operation on a resource. With empty `specs`, it asks whether the operation can be allowed for any content.
+    /// An operation on a resource. If `specs` is empty, only the kind, mesh and name are checked, and not the content.
     Resource {
         access: Access,
         kind: Kind,
-        /// Empty for kinds without a mesh, and to mean all meshes.
+        /// The resource's mesh. Empty means all meshes, or that the kind has no mesh.
         mesh: &'a str,
-        /// Empty for all names.
+        /// The resource's name. Empty means all names.
         name: &'a str,
         /// The resource's spec before and after the operation.
         specs: &'a [&'a Value],
     },
-    /// A token for a proxy, with tags and their values.
+    /// Generating a dataplane token with these tags.
     DataplaneToken { mesh: &'a str, tags: &'a [(String, Vec<String>)] },
     /// An operation that concerns no resource.
     Other(Access),
@@ -239,7 +239,7 @@ pub fn token_tags(workload: &str, tags: impl IntoIterator<Item = (String, Vec<St
     tags.into_iter().chain(workload).collect()
 }
 
-/// Whether every part of a policy meets one of the conditions. A condition on destinations allows nothing for other traffic.
+/// Whether every part of a policy meets one of the conditions. A condition with `to` allows only the policy's `to` items for those destinations.
 fn fits(when: &[Condition], policy: &Value) -> bool {
     let target = |at: &Value| {
         at.get("targetRef")

@@ -1,5 +1,6 @@
-//! CaRotation: tells the zones how far to go in replacing the CAs that they have generated for a MeshIdentity. It has the name of that identity.
-//! Specific to Ursa. The global control plane writes it, and advances it when the zones report that the next step is safe.
+//! CaRotation: the current step of replacing the CAs that the zones generated for a MeshIdentity. It has the same name as that identity.
+//!
+//! The kind is specific to Ursa. The global control plane writes it, and advances it when the zones report that the next step is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,10 +15,10 @@ pub const LABEL: &str = "ursa.io/ca-rotation";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CaRotation {
-    /// The id of the rotation, which differs from that of each earlier one.
+    /// The unique id of this rotation.
     pub id: String,
     pub step: Step,
-    /// Zones that shall issue with their new CA, each with the fingerprint of the root that all proxies trust.
+    /// The zones that must issue certificates with their new CA. Each value is the fingerprint of the zone's new root, which all proxies trust.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub issuing: BTreeMap<String, String>,
     /// Zones that are excluded. The rotation does not wait for them.
@@ -38,7 +39,7 @@ pub enum Step {
     /// Each zone removes its old root from its MeshTrust.
     Retire,
     Done,
-    /// Zones drop a new CA that does not issue yet. The others keep both roots.
+    /// The rotation was aborted. A zone whose new CA does not issue certificates yet deletes that CA. The other zones keep both roots.
     Aborted,
 }
 

@@ -46,7 +46,7 @@ pub enum SniMatchType {
     Exact,
 }
 
-/// An item of `rules` of a policy that can tell callers apart.
+/// An item of `rules`, in a policy whose configuration can depend on the caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule<C> {
     /// The callers that the rule applies to. Absent or empty means all traffic.
@@ -116,7 +116,7 @@ pub fn warn_of_rules<C>(rules: &[Rule<C>], out: &mut Vec<String>) {
     }
 }
 
-/// Validates a policy's `rules`: their matches, and through `conf` their configuration.
+/// Validates a policy's `rules`. It checks the matches itself, and calls `conf` to check each rule's configuration.
 pub fn validate_rules<C>(rules: &[Rule<C>], out: &mut Violations, conf: impl Fn(&Rule<C>, &str, &mut Violations)) {
     validate_len("rules", rules, MAX_ITEMS, out);
     for (i, rule) in rules.iter().enumerate() {

@@ -1,5 +1,5 @@
-//! Pieces that several kinds share: target references, references to backends, matches on the caller, data sources.
-//! Source: Kuma, `api/common/v1alpha1`; validation: `pkg/core/resources/apis/mesh/validators.go`.
+//! Types that several kinds share: target references, backend references, caller matches and data sources. Source: Kuma, `api/common/v1alpha1`; validation:
+//! `pkg/core/resources/apis/mesh/validators.go`.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -94,7 +94,7 @@ pub struct TargetRef {
     pub labels: Option<Labels>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub section_name: Option<String>,
-    /// Only Kuma 2 writes this field, for a policy of its default mesh that applies only to gateways. Empty means all proxies.
+    /// Limits the policy to these types of proxy. Empty means all proxies. Only Kuma 2 writes this field, for a gateway policy of its default mesh.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxy_types: Vec<ProxyType>,
 }
@@ -106,8 +106,8 @@ pub enum ProxyType {
     Gateway,
 }
 
-/// An item of `to`: a target and its configuration. Kuma 2 uses the same form in `from`, where Kuma 3 has `rules`. Such items apply to all inbound
-/// traffic, because Kuma 2's other `from` targets select by tags.
+/// An item of `to`: a target and its configuration. Kuma 2 uses the same form in `from`, where Kuma 3 has `rules`. A `from` item always applies to all inbound
+/// traffic, because Ursa rejects the targets that select callers by tags.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetItem<C> {
@@ -116,11 +116,11 @@ pub struct TargetItem<C> {
     pub default: C,
 }
 
-/// Checks a target reference: `allowed` kinds, whether a section may be named, and the rules every kind has.
+/// Validates a target reference. Its kind must be one of `allowed`, and it may have a `sectionName` only if `section` is true.
 pub fn validate_target_ref(at: &str, target: &TargetRef, allowed: &[TargetKind], section: bool, out: &mut Violations) {
     let kind = format!("{at}.kind");
     let allowed_here = || one_of(allowed.iter().map(|kind| kind.as_str()));
-    // The parser could not read the kind, and does not know which kinds are allowed here. Improve its message.
+    // The parser already rejected the kind, but did not know which kinds are allowed here. Replace its message with one that lists them.
     if let Some(unread) = out.unread_at(&kind) {
         unread.reason = allowed_here();
         return;

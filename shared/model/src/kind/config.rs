@@ -1,4 +1,4 @@
-//! Config: a text under a name that control planes share, such as `kuma-cluster-id`. Not in the REST API.
+//! Config: a named text value that control planes share, such as `kuma-cluster-id`. The REST API does not serve it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! Dataplane: one proxy and the services beside it. Source: Kuma, `api/mesh/v1alpha1/dataplane.proto`. Validation: `dataplane/validate.rs`.
-//! JSON is protobuf's mapping: default values are left out, so the typed spec leaves them out too.
+//! Dataplane: one proxy and the services beside it. Source: Kuma, `api/mesh/v1alpha1/dataplane.proto`. Validation: `dataplane/validate.rs`. The JSON form
+//! follows protobuf's JSON mapping, so fields with default values are not serialized.
 
 use std::fmt;
 
@@ -106,8 +106,8 @@ pub struct Outbound {
     pub backend_ref: Option<OutboundRef>,
 }
 
-/// A destination of an outbound. Labels win over the name, which means label `kuma.io/display-name`
-/// (Kuma, `pkg/xds/context/backendref_normalization.go`).
+/// The destination of an outbound. If `labels` is set, `name` is ignored. Otherwise `name` is matched against the label `kuma.io/display-name` (Kuma,
+/// `pkg/xds/context/backendref_normalization.go`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboundRef {
     #[serde(default)]
@@ -230,7 +230,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Inbound {
-    /// Section name of the inbound: its name, else its port as text.
+    /// Returns the inbound's section name: its name or, if it has none, its port number.
     pub fn section(&self) -> String {
         if self.name.is_empty() {
             self.port.to_string()

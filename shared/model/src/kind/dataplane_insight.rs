@@ -1,5 +1,5 @@
-//! DataplaneInsight: what a zone knows of a proxy's connection. Source: Kuma, `api/mesh/v1alpha1/dataplane_insight.proto`.
-//! Integers of 64 bits are texts, as protobuf's JSON mapping writes them.
+//! DataplaneInsight: the state of a proxy's connection to its zone control plane. Source: Kuma, `api/mesh/v1alpha1/dataplane_insight.proto`. 64-bit integers
+//! are strings, as in protobuf's JSON mapping.
 
 use std::collections::BTreeMap;
 
@@ -32,10 +32,10 @@ pub struct Mtls {
     pub last_certificate_regeneration: Option<String>,
     #[serde(default)]
     pub certificate_regenerations: u32,
-    /// KRI of the MeshIdentity.
+    /// The KRI of the MeshIdentity that issued the proxy's certificate.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub issued_backend: String,
-    /// KRIs of the MeshTrusts.
+    /// The KRIs of the MeshTrusts that the proxy has.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supported_backends: Vec<String>,
 }
@@ -80,7 +80,7 @@ pub struct SubscriptionStatus {
     pub rds: XdsStats,
 }
 
-/// Counters of one xDS type; texts of decimal numbers.
+/// The response counters of one xDS type, as decimal strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct XdsStats {
@@ -136,7 +136,7 @@ impl DataplaneInsight {
         features.into_iter().flatten().any(|feature| feature == "feature-bind-outbounds")
     }
 
-    /// Whether a subscription is open.
+    /// Whether the proxy is connected, which means that it has an open subscription.
     pub fn is_online(&self) -> bool {
         self.subscriptions
             .iter()

@@ -23,13 +23,13 @@ pub struct Enrolment {
     /// URLs of the control plane, as the machine reaches it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
-    /// Allows the machine to replace one that is online under this name.
+    /// Allows the joining machine to replace a machine that is online under the same name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replace: bool,
     /// The machine that used the token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used: Option<Used>,
-    /// The number of machines that may join, if it is more than one. Each gets an Enrolment of its own, whose `used` names it.
+    /// The number of machines that may join, if it is more than one. Each machine that joins gets a separate Enrolment, which records the machine in `used`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machines: Option<u32>,
 }

@@ -1,5 +1,5 @@
-//! External authorization: a proxy asks a service whether a request may pass, by the protocols of Envoy's `ext_authz`.
-//! MeshTrafficPermission has it for inbounds and gateway listeners, and MeshHTTPRoute for single routes of a gateway.
+//! External authorization: a proxy asks a service whether to allow each request, using the protocols of Envoy's `ext_authz`. MeshTrafficPermission configures
+//! it for inbounds and gateway listeners. MeshHTTPRoute configures it for single routes of a gateway.
 
 use std::time::Duration;
 
@@ -21,28 +21,29 @@ const MAX_HEADERS: usize = 64;
 const MAX_BODY: u32 = 8 * 1024 * 1024;
 const MAX_PATH: usize = 1024;
 
-/// The service that decides about each request, and the parts of the request that it gets.
+/// The settings of external authorization: which service authorizes requests, and which parts of a request it receives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ExternalAuth {
     pub backend_ref: BackendRef,
     pub protocol: AuthProtocol,
-    /// The time that the service has for its answer. Default: 2s.
+    /// Timeout for the authorization service's response. Default: 2s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<GoDuration>,
-    /// Lets requests pass if the service fails or cannot be reached. Default: they get 503.
+    /// Allows requests if the authorization service fails or is unreachable. By default they get 503.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fail_open: bool,
-    /// With HTTP: the service gets the request's path after this prefix.
+    /// A prefix for the request's path in the call to the authorization service. Only for the protocol HTTP.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub path_prefix: String,
-    /// The headers that the service gets. Default: all.
+    /// The request headers that are sent to the authorization service. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub request_headers: Vec<String>,
-    /// The headers that the service sets for the application. A caller's own are removed. With HTTP, `*` copies all headers of the answer.
+    /// The headers that are copied from the authorization service's response into the request. If the caller sent these headers, its values are removed. With
+    /// the protocol HTTP, `*` copies all headers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub response_headers: Vec<String>,
-    /// The service also gets the body. A request with a larger one gets 413.
+    /// If set, the request body is sent to the authorization service too. A request whose body exceeds this size gets 413.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_body_bytes: Option<u32>,
 }
@@ -50,9 +51,9 @@ pub struct ExternalAuth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum AuthProtocol {
-    /// The method `envoy.service.auth.v3.Authorization/Check`, as OPA serves it.
+    /// The proxy calls the gRPC method `envoy.service.auth.v3.Authorization/Check`, which OPA serves, for example.
     Grpc,
-    /// A copy of the request without its body. Status 200 allows it, and any other answer goes to the caller.
+    /// The proxy sends a copy of the request without its body. Status 200 allows the request. Any other response is returned to the caller.
     Http,
 }
 
@@ -61,7 +62,7 @@ impl ExternalAuth {
         self.timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.0)
     }
 
-    /// Validates the settings. With `at_gateway` they belong to a gateway's route, which may name the gateway's own backends.
+    /// Validates the settings. Set `at_gateway` for a gateway's route, which may also refer to the gateway's own backends.
     pub(crate) fn validate(&self, at: &str, at_gateway: bool, out: &mut Violations) {
         self.backend_ref.validate(&format!("{at}.backendRef"), at_gateway, out);
         if self.timeout().is_zero() || self.timeout() > MAX_TIMEOUT {

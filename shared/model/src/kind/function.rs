@@ -14,7 +14,7 @@ pub struct Function {
     /// The function's origin. Callers supply the path.
     pub url: HttpsUrl,
     pub cloud: Cloud,
-    /// The Secret with the credentials. `None`: the role of the egress' machine.
+    /// The name of the Secret with the credentials. If `None`, the egress uses the cloud role of its machine.
     pub secret: Option<String>,
 }
 
@@ -24,7 +24,7 @@ pub enum Cloud {
     Aws { region: String, service: String },
     /// Requests have an ID token for this audience.
     Google { audience: String },
-    /// Requests have an access token for this scope, from the tenant's endpoint below `login`.
+    /// Requests carry an access token for `scope`. The egress gets the token from the tenant's endpoint under the URL `login`.
     Azure { scope: String, login: HttpsUrl },
 }
 

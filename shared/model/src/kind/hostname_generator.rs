@@ -61,10 +61,10 @@ impl HostnameGenerator {
             .is_some_and(|selector| resource.matches_labels(&selector.match_labels))
     }
 
-    /// The name of a destination in `zone`, the zone where it is called.
+    /// Renders the host name of a destination. `zone` is the caller's zone, and is used if the destination has no zone.
     ///
     /// # Errors
-    /// The template asks for something that the destination lacks, or gives no DNS name.
+    /// The template uses a value that the destination lacks, or the result is not a DNS name.
     pub fn hostname(&self, resource: &Resource, zone: &str) -> Result<String, Error> {
         let of_label = |key: &str| resource.label(key).unwrap_or_default().to_owned();
         let value = |name: &str| match name {
@@ -129,8 +129,10 @@ const OF_SERVICE: &str = "{{ .DisplayName }}.{{ .Namespace }}.svc.{{ .Zone }}.me
 const OF_POD: &str = "{{ label \"statefulset.kubernetes.io/pod-name\" }}.{{ label \"k8s.kuma.io/service-name\" }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local";
 const OF_MACHINES: &str = "{{ .DisplayName }}.svc.{{ .Zone }}.mesh.local";
 
-/// The generators that are never stored, by name. They apply after all others, unless a stored one has their name. With them a service has the same
-/// name in its own zone as in all others, which the members of a database need.
+/// Returns the built-in generators with their names. They are never stored, and apply after all others. A stored generator with the same name replaces a
+/// built-in one.
+///
+/// They give a service the same host name in its own zone as in other zones. The members of a database cluster need that.
 pub fn built_in() -> [(&'static str, Value); 6] {
     let (own, kubernetes) = ((labels::ORIGIN, "zone"), (labels::ENV, labels::KUBERNETES));
     let generated = (labels::MANAGED_BY, labels::MULTI_ZONE_GENERATOR);
@@ -211,7 +213,7 @@ pub fn defaults(is_global: bool) -> Vec<(&'static str, Value)> {
     }
 }
 
-/// Label of Kubernetes services without an address of their own.
+/// The label that says whether a Kubernetes Service is headless (has no cluster IP).
 const HEADLESS: &str = "k8s.kuma.io/is-headless-service";
 
 #[cfg(test)]
@@ -227,7 +229,7 @@ mod tests {
         )
     }
 
-    /// The names that Kuma's documentation promises.
+    /// The expected names are those in Kuma's documentation.
     #[test]
     fn the_defaults_name_each_service_once() {
         let named = |resource: &Resource| -> Vec<String> {

@@ -1,5 +1,5 @@
-//! Mesh: a set of services that trust each other. Its only field lists the default policies to skip ("*" = all). Settings that Kuma's Mesh lacks are
-//! labels, because Kuma's parsers keep labels.
+//! Mesh: a set of services that trust each other. Its only field lists the default policies to skip ("*" = all). Ursa's additional settings are labels,
+//! because Kuma drops unknown fields but keeps labels.
 
 use std::str::FromStr;
 
@@ -8,15 +8,15 @@ use serde::{Deserialize, Serialize};
 use super::{Spec, common::validate_len};
 use crate::{labels::Labels, validate::Violations};
 
-/// Label of a Mesh with an [`OfflineZones`].
+/// The Mesh label that holds the [`OfflineZones`] setting.
 pub const OFFLINE_ZONES: &str = "ursa.io/offline-zones";
-/// Label of a Mesh with a [`Destinations`].
+/// The Mesh label that holds the [`Destinations`] setting.
 pub const DESTINATIONS: &str = "ursa.io/destinations";
 /// Label of a Mesh: `open`, the default, or `closed`. See [`is_closed`].
 pub const OUTBOUND: &str = "ursa.io/outbound";
 
-/// Whether a Mesh has the defaults of Kuma 3.0: a sidecar calls only what its Dataplane lists, and nothing outside of the mesh without a
-/// MeshPassthrough. An unknown value counts as `closed`.
+/// Whether a Mesh is closed, which is the default of Kuma 3.0. In a closed mesh, a sidecar can call only the services that its Dataplane lists, and needs a
+/// MeshPassthrough to call anything outside the mesh. An unknown label value counts as `closed`.
 pub fn is_closed(labels: &Labels) -> bool {
     labels.get(OUTBOUND).is_some_and(|value| value != "open")
 }
@@ -37,12 +37,12 @@ impl Spec for Mesh {
 /// How proxies treat the services of another zone when none of its ingresses responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OfflineZones {
-    /// Keep calling them.
+    /// Keep calling the offline zone's services.
     Keep,
-    /// Call them only if nothing else is available.
+    /// Call the offline zone's services only if no other endpoint is available.
     #[default]
     Deprioritize,
-    /// Never call them, even if nothing else is available.
+    /// Never call the offline zone's services, even if no other endpoint is available.
     Withdraw,
 }
 
@@ -74,13 +74,13 @@ impl OfflineZones {
     }
 }
 
-/// Which services a sidecar with redirected traffic gets, unless its Dataplane lists them.
+/// Which services are configured in a sidecar with transparent proxying, if its Dataplane does not list them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Destinations {
-    /// Every service of the mesh. A Mesh without the label [`DESTINATIONS`] has this setting.
+    /// The sidecar gets every service of the mesh. A Mesh without the label [`DESTINATIONS`] has this setting.
     #[default]
     All,
-    /// Each service at its first call. A new Mesh gets this setting.
+    /// The sidecar gets a service when it first calls that service. A new Mesh gets this setting.
     OnDemand,
 }
 
@@ -105,7 +105,7 @@ impl Destinations {
         }
     }
 
-    /// Completes the labels of a Mesh that is written without [`DESTINATIONS`]. A new Mesh gets `on-demand`, and a `stored` one keeps what it has.
+    /// Adds the label [`DESTINATIONS`] to a Mesh that is written without it. A new Mesh gets `on-demand`. An existing Mesh keeps its `stored` value.
     pub fn complete(labels: &mut Labels, stored: Option<&Labels>) {
         let value = stored.map_or(Some(Self::ON_DEMAND), |stored| stored.get(DESTINATIONS).map(String::as_str));
         if let Some(value) = value {

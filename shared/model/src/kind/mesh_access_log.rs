@@ -1,5 +1,5 @@
-//! MeshAccessLog: where a proxy writes a line for each request or connection, and what is in it.
-//! Source: Kuma, `pkg/plugins/policies/meshaccesslog/api/v1alpha1`, `pkg/core/validators/common_validators.go`.
+//! MeshAccessLog: where a proxy logs each request or connection, and in which format. Source: Kuma, `pkg/plugins/policies/meshaccesslog/api/v1alpha1`,
+//! `pkg/core/validators/common_validators.go`.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -99,19 +99,19 @@ pub struct Format {
     pub plain: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub json: Option<Vec<Field>>,
-    /// Leaves out what has no value, instead of writing `-`.
+    /// Omits empty values, instead of writing `-` for them.
     #[serde(default)]
     pub omit_empty_values: bool,
 }
 
-/// A field of a JSON line, or an attribute. The value may hold commands.
+/// A field of a JSON log line, or an OpenTelemetry attribute. The value may contain command operators such as `%START_TIME%`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Field {
     pub key: String,
     pub value: String,
 }
 
-/// An attribute's name: lowercase words with single `.` or `_` between them.
+/// Checks an attribute's name. It must consist of lowercase words, separated by a single `.` or `_`.
 fn check_attribute(name: &str) -> Result<(), &'static str> {
     let is_word = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     if name.is_empty() {
@@ -257,7 +257,7 @@ impl Spec for MeshAccessLog {
         validate_rules(&self.rules, out, |rule, at, out| rule.default.validate(at, out));
     }
 
-    /// Only user writes are checked for unknown commands. Peers may know more commands; those are logged literally.
+    /// Rejects unknown command operators, but only in user writes. A peer may know more operators than Ursa, and Ursa logs those as literal text.
     fn validate_written(&self, _written: &Value, out: &mut Violations) {
         let to = self
             .to

@@ -66,19 +66,19 @@ pub struct OutlierDetection {
     pub interval: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_ejection_time: Option<GoDuration>,
-    /// 0..=100.
+    /// Maximum percentage of endpoints that may be ejected, 0..=100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ejection_percent: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split_external_and_local_errors: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detectors: Option<Detectors>,
-    /// Percent, 0..=100.
+    /// If a smaller percentage of endpoints is healthy, Envoy sends requests to all endpoints (panic mode). 0..=100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub healthy_panic_threshold: Option<IntOrString>,
 }
 
-/// A detector that is absent is switched off.
+/// The outlier detectors. A detector that is absent is disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Detectors {
@@ -107,7 +107,7 @@ pub struct SuccessRate {
     pub minimum_hosts: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_volume: Option<u32>,
-    /// Greater than 0.
+    /// An endpoint is ejected if its success rate is this many standard deviations below the mean. Must be greater than 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standard_deviation_factor: Option<IntOrString>,
 }
@@ -119,7 +119,7 @@ pub struct FailurePercentage {
     pub minimum_hosts: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_volume: Option<u32>,
-    /// 0..=100.
+    /// The percentage of failed requests at which an endpoint is ejected, 0..=100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub threshold: Option<u32>,
 }

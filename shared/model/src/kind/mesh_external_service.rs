@@ -20,7 +20,7 @@ const MAX_LIST: usize = 256;
 /// The largest priority number that Envoy accepts.
 const MAX_PRIORITY: u32 = 128;
 const PROTOCOLS: [&str; 4] = ["tcp", "grpc", "http", "http2"];
-/// Longest DNS name, without its dots.
+/// Maximum length of a DNS name, in bytes.
 const MAX_NAME: usize = 255;
 
 /// Label that names a zone: calls from all zones then use only that zone's egress.
@@ -54,7 +54,7 @@ fn tcp() -> String {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MatchType {
-    /// The service is called by the names that HostnameGenerators give it. Kuma also stores an empty text for this value.
+    /// The service is called by the names that HostnameGenerators give it. Kuma may store this value as an empty string.
     #[default]
     #[serde(alias = "")]
     HostnameGenerator,
@@ -123,13 +123,13 @@ pub enum TlsVersion {
 pub struct Verification {
     #[serde(default)]
     pub mode: VerificationMode,
-    /// Sent as SNI, and expected in the server's certificate.
+    /// The server name that is sent as SNI, and expected in the server's certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
     /// Names that the certificate may have instead of `server_name`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub subject_alt_names: Vec<SanMatch>,
-    /// If absent, the CAs that the egress' machine trusts are used.
+    /// The CA that verifies the server's certificate. If absent, the system CAs of the egress machine are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_cert: Option<SecureDataSource>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,7 +141,7 @@ pub struct Verification {
 /// Which checks of the server's certificate are skipped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VerificationMode {
-    /// Everything is checked. Kuma also stores an empty text for it.
+    /// No check is skipped. Kuma may store this value as an empty string.
     #[default]
     #[serde(alias = "")]
     Secured,
@@ -201,7 +201,7 @@ impl MeshExternalService {
 }
 
 impl Verification {
-    /// Certificates and key, by field.
+    /// Returns the certificates and the key that are set, each with the name of its field.
     fn sources(&self) -> impl Iterator<Item = (&'static str, &SecureDataSource)> {
         let all = [
             ("caCert", &self.ca_cert),
@@ -311,8 +311,7 @@ impl Spec for MeshExternalService {
     }
 }
 
-/// A name as Kuma accepts it here: also one with underscores or capital letters, or with a dot at its end.
-/// Source: govalidator, `DNSName`.
+/// Whether Kuma accepts `text` as a DNS name here. Underscores, capital letters and a trailing dot are allowed. Source: govalidator, `DNSName`.
 fn is_dns_name(text: &str) -> bool {
     let is_label = |label: &str| {
         let inside = label

@@ -1,5 +1,5 @@
-//! MeshFaultInjection: an inbound aborts, delays or throttles some requests, to test how callers cope.
-//! Source: Kuma, `pkg/plugins/policies/meshfaultinjection`. As there, `to` is accepted with kind Mesh, where it has no effect.
+//! MeshFaultInjection: an inbound aborts, delays or throttles some requests, to test how callers cope. Source: Kuma,
+//! `pkg/plugins/policies/meshfaultinjection`. As in Kuma, a `to` item of kind Mesh is accepted, but has no effect.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{duration::GoDuration, validate::Violations};
 
-/// Maximum number of faults in one list: a proxy has a filter for each.
+/// Maximum number of faults in one list. Each fault adds a filter to the proxy.
 pub const MAX_FAULTS: usize = 4;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,11 +45,11 @@ pub struct Fault {
     pub response_bandwidth: Option<ResponseBandwidth>,
 }
 
-/// The application does not see the request; the proxy answers.
+/// Aborts the request: the proxy responds, and the application does not receive the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Abort {
-    /// 200..=599.
+    /// The status of the response, 200..=599.
     pub http_status: u32,
     /// Percentage of requests to abort, 0..=100.
     pub percentage: IntOrString,
@@ -66,7 +66,7 @@ pub struct Delay {
 /// Limits the bandwidth of the response body.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResponseBandwidth {
-    /// Such as `10kbps`; see [`Self::kibibytes`].
+    /// The bandwidth limit, such as `10kbps`. See [`Self::kibibytes`].
     pub limit: String,
     /// Percentage of requests to throttle, 0..=100.
     pub percentage: IntOrString,
@@ -90,7 +90,7 @@ impl Conf {
         for (i, fault) in self.http.iter().flatten().enumerate() {
             if let Some(abort) = &fault.abort {
                 let at = format!("{at}.http[{i}].abort");
-                // Kuma takes 1xx too, which Envoy refuses.
+                // Kuma also accepts 1xx, but Envoy rejects it.
                 if !(200..600).contains(&abort.http_status) {
                     out.add(format!("{at}.httpStatus"), "must be in inclusive range [200, 599]");
                 }

@@ -1,6 +1,7 @@
 //! MeshGateway: the ports at which proxies take requests from outside of the mesh. MeshHTTPRoutes and MeshTCPRoutes say where the requests go.
 //!
-//! A kind of our own: Kuma 3 has none, and that of Kuma 2 selects by tags. Listeners follow the Gateway API (`apis/v1/gateway_types.go`).
+//! The kind is specific to Ursa: Kuma 3 has no MeshGateway, and Kuma 2's selects proxies by tags. Listeners follow the Gateway API
+//! (`apis/v1/gateway_types.go`).
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -115,7 +116,7 @@ pub struct Listener {
     pub name: String,
     pub port: u32,
     pub protocol: Protocol,
-    /// A host name, or `*.` and a domain. Absent: every host that no other listener of the port has.
+    /// The listener's host name, or a wildcard such as `*.example.com`. If absent, the listener serves all hosts that no other listener on the port serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -136,12 +137,12 @@ pub enum Protocol {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tls {
-    /// Each Secret has a certificate, the chain above it and its key, in PEM.
+    /// The listener's certificates. Each Secret contains a certificate, its chain and its private key, in PEM.
     #[serde(default)]
     pub certificates: Vec<SecureDataSource>,
 }
 
-/// Servers that are no service of the mesh. The gateway calls them directly. A route names one by `kind: GatewayBackend` and `sectionName`.
+/// A group of servers outside the mesh's services, which the gateway calls directly. A route refers to the group by `kind: GatewayBackend` and `sectionName`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayBackend {
     pub name: String,
@@ -242,7 +243,7 @@ impl Listener {
     }
 }
 
-/// Why two listeners cannot share a port: a connection could be meant for either.
+/// Why two listeners cannot share a port. In each case the gateway could not tell which listener a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
     /// One listener expects TLS, and the other does not.
@@ -252,7 +253,7 @@ pub enum Conflict {
 
 impl GatewayBackend {
     fn validate(&self, at: &str, out: &mut Violations) {
-        // A dot would end the name in the proxy's statistics.
+        // Dots are not allowed, because they separate the parts of a name in the proxy's statistics.
         if !is_dns1123_subdomain(&self.name) || self.name.contains('.') {
             out.add(format!("{at}.name"), "must be lower case letters, digits and '-'");
         }

@@ -50,7 +50,7 @@ pub struct Http {
     pub on_rate_limit: Option<OnRateLimit>,
 }
 
-/// The answer to a request above the rate.
+/// The response to a request that exceeds the limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnRateLimit {
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -12,9 +12,9 @@ use super::{
 };
 use crate::{duration::GoDuration, validate::Violations};
 
-/// Maximum number of items of any list of a conf.
+/// Maximum number of items in each list of the configuration.
 const MAX_LIST: usize = 64;
-/// Longest text of a conf, in bytes.
+/// Maximum length of a string in the configuration, in bytes.
 const MAX_TEXT: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,10 +30,10 @@ pub struct MeshHealthCheck {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
-    /// Default 1 min.
+    /// The interval between checks. Default 1 min.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval: Option<GoDuration>,
-    /// Default 15 s.
+    /// The timeout of one check. Default 15 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<GoDuration>,
     /// Consecutive failures after which an endpoint is excluded. Default 5.
@@ -59,7 +59,7 @@ pub struct Conf {
     pub event_log_path: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub always_log_health_check_failures: Option<bool>,
-    /// The interval until the first request is sent to the service. Default 1 min.
+    /// The check interval that is used until the proxy has sent its first request to the service. Default 1 min.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub no_traffic_interval: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,7 +68,7 @@ pub struct Conf {
     pub http: Option<Http>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grpc: Option<Grpc>,
-    /// Default true.
+    /// Whether checks reuse their connection. Default true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reuse_connection: Option<bool>,
 }
@@ -78,7 +78,7 @@ pub struct Conf {
 pub struct Tcp {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
-    /// Base64.
+    /// The payload to send, in base64.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub send: Option<String>,
     /// Base64 blocks that the response must contain, in this order.
@@ -91,7 +91,7 @@ pub struct Tcp {
 pub struct Http {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
-    /// Default `/`.
+    /// The path to request. Default `/`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -106,14 +106,14 @@ pub struct Http {
 pub struct Grpc {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
-    /// As in `grpc.health.v1.HealthCheckRequest`.
+    /// The service name to send in `grpc.health.v1.HealthCheckRequest`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service_name: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<String>,
 }
 
-/// Decodes a payload of `tcp`. Text that is not base64, which only a peer can send, is used as it is.
+/// Decodes a base64 payload of a TCP check. Invalid base64 is used unchanged; only a peer can send such a value.
 pub fn payload(text: &str) -> Vec<u8> {
     STANDARD.decode(text).unwrap_or_else(|_| text.as_bytes().to_vec())
 }

@@ -1,8 +1,10 @@
-//! MeshHTTPRoute: which backends an HTTP request to a service goes to, and what is changed on its way. Also the pieces it
-//! shares with other policies: [`HeaderMatch`], [`BackendRef`] and [`IntOrString`].
-//! Defaults that Kuma's schema fills in on a write (weight 1, header match `Exact`, redirect 302) are filled in here too,
-//! so that equal matches of two policies are equal in the store. Source: Kuma, `pkg/plugins/policies/meshhttproute`,
-//! `api/common/v1alpha1/{header,targetref}.go`. Validation: [`validate`].
+//! MeshHTTPRoute: which backends an HTTP request goes to, and how the request is modified. Other policies also use [`HeaderMatch`], [`BackendRef`] and
+//! [`IntOrString`].
+//!
+//! The defaults of Kuma's schema (weight 1, header match `Exact`, redirect 302) are filled in on a write. So equivalent matches of two policies are stored in
+//! the same form.
+//!
+//! Source: Kuma, `pkg/plugins/policies/meshhttproute`, `api/common/v1alpha1/{header,targetref}.go`. Validation: [`validate`].
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde::{Deserialize, Serialize};
@@ -40,18 +42,18 @@ pub struct MeshHTTPRoute {
 pub struct To {
     /// Services that the requests are for, or the gateway at which they arrive.
     pub target_ref: TargetRef,
-    /// At a gateway: the hosts that the rules are for. Empty: all hosts of its listeners.
+    /// The host names that the rules apply to. Only for gateways. Empty means all hosts of the gateway's listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostnames: Vec<String>,
     #[serde(default)]
     pub rules: Vec<Rule>,
 }
 
-/// Requests that fulfil one of the matches are treated as `default` says. Rules of several policies with equal `matches`
-/// are one rule whose defaults are merged.
+/// A routing rule: `default` applies to each request that meets one of the matches. If rules of several policies have equal `matches`, they are merged into
+/// one rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
-    /// At least one; the items are ORed.
+    /// The conditions, of which a request must meet at least one. The list must not be empty.
     #[serde(default)]
     pub matches: Vec<Match>,
     #[serde(default)]
@@ -74,7 +76,7 @@ pub fn hash_matches(matches: &[Match]) -> String {
     STANDARD.encode(Sha256::digest(json))
 }
 
-/// The fields that are set are ANDed; none set matches every request.
+/// A condition on a request. All fields that are set must match. If no field is set, every request matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Match {
@@ -95,11 +97,11 @@ pub struct PathMatch {
     pub kind: PathMatchType,
 }
 
-/// Ordered by precedence of routes.
+/// How a path is matched. The variants are in the order of route precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum PathMatchType {
     Exact,
-    /// Whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
+    /// Matches whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
     PathPrefix,
     RegularExpression,
 }
@@ -149,7 +151,7 @@ pub enum QueryParamMatchType {
     RegularExpression,
 }
 
-/// A match on one header. Names are lower case; of several items with one name only the first counts.
+/// A condition on one header. The name is in lower case. If several conditions name the same header, only the first applies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct HeaderMatch {
     #[serde(rename = "type", default)]
@@ -166,7 +168,7 @@ pub enum HeaderMatchType {
     Present,
     RegularExpression,
     Absent,
-    /// An empty value means `Present`.
+    /// Matches a prefix of the header's value. An empty prefix has the same effect as `Present`.
     Prefix,
 }
 
@@ -179,10 +181,10 @@ pub struct RuleConf {
     /// Where the requests go. If absent or empty, they go to the service that was called.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_refs: Option<Vec<BackendRef>>,
-    /// At a gateway: a request with a larger body gets 413.
+    /// Maximum size of a request body. A larger request gets 413. Only for gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_request_bytes: Option<u64>,
-    /// The time for the whole answer, instead of that of a MeshTimeout. Zero means no limit.
+    /// The timeout for the whole response. It overrides the request timeout of a MeshTimeout. Zero means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_timeout: Option<GoDuration>,
 }
@@ -231,7 +233,7 @@ pub enum FilterType {
     ExternalAuth,
 }
 
-/// Each header name appears once over the three lists.
+/// Changes to the headers of a request or response. A header name may appear only once in the three lists together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderModifier {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -259,7 +261,7 @@ pub struct RequestRedirect {
     pub path: Option<PathRewrite>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
-    /// 301, 302, 303, 307 or 308.
+    /// The status of the redirect: 301, 302, 303, 307 or 308.
     #[serde(default = "found")]
     pub status_code: u32,
 }
@@ -284,7 +286,7 @@ impl Scheme {
     }
 }
 
-/// The field that `kind` names is set. `ReplacePrefixMatch` needs a rule whose matches all are `PathPrefix`.
+/// A rewrite of the request path. Only the field that `kind` names is set. `ReplacePrefixMatch` requires that all matches of the rule are `PathPrefix`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PathRewrite {
@@ -310,7 +312,7 @@ pub struct UrlRewrite {
     pub hostname: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<PathRewrite>,
-    /// Must not be true; Kuma keeps the field without supporting it.
+    /// Must not be true. Kuma has this field, but does not support it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_to_backend_hostname: Option<bool>,
 }
@@ -318,14 +320,14 @@ pub struct UrlRewrite {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RequestMirror {
-    /// Percent of the requests; absent means all.
+    /// The percentage of requests to mirror. If absent, all requests are mirrored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub percentage: Option<IntOrString>,
     pub backend_ref: BackendRef,
 }
 
-/// Where to send a request. Labels select the service, the oldest of several; the port is named by `sectionName`, else by
-/// `port` as text, else it must be the only one.
+/// A reference to the service that receives a request. `labels` select the service; if several match, the oldest is used. `sectionName` or else `port` selects
+/// the port. If both are absent, the service must have exactly one port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackendRef {
@@ -336,7 +338,7 @@ pub struct BackendRef {
     pub section_name: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
-    /// Share of the requests, relative to the sum of the weights; 0 means none.
+    /// The backend's share of the requests, relative to the sum of all weights. A backend with weight 0 gets no requests.
     #[serde(default = "one")]
     pub weight: u32,
 }
@@ -346,7 +348,7 @@ fn one() -> u32 {
 }
 
 impl BackendRef {
-    /// The section asked for: `sectionName`, else the port as text, else `None`.
+    /// Returns the name of the referenced port: `sectionName` or else the port number. Returns `None` if neither is set.
     pub fn section(&self) -> Option<String> {
         match (&self.section_name, self.port) {
             (Some(name), _) if !name.is_empty() => Some(name.clone()),
@@ -368,8 +370,8 @@ pub enum IntOrString {
 const MAX_NUMBER: usize = 32;
 
 impl IntOrString {
-    /// The value in millionths, cut (not rounded) there; `None` when the text is no decimal number or does not fit. No floats:
-    /// every replica must get the same.
+    /// Returns the value in millionths, truncated. Returns `None` if the string is not a decimal number, or is too large. It avoids floats, so that every
+    /// replica computes the same result.
     pub fn millionths(&self) -> Option<i64> {
         const SCALE: i64 = 1_000_000;
         let text = match self {
@@ -399,7 +401,7 @@ impl IntOrString {
         Some(if negative { -value } else { value })
     }
 
-    /// A percentage, 0 to 100.
+    /// Checks that the value is a percentage from 0 to 100.
     pub fn validate_percentage(&self, at: &str, out: &mut Violations) {
         match self.millionths() {
             None => out.add(at, "string must be a valid number"),

@@ -1,6 +1,5 @@
-//! MeshIdentity: which proxies get a SPIFFE identity, how it is named and who issues it.
-//! Source: Kuma, `pkg/core/resources/apis/meshidentity/api/v1alpha1`. Not checked here: whether its CA can issue, which the zone says in
-//! the status.
+//! MeshIdentity: which proxies get a SPIFFE identity, how it is named and who issues it. Source: Kuma, `pkg/core/resources/apis/meshidentity/api/v1alpha1`.
+//! Validation does not check that the CA can issue certificates. The zone reports that in the status.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -36,7 +35,7 @@ pub const DOMAIN_VARIABLES: [&str; 2] = ["Mesh", "Zone"];
 /// Variables of the template of a path.
 pub const PATH_VARIABLES: [&str; 4] = ["TrustDomain", "Namespace", "ServiceAccount", "Workload"];
 
-/// Templates in Go's syntax.
+/// The templates of a SPIFFE ID's trust domain and path, in Go's template syntax.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SpiffeTemplate {
@@ -149,7 +148,7 @@ pub struct Condition {
 }
 
 impl MeshIdentity {
-    /// Certificate and key of a CA that is written into the resource itself.
+    /// Returns the CA's certificate and key, if both are inline in the resource.
     pub fn inline_ca(&self) -> Option<(&str, &str)> {
         fn inline(source: Option<&SecureDataSource>) -> Option<&str> {
             let source = source.filter(|source| source.kind == DataSourceKind::InsecureInline)?;
@@ -182,7 +181,8 @@ impl MeshIdentity {
         SignedCa::of(self.provider_of(ProviderType::Extension)?.extension.as_ref()?)
     }
 
-    /// Who creates the MeshTrust for the identity's CA: the zone (`true`) or the operator. `None` if the identity has no CA in the zone.
+    /// Returns `true` if the zone creates the MeshTrust for the identity's CA, and `false` if the operator must create it. Returns `None` if the identity has
+    /// no CA in the zone.
     fn trust_creation(&self) -> Option<bool> {
         match self.bundled() {
             Some(bundled) => Some(bundled.mesh_trust_creation != Some(TrustCreation::Disabled)),

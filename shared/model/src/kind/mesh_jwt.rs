@@ -1,6 +1,6 @@
 //! MeshJWT: an inbound accepts only requests with a valid JSON Web Token, such as an end user's.
 //!
-//! A kind of our own. The terms are those of Envoy and the Envoy Gateway: `providers` issue tokens, and `requirements` say which requests need one.
+//! The kind is specific to Ursa. The terms are those of Envoy and the Envoy Gateway: `providers` issue tokens, and `requirements` say which requests need one.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub const MAX_ITEMS: usize = 32;
 const MAX_VALUES: usize = 1024;
 /// Path of the discovery document, relative to the issuer. Source: OpenID Connect Discovery 1.0, section 4.
 pub const DISCOVERY: &str = "/.well-known/openid-configuration";
-/// Longest set of keys that is written into a policy.
+/// Maximum size of an inline JSON Web Key Set, in bytes.
 const MAX_KEYS: usize = 64 * 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,15 +64,15 @@ pub struct Provider {
     /// Forward the token to the application.
     #[serde(default)]
     pub forward: bool,
-    /// A token must have each of these claims, with one of the listed values. Others get 403.
+    /// The required claims. A token must have each claim, with one of the listed values. Otherwise the request gets 403.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub claims: BTreeMap<String, Vec<String>>,
-    /// At a gateway: a browser without a token is sent to this provider to log in, by OpenID Connect.
+    /// If set, a gateway redirects a browser without a token to this provider, to log in with OpenID Connect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub login: Option<Login>,
 }
 
-/// The gateway as a client of a provider.
+/// The OpenID Connect client settings with which the gateway logs users in at a provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Login {
@@ -81,7 +81,7 @@ pub struct Login {
     /// Scopes to request in addition to `openid`, such as `email`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scopes: Vec<String>,
-    /// Absent: the zone control plane reads them from the issuer's discovery document.
+    /// The provider's endpoints. If absent, the zone control plane reads them from the issuer's discovery document.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoints: Option<LoginEndpoints>,
     /// How the gateway sends the client secret. Default: `Post`, unless the discovery document lists only `Basic`.
@@ -103,7 +103,7 @@ pub enum ClientAuth {
 }
 
 impl ClientAuth {
-    /// The method that the provider of this discovery document takes.
+    /// Chooses the client authentication method from a provider's discovery document.
     pub fn discovered(document: &str) -> Self {
         let document: Value = serde_json::from_str(document).unwrap_or_default();
         let methods = document["token_endpoint_auth_methods_supported"].as_array();
@@ -126,7 +126,7 @@ pub struct LoginEndpoints {
 }
 
 impl LoginEndpoints {
-    /// Reads a discovery document. `None`: it lacks an endpoint, or one is not HTTPS.
+    /// Reads the endpoints from a discovery document. Returns `None` if an endpoint is missing or is not HTTPS.
     pub fn discovered(document: &str) -> Option<Self> {
         let document: Value = serde_json::from_str(document).ok()?;
         let url = |field: &str| {
@@ -174,7 +174,7 @@ impl Login {
 /// The provider's signing keys. Set either `uri` or `inline`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keys {
-    /// URL of a JSON Web Key Set. The zone control plane fetches it, and keeps it while the issuer is unreachable.
+    /// URL of a JSON Web Key Set. The zone control plane fetches it, and keeps the last copy while the issuer is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uri: Option<String>,
     /// The JSON Web Key Set as text.
@@ -186,7 +186,7 @@ pub struct Keys {
 pub struct Sources {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub headers: Vec<HeaderSource>,
-    /// Parameters of the query.
+    /// The query parameters that may contain the token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub params: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -216,7 +216,7 @@ pub struct Requirement {
     pub matches: Vec<Match>,
     #[serde(default)]
     pub token: TokenNeed,
-    /// Names of the providers whose tokens count. Empty: all.
+    /// The names of the providers whose tokens are accepted. Empty means all providers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub providers: Vec<String>,
 }
@@ -232,7 +232,7 @@ pub enum TokenNeed {
 }
 
 impl Conf {
-    /// Addresses of the documents that the zone fetches: sets of keys, and discovery documents.
+    /// Returns the URLs of the key sets and discovery documents that the zone must fetch.
     pub fn uris(&self) -> impl Iterator<Item = String> {
         let providers = self.providers.iter().flatten();
         providers.flat_map(|provider| provider.jwks.uri.clone().into_iter().chain(provider.discovery()))
@@ -381,7 +381,7 @@ impl Spec for MeshJwt {
     }
 
     fn validate_written(&self, _: &Value, out: &mut Violations) {
-        // One policy may bring the providers, and another one the requirements.
+        // Skip rules without providers, because another policy may define the providers for their requirements.
         for (i, rule) in self.rules.iter().enumerate() {
             let Some(providers) = &rule.default.providers else { continue };
             for (j, requirement) in rule.default.requirements.iter().flatten().enumerate() {

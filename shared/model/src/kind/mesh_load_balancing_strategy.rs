@@ -1,4 +1,4 @@
-//! MeshLoadBalancingStrategy: which endpoint of a service gets a request: by zone and nearness, by an algorithm, by a hash of the request.
+//! MeshLoadBalancingStrategy: how a proxy chooses the endpoint for a request. It can use locality, a load balancing algorithm, and a hash of the request.
 //! Source: Kuma, `pkg/plugins/policies/meshloadbalancingstrategy`; limits: Envoy, `config/cluster/v3/cluster.proto`.
 
 use serde::{Deserialize, Serialize};
@@ -39,10 +39,10 @@ pub struct LocalityAwareness {
     /// Treat all zones equally. `local_zone` and `cross_zone` override this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disabled: Option<bool>,
-    /// Within the caller's zone.
+    /// Which endpoints are preferred within the caller's zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub local_zone: Option<LocalZone>,
-    /// Which other zones answer when the caller's own cannot.
+    /// Which other zones get the requests when the caller's zone cannot serve them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cross_zone: Option<CrossZone>,
 }
@@ -77,7 +77,7 @@ pub struct CrossZone {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failover {
-    /// Callers of these zones; absent means all.
+    /// The rule applies to callers in these zones. If absent, it applies to all callers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<FromZone>,
     pub to: ToZone,
@@ -157,7 +157,7 @@ pub struct LeastRequest {
 pub struct RingHash {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash_function: Option<HashFunction>,
-    /// Default 1024.
+    /// Minimum number of entries in the hash ring. Default 1024.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_ring_size: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -173,7 +173,7 @@ pub enum HashFunction {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Maglev {
-    /// A prime. Default 65537.
+    /// The size of the lookup table. It must be a prime number. Default 65537.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub table_size: Option<u32>,
 }

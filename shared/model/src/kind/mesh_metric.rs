@@ -1,5 +1,5 @@
-//! MeshMetric: which metrics of proxies and of the applications beside them are served, and to whom.
-//! Source: Kuma, `pkg/plugins/policies/meshmetric`; fields of violations are those of its `validator.go`.
+//! MeshMetric: which metrics of proxies and their applications are exported, and to which backends. Source: Kuma, `pkg/plugins/policies/meshmetric`;
+//! violations have the same field paths as in its `validator.go`.
 
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -55,7 +55,7 @@ pub struct Sidecar {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Profiles {
-    /// Absent or empty means [`ProfileName::Basic`].
+    /// The profiles to export. Absent or empty means [`ProfileName::Basic`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub append_profiles: Option<Vec<Profile>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,7 +101,7 @@ pub struct Application {
     pub name: Option<String>,
     #[serde(default = "metrics", deserialize_with = "path")]
     pub path: String,
-    /// Defaults to the Dataplane's address.
+    /// The address to scrape. Defaults to the Dataplane's address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     #[serde(default)]
@@ -181,7 +181,7 @@ pub enum TlsMode {
 pub struct OpenTelemetry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backend_ref: Option<BackendRef>,
-    /// Absent means a minute.
+    /// The interval between pushes. Default 1 min.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_interval: Option<GoDuration>,
 }
@@ -192,7 +192,7 @@ fn is_port(port: u32) -> bool {
     (1..=65_535).contains(&port)
 }
 
-/// A path that a request can name, without a query.
+/// Whether `path` is a valid request path without a query or fragment.
 fn is_path(path: &str) -> bool {
     path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte))
 }

@@ -1,5 +1,5 @@
-//! MeshMultiZoneService: MeshServices of several zones under one name. A proxy calls those of its own zone first. Made at the global alone.
-//! Source: Kuma, `pkg/core/resources/apis/meshmultizoneservice`.
+//! MeshMultiZoneService: MeshServices of several zones under one name. A proxy calls those of its own zone first. It can be created only at the global control
+//! plane. Source: Kuma, `pkg/core/resources/apis/meshmultizoneservice`.
 
 use serde::{Deserialize, Serialize};
 

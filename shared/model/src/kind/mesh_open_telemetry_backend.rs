@@ -15,7 +15,7 @@ pub struct MeshOpenTelemetryBackend {
     pub endpoint: Option<Endpoint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<Protocol>,
-    /// Which of the variables `OTEL_EXPORTER_OTLP_…` of the proxy's program count. Only Kuma's `kuma-dp` reads them.
+    /// How the proxy uses its `OTEL_EXPORTER_OTLP_…` environment variables. Only Kuma's `kuma-dp` reads them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub env: Option<EnvPolicy>,
 }
@@ -30,7 +30,7 @@ pub enum Protocol {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// Absent: the proxy's own machine.
+    /// The collector's address. If absent, the collector is on the proxy's own machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

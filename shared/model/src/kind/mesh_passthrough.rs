@@ -1,5 +1,5 @@
-//! MeshPassthrough: what a proxy does with connections to addresses outside of the mesh, if its machine redirects them to it.
-//! Source: Kuma, `pkg/plugins/policies/meshpassthrough`.
+//! MeshPassthrough: which addresses outside the mesh an application may connect to, when it uses transparent proxying. Source: Kuma,
+//! `pkg/plugins/policies/meshpassthrough`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +30,7 @@ pub struct MeshPassthrough {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
-    /// Absent means [`Mode::Matched`].
+    /// Which connections are allowed. Absent means [`Mode::Matched`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passthrough_mode: Option<Mode>,
     /// The allowed destinations in the mode [`Mode::Matched`]. The lists of several policies are concatenated.
@@ -44,7 +44,7 @@ impl Conf {
     }
 }
 
-/// Which connections get through.
+/// Which connections to addresses outside the mesh are allowed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
     All,
@@ -60,7 +60,7 @@ pub struct Match {
     pub kind: MatchType,
     /// An address, a network, or a name, which may begin with `*.`.
     pub value: String,
-    /// Absent means every port.
+    /// The destination port. Absent means every port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<u32>,
     #[serde(default)]
@@ -115,7 +115,7 @@ pub fn parse_network(text: &str) -> Option<(IpAddr, u32)> {
     (bits <= most).then_some((ip, bits))
 }
 
-/// A name as DNS servers know it. Unlike names of resources it may have capital letters and underscores.
+/// Whether `text` is a valid DNS name. Unlike a resource name, it may contain capital letters and underscores.
 fn is_dns_name(text: &str) -> bool {
     let is_label = |label: &str| {
         let is_good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');

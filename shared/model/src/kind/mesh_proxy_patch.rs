@@ -1,5 +1,5 @@
-//! MeshProxyPatch: changes of a proxy's Envoy configuration, after everything else.
-//! Source: Kuma, `pkg/plugins/policies/meshproxypatch`, `pkg/plugins/policies/core/jsonpatch/validators`.
+//! MeshProxyPatch: patches to a proxy's Envoy configuration. They are applied after all other policies. Source: Kuma, `pkg/plugins/policies/meshproxypatch`,
+//! `pkg/plugins/policies/core/jsonpatch/validators`.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -33,7 +33,7 @@ pub struct Conf {
     pub append_modifications: Option<Vec<Modification>>,
 }
 
-/// Exactly one of the fields is set.
+/// One change to the Envoy configuration. Exactly one of the fields is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Modification {
@@ -59,7 +59,7 @@ pub struct Change<M> {
     /// An Envoy message, or a part of one, as YAML.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub value: Option<String>,
-    /// Instead of `value`, with the operation Patch.
+    /// JSON patches, which the operation Patch can use instead of `value`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub json_patches: Option<Vec<JsonPatch>>,
 }
@@ -162,7 +162,7 @@ impl JsonPatch {
 }
 
 impl<M> Change<M> {
-    /// `names_it`: the match includes a name. `is_filter`: the change concerns a filter, whose position matters.
+    /// Validates the change. `names_it` says that the match includes a name. `is_filter` says that the change is to a filter, whose position matters.
     fn validate(&self, at: &str, names_it: bool, is_filter: bool, out: &mut Violations) {
         use Operation::{Add, AddAfter, AddBefore, AddFirst, AddLast, Patch, Remove};
         let available = if is_filter {

@@ -1,6 +1,5 @@
-//! MeshRateLimit: limits the rate of requests or connections at an inbound. Each proxy counts separately.
-//! Source: Kuma, `pkg/plugins/policies/meshratelimit`. As there, `rules` need a `targetRef` of kind Dataplane, and `to` is accepted with
-//! kind Mesh, where it has no effect.
+//! MeshRateLimit: limits the rate of requests or connections at an inbound. Each proxy counts separately. Source: Kuma, `pkg/plugins/policies/meshratelimit`.
+//! As in Kuma, `rules` need a `targetRef` of kind Dataplane. A `to` item of kind Mesh is accepted, but has no effect.
 
 use std::time::Duration;
 
@@ -52,7 +51,7 @@ pub struct LocalHttp {
     pub request_rate: Option<Rate>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_rate_limit: Option<OnRateLimit>,
-    /// At a gateway: count for each client address.
+    /// Applies the limit to each client address separately. Only for gateways.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_client: Option<bool>,
 }
@@ -73,10 +72,10 @@ pub struct Rate {
     pub interval: GoDuration,
 }
 
-/// The answer to a request above the rate.
+/// The response to a request that exceeds the limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnRateLimit {
-    /// Defaults to 429. Envoy also uses 429 for any value below 400.
+    /// The status of the response. Defaults to 429. Envoy also uses 429 for any value below 400.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -141,7 +140,7 @@ impl Conf {
     }
 }
 
-/// Whether Envoy knows this status. Any other makes it reject the whole route configuration. Source: Envoy, `type/v3/http_status.proto`.
+/// Whether Envoy knows this status. An unknown status makes Envoy reject the whole route configuration. Source: Envoy, `type/v3/http_status.proto`.
 pub fn is_status(code: u32) -> bool {
     matches!(code, 100 | 200..=208 | 226 | 300..=305 | 307 | 308 | 400..=417 | 421..=424 | 426 | 428 | 429 | 431 | 500..=508 | 510 | 511)
 }

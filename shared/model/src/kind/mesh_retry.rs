@@ -1,5 +1,5 @@
-//! MeshRetry: when and how often a proxy tries a request or connection again. Every field of a conf is optional, so that
-//! merging policies sees what is absent. Source: Kuma, `pkg/plugins/policies/meshretry`.
+//! MeshRetry: when and how often a proxy tries a request or connection again. Every configuration field is optional, so that a merge of policies can tell
+//! which fields are unset. Source: Kuma, `pkg/plugins/policies/meshretry`.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ use crate::{
     validate::{Violations, one_of},
 };
 
-/// Maximum number of items of any list of a conf.
+/// Maximum number of items in each list of the configuration.
 const MAX_LIST: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub struct Conf {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tcp {
-    /// Attempts before giving up, the first included; at least 1.
+    /// Maximum number of connection attempts, including the first. At least 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_connect_attempt: Option<u32>,
 }
@@ -48,17 +48,17 @@ pub struct Tcp {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Http {
-    /// 0 switches retries off; absent means Envoy's 1.
+    /// Maximum number of retries. 0 disables retries. If absent, Envoy's default of 1 applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub num_retries: Option<u32>,
-    /// 0 means none; absent means the route's timeout.
+    /// The timeout of each attempt. 0 disables it. If absent, the route's timeout applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_try_timeout: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub back_off: Option<BackOff>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limited_back_off: Option<RateLimitedBackOff>,
-    /// Texts of [`HttpRetryOn`].
+    /// The conditions for a retry. See [`HttpRetryOn`] for the values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<String>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -74,17 +74,17 @@ pub struct Http {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Grpc {
-    /// 0 switches retries off; absent means Envoy's 1.
+    /// Maximum number of retries. 0 disables retries. If absent, Envoy's default of 1 applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub num_retries: Option<u32>,
-    /// 0 means none; absent means the route's timeout.
+    /// The timeout of each attempt. 0 disables it. If absent, the route's timeout applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub per_try_timeout: Option<GoDuration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub back_off: Option<BackOff>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limited_back_off: Option<RateLimitedBackOff>,
-    /// Texts that [`grpc_retry_on`] knows.
+    /// The conditions for a retry. See [`grpc_retry_on`] for the values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retry_on: Option<Vec<String>>,
 }
@@ -93,22 +93,22 @@ pub struct Grpc {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackOff {
-    /// Default 25 ms.
+    /// The base interval of the back-off. Default 25 ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base_interval: Option<GoDuration>,
-    /// Default ten times the base.
+    /// The maximum interval between attempts. Default: ten times the base interval.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_interval: Option<GoDuration>,
 }
 
-/// Back-off that the answer's headers ask for.
+/// A back-off whose interval comes from a response header, such as `Retry-After`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RateLimitedBackOff {
-    /// At least one; the first that can be read counts.
+    /// The headers that say when to retry. The list must not be empty. The first header that can be parsed is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reset_headers: Option<Vec<ResetHeader>>,
-    /// Default 300 s.
+    /// The maximum interval between attempts. Default 300 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_interval: Option<GoDuration>,
 }
@@ -154,11 +154,11 @@ pub enum PredicateType {
 /// One condition of `http.retryOn`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpRetryOn {
-    /// Envoy's name of the condition.
+    /// Retries on the Envoy condition with this name.
     Condition(&'static str),
-    /// Requests of this method.
+    /// Retries only requests with this method.
     Method(&'static str),
-    /// Answers with this status.
+    /// Retries responses with this status.
     Status(u32),
 }
 
@@ -183,8 +183,8 @@ const HTTP_RETRY_ON: [(&str, HttpRetryOn); 17] = [
     ("HttpMethodTrace", HttpRetryOn::Method("TRACE")),
 ];
 
-/// The conditions of `grpc.retryOn`, and Envoy's names for them. Kuma sends `canceled`, which Envoy does not know and so ignores; Envoy's
-/// spelling is what the user means.
+/// The conditions of `grpc.retryOn`, and Envoy's names for them. Kuma sends `canceled`, which Envoy ignores as unknown. Ursa sends Envoy's spelling, so that
+/// the condition works.
 const GRPC_RETRY_ON: [(&str, &str); 5] = [
     ("Canceled", "cancelled"),
     ("DeadlineExceeded", "deadline-exceeded"),
@@ -206,7 +206,7 @@ impl HttpRetryOn {
     }
 }
 
-/// The status codes that Go's `http.StatusText` names, which is Kuma's test.
+/// Whether Go's `http.StatusText` knows the status code. Kuma accepts exactly these codes.
 fn is_known_status(code: u32) -> bool {
     matches!(code, 100..=103 | 200..=208 | 226 | 300..=305 | 307 | 308 | 400..=418 | 421..=426 | 428 | 429 | 431 | 451 | 500..=508 | 510 | 511)
 }
@@ -248,7 +248,7 @@ impl RateLimitedBackOff {
 
 impl Http {
     fn validate(&self, at: &str, out: &mut Violations) {
-        // As in Kuma, hostSelectionMaxAttempts alone does not count.
+        // As in Kuma, a section with only hostSelectionMaxAttempts counts as empty.
         if *self
             == (Self {
                 host_selection_max_attempts: self.host_selection_max_attempts,

@@ -58,7 +58,8 @@ pub fn is_behind(service: &Resource, selector: &Selector, dataplane: &Resource) 
 }
 
 impl DataplaneRef {
-    /// The display name of the Dataplane. In Kubernetes, the reference ends in the namespace of `neighbour`.
+    /// Returns the display name of the referenced Dataplane. In Kubernetes the reference is `POD.NAMESPACE`, so the namespace of `neighbour` is removed from
+    /// its end.
     fn display_name(&self, neighbour: &Resource) -> &str {
         let namespace = neighbour.label(crate::labels::K8S_NAMESPACE);
         let pod = namespace.and_then(|namespace| self.name.strip_suffix(namespace)?.strip_suffix('.'));
@@ -67,7 +68,7 @@ impl DataplaneRef {
 }
 
 impl Selector {
-    /// The first label that the selector of `service` asks for, with its value: the key for an index of Dataplanes.
+    /// Returns the first label that the selector of `service` requires, with its value. Use it to look up candidates in an index of Dataplanes.
     pub fn first_label(&self, service: &Resource) -> Option<(&str, &str)> {
         match (&self.dataplane_ref, &self.dataplane_labels) {
             (Some(by_name), _) => Some((DISPLAY_NAME, by_name.display_name(service))),
@@ -130,7 +131,7 @@ pub enum IdentityType {
     ServiceTag,
 }
 
-/// Status as REST shows it and KDS carries it.
+/// The status of a MeshService, in the REST API and in KDS.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshServiceStatus {
@@ -153,7 +154,7 @@ pub struct Vip {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsStatus {
-    /// `Ready` or `NotReady`; absent until decided.
+    /// Whether the service is ready for mTLS. Absent until the zone has determined that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<TlsReadiness>,
 }
@@ -175,7 +176,7 @@ pub struct ProxyCounts {
 }
 
 impl Port {
-    /// Section name of the port: its name, else the number as text.
+    /// Returns the port's section name: its name or, if it has none, its number.
     pub fn section(&self) -> String {
         if self.name.is_empty() {
             self.port.to_string()
@@ -184,7 +185,7 @@ impl Port {
         }
     }
 
-    /// The Dataplane port that it forwards to. Defaults to the same number.
+    /// Returns the Dataplane port that this service port forwards to. Defaults to the same number.
     pub fn target(&self) -> TargetPort {
         self.target_port.clone().unwrap_or(TargetPort::Number(self.port))
     }

@@ -28,7 +28,7 @@ pub struct MeshTCPRoute {
 pub struct To {
     /// Services that the connections are for, or the gateway at which they arrive.
     pub target_ref: TargetRef,
-    /// At a gateway: the server names of TLS that the rule is for. Empty: all names of its listeners.
+    /// The TLS server names (SNI) that the rule applies to. Only for gateways. Empty means all names of the gateway's listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hostnames: Vec<String>,
     /// At most one rule, because connections have no attributes to match on.

@@ -1,6 +1,5 @@
-//! MeshTimeout: timeouts of outbound (`to`) or inbound (`rules`) traffic. Every field of a conf is optional, so that
-//! merging policies sees what is absent; the defaults are applied after the merge, in `ursa-policy`.
-//! Source: Kuma, `pkg/plugins/policies/meshtimeout`.
+//! MeshTimeout: timeouts of outbound (`to`) or inbound (`rules`) traffic. Every configuration field is optional, so that a merge of policies can tell which
+//! fields are unset. The defaults are applied after the merge, in `ursa-policy`. Source: Kuma, `pkg/plugins/policies/meshtimeout`.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +25,7 @@ pub struct MeshTimeout {
     pub from: Vec<TargetItem<Conf>>,
 }
 
-/// Zero switches a timeout off, except `connectionTimeout`, which may not be zero.
+/// The timeouts. Zero disables a timeout, but `connectionTimeout` must not be zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
@@ -62,7 +61,7 @@ impl Conf {
         if self.connection_timeout.is_some_and(|d| d.0.is_zero()) {
             out.add(format!("{at}.connectionTimeout"), "must be greater than zero when defined");
         }
-        // As in Kuma, requestHeadersTimeout alone does not count: a Kuma zone would refuse such a policy.
+        // A section with only requestHeadersTimeout counts as empty, because a Kuma zone would reject such a policy.
         if let Some(http) = &self.http
             && http.request_timeout.is_none()
             && http.stream_idle_timeout.is_none()
@@ -73,7 +72,7 @@ impl Conf {
         }
     }
 
-    /// Rejects connection and listener settings, which cannot depend on the caller.
+    /// Validates a rule that matches callers. It must not have connection or listener timeouts, because these cannot depend on the caller.
     fn validate_for_callers(&self, at: &str, out: &mut Violations) {
         let http = self.http.clone().unwrap_or_default();
         for (field, set) in [

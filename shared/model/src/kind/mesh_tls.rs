@@ -1,4 +1,4 @@
-//! MeshTLS: which TLS proxies speak with each other, and whether an inbound takes calls without it. Source: Kuma, `pkg/plugins/policies/meshtls`.
+//! MeshTLS: the TLS versions and ciphers between proxies, and whether an inbound accepts calls without mTLS. Source: Kuma, `pkg/plugins/policies/meshtls`.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -42,7 +42,7 @@ pub struct Conf {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Mode {
-    /// Callers without the mesh's TLS are let in too.
+    /// The inbound also accepts callers that do not use the mesh's mTLS.
     Permissive,
     Strict,
 }
@@ -64,7 +64,7 @@ pub enum Cipher {
 }
 
 impl Cipher {
-    /// OpenSSL's name, which is Envoy's.
+    /// Returns the cipher's OpenSSL name, which Envoy uses too.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::EcdsaAes128 => "ECDHE-ECDSA-AES128-GCM-SHA256",

@@ -1,5 +1,4 @@
-//! MeshTrace: which requests leave a span, where it is sent, and with which tags.
-//! Source: Kuma, `pkg/plugins/policies/meshtrace`.
+//! MeshTrace: which requests are traced, where their spans are sent, and which tags the spans have. Source: Kuma, `pkg/plugins/policies/meshtrace`.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +25,7 @@ pub struct MeshTrace {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
-    /// At most one; an empty list traces nothing.
+    /// The tracing backend. The list has at most one item. An empty list disables tracing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backends: Option<Vec<Backend>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -97,7 +96,7 @@ pub struct OpenTelemetry {
     pub backend_ref: Option<BackendRef>,
 }
 
-/// Percentages; absent means 100.
+/// The sampling rates, as percentages. An absent rate means 100.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sampling {
     /// Upper limit on the percentage of traced requests, applied after the other sampling rules.
@@ -111,7 +110,7 @@ pub struct Sampling {
     pub random: Option<IntOrString>,
 }
 
-/// Either `literal` or `header` is set.
+/// A custom tag for spans. Either `literal` or `header` is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tag {
     pub name: String,
@@ -124,7 +123,7 @@ pub struct Tag {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderTag {
     pub name: String,
-    /// Absent: a request without the header has no such tag.
+    /// The tag's value for a request without the header. If absent, such a request gets no tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! MeshTrafficPermission: which callers and requests a proxy's inbounds let in. With an identity and no permission everything is denied.
+//! MeshTrafficPermission: which callers and requests a proxy's inbounds let in. A proxy that has an identity denies every call that no permission allows.
 //! Source: Kuma, `pkg/plugins/policies/meshtrafficpermission`.
 
 use serde::{Deserialize, Serialize};
@@ -34,13 +34,13 @@ pub struct Rule {
     pub default: RuleConf,
 }
 
-/// Lists of callers; the items of a list are ORed. Any deny wins over every allow.
+/// The callers that a rule allows or denies. A list applies if any of its entries matches. A deny overrides every allow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleConf {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deny: Vec<Access>,
-    /// Let in, but logged as if denied.
+    /// Callers that are allowed, but logged as if they were denied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_with_shadow_deny: Vec<Access>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -51,7 +51,7 @@ pub struct RuleConf {
 }
 
 impl RuleConf {
-    /// Whether the rule decides about single requests, and not only about callers.
+    /// Whether the rule authorizes individual requests, and not only callers.
     pub fn decides_requests(&self) -> bool {
         self.external_auth.is_some() || self.lists().iter().flat_map(|(_, list)| *list).any(Access::names_requests)
     }

@@ -8,7 +8,7 @@ use crate::validate::Violations;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTrust {
-    /// 1..=253 bytes.
+    /// The name of the trust domain, 1..=253 bytes.
     pub trust_domain: String,
     #[serde(default)]
     pub ca_bundles: Vec<CaBundle>,

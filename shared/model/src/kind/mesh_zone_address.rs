@@ -11,14 +11,14 @@ pub const EGRESS_WORKLOADS: &str = "ursa.io/egress-workloads";
 pub const EGRESS_NAMESPACE: &str = "ursa.io/egress-namespace";
 /// Label with the ServiceAccount of the zone's egresses, if they are Pods.
 pub const EGRESS_SERVICE_ACCOUNT: &str = "ursa.io/egress-service-account";
-/// Label of an address behind which one of several ingresses drains. Callers then renew their connections.
+/// The label that marks an address while one of the ingresses behind it drains. Callers then open new connections.
 pub const DRAINING: &str = "ursa.io/ingress-draining";
 /// The labels that the zone control plane derives from its proxies and keeps up to date.
 pub const DERIVED_LABELS: [&str; 4] = [EGRESS_WORKLOADS, EGRESS_NAMESPACE, EGRESS_SERVICE_ACCOUNT, DRAINING];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshZoneAddress {
-    /// IP address or DNS name, no wildcard.
+    /// The ingress' IP address or DNS name. A wildcard address is not allowed.
     pub address: String,
     pub port: u32,
 }

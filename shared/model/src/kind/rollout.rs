@@ -1,7 +1,7 @@
-//! Rollout: changes of resources that reach the zones in waves. A kind of our own, which only the global control plane has.
+//! Rollout: changes of resources that reach the zones in waves. The kind is specific to Ursa, and exists only at the global control plane.
 //!
-//! The stored resources stay unchanged while a rollout runs. Zones whose wave has begun receive the changed versions instead. The last step stores
-//! the changes as one changeset.
+//! The stored resources stay unchanged while a rollout runs. Zones whose wave has begun receive the changed versions instead. The last step stores the changes
+//! as one changeset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::{Kind, Spec, common::validate_len};
 use crate::{Labels, Resource, ResourceKey, Timestamp, duration::GoDuration, validate::Violations};
 
-/// All proxies of a zone, in per cent.
+/// The percentage that means all proxies of a zone.
 pub const WHOLE: u8 = 100;
 /// Maximum number of resources of one rollout.
 pub const MAX_CHANGES: usize = 200;
@@ -28,7 +28,7 @@ pub struct Rollout {
     pub bake: GoDuration,
     /// Minimum number of calls for a wave to pass.
     pub min_calls: u64,
-    /// Gates that do not stop the rollout.
+    /// The gates to ignore. The rollout continues even if they fail.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ignore: BTreeSet<Gate>,
 }
@@ -42,10 +42,10 @@ pub struct Change {
     pub name: String,
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     pub labels: Labels,
-    /// `None`: the resource is deleted.
+    /// The new spec. `None` means that the change deletes the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec: Option<Value>,
-    /// The revision that wrote the stored resource. `None`: the resource is new.
+    /// The revision of the stored resource that the change replaces. `None` means that the change creates the resource.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
 }
@@ -53,28 +53,28 @@ pub struct Change {
 /// Zones that get the changes together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wave {
-    /// Empty: all zones, also those that join later.
+    /// The zones of the wave. Empty means all zones, including those that join later.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub zones: BTreeSet<String>,
-    /// Per cent of the proxies of each zone: see [`crate::share`].
+    /// The percentage of each zone's proxies that get the changes. See [`crate::share`].
     pub percent: u8,
 }
 
-/// A reason to stop a rollout.
+/// A check that stops a rollout if it fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Gate {
-    /// More calls end with a status from 500 to 599, or without an answer.
+    /// Fails if more calls than before end with a 5xx status or without a response.
     Failed,
-    /// More calls end with a status from 400 to 499.
+    /// Fails if more calls than before end with a 4xx status.
     Refused,
-    /// Calls take longer.
+    /// Fails if calls take longer than before.
     Slow,
-    /// Fewer calls reach a service.
+    /// Fails if fewer calls than before reach a service.
     Volume,
-    /// An Envoy refuses its configuration.
+    /// Fails if an Envoy rejects its configuration.
     Config,
-    /// Proxies disconnect.
+    /// Fails if proxies disconnect.
     Proxies,
 }
 
@@ -102,13 +102,13 @@ impl Phase {
 #[serde(default, rename_all = "camelCase")]
 pub struct RolloutStatus {
     pub phase: Phase,
-    /// The newest wave that has begun. The first is 1.
+    /// The number of the current wave, counted from 1.
     pub wave: usize,
     /// What happened last, and why.
     pub message: String,
     /// When the wave began (RFC 3339). Its calls are compared with those before this time.
     pub wave_started: String,
-    /// When the bake time began (RFC 3339). `None`: the zones of the wave do not have the changes yet.
+    /// When the bake time began (RFC 3339). It is `None` until the zones of the wave have the changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watched_since: Option<String>,
     /// Number of proxies with the changes that were connected when the wave began.
@@ -120,7 +120,7 @@ pub struct RolloutStatus {
     pub refusing: BTreeMap<String, Refusals>,
 }
 
-/// The configurations that an Envoy has refused on one connection to its control plane.
+/// How many configurations an Envoy has rejected on one connection to its control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Refusals {
@@ -139,13 +139,14 @@ impl RolloutStatus {
     }
 }
 
-/// Spec and status of a stored Rollout that has not ended.
+/// Returns the spec and status of a stored Rollout, or `None` if the rollout has ended.
 pub fn active(resource: &Resource) -> Option<(Rollout, RolloutStatus)> {
     let status: RolloutStatus = resource.status().ok()?;
     status.phase.is_active().then(|| Some((resource.spec().ok()?, status)))?
 }
 
-/// Whether a rollout can change resources of this kind. Identities and secrets are excluded: zones with different ones cannot call each other.
+/// Whether a rollout can change resources of this kind. Identities and secrets are excluded, because zones with different versions of them cannot call each
+/// other.
 pub fn can_change(kind: Kind) -> bool {
     let others = [
         Kind::MeshExternalService,
@@ -155,7 +156,7 @@ pub fn can_change(kind: Kind) -> bool {
     kind.descriptor().policy.is_some() || others.contains(&kind)
 }
 
-/// Per cent of the proxies of a zone that have the changes once these waves have begun.
+/// Returns the percentage of the zone's proxies that have the changes after `waves` have begun.
 pub fn percent_in(waves: &[Wave], zone: &str) -> u8 {
     let own = waves.iter().filter(|wave| wave.zones.is_empty() || wave.zones.contains(zone));
     own.map(|wave| wave.percent).max().unwrap_or(0)

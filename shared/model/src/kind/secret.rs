@@ -13,7 +13,7 @@ const MAX_DATA: usize = 1024 * 1024;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Secret {
-    /// Standard base64.
+    /// The secret's value, in standard base64.
     #[serde(default, deserialize_with = "read_data", skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
 }
@@ -22,8 +22,8 @@ fn read_data<'de, D: Deserializer<'de>>(d: D) -> Result<Option<String>, D::Error
     Ok(Option::<String>::deserialize(d)?.map(plain))
 }
 
-/// Normalizes base64 from `base64`, Kubernetes or protobuf's JSON form to what peers accept: no line breaks, standard alphabet, with padding. Invalid
-/// base64 is returned unchanged.
+/// Converts base64 to the form that peers accept: standard alphabet, with padding and without line breaks. The input may come from the `base64` command,
+/// Kubernetes or protobuf's JSON form. Invalid base64 is returned unchanged.
 fn plain(data: String) -> String {
     let is_plain = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'+' | b'/' | b'=');
     if (data.len().is_multiple_of(4) && data.bytes().all(is_plain)) || is_pem(&data) {
@@ -53,12 +53,12 @@ impl Secret {
         }
     }
 
-    /// The decoded data; `None` when it is absent or no base64.
+    /// Returns the decoded data, or `None` if it is absent or is not valid base64.
     pub fn bytes(&self) -> Option<Vec<u8>> {
         STANDARD.decode(self.data.as_deref()?).ok()
     }
 
-    /// The data as text, as keys and certificates are stored.
+    /// Returns the decoded data as UTF-8 text. Use it for PEM keys and certificates.
     pub fn text(&self) -> Option<String> {
         String::from_utf8(self.bytes()?).ok()
     }

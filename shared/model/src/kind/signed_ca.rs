@@ -1,6 +1,7 @@
 //! The extensions `vault` and `certmanager` of a MeshIdentity: a CA outside of Ursa signs a CA for each zone.
 //!
-//! Vault's address and credentials are settings of the zone, not fields here. Otherwise a writer of resources could have credentials sent anywhere.
+//! Vault's address and credentials are settings of the zone, not fields here. Otherwise anyone who may write a MeshIdentity could make the zone send its
+//! credentials to any server.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use super::mesh_identity::{CertificateParameters, Extension, TrustCreation};
 use crate::{duration::GoDuration, validate::Violations};
 
-/// Default lifetime of a zone's CA. The zone renews it at half time, so the signer may be unreachable for 15 days.
+/// Default lifetime of a zone's CA. The zone renews it after half of its lifetime, so the signer may be unreachable for 15 days.
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// Minimum lifetime of a zone's CA. Proxies change to a new CA ten seconds after it was signed, and the old one must last until then.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);

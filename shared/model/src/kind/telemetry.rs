@@ -42,12 +42,12 @@ pub struct Address<'a> {
     pub authority: &'a str,
     pub host: &'a str,
     pub port: u16,
-    /// Empty, or it begins with a slash.
+    /// The URL's path. It is empty or begins with a slash.
     pub path: &'a str,
 }
 
 impl<'a> Address<'a> {
-    /// Reads `http://` or `https://` with a host and maybe a port and a path.
+    /// Parses an `http://` or `https://` URL. The port and the path are optional.
     pub fn parse(url: &'a str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));

@@ -17,7 +17,7 @@ pub struct WorkloadStatus {
     pub dataplane_proxies: DataplaneProxies,
 }
 
-/// Numbers of proxies.
+/// The numbers of a workload's proxies, by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataplaneProxies {
     #[serde(default)]

@@ -1,5 +1,5 @@
-//! ZoneInsight: what the global knows of a zone's connection. Source: Kuma, `api/system/v1alpha1/zone_insight.proto`.
-//! Integers of 64 bits are texts, as protobuf's JSON mapping writes them.
+//! ZoneInsight: the state of a zone's connection to the global control plane. Source: Kuma, `api/system/v1alpha1/zone_insight.proto`. 64-bit integers are
+//! strings, as in protobuf's JSON mapping.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ pub struct ZoneInsight {
     pub health_check: Option<HealthCheck>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kds_streams: Option<KdsStreams>,
-    /// An Ursa extension. Kuma's clients ignore it.
+    /// The zone's sync progress. This is an Ursa extension, which Kuma's clients ignore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ursa_progress: Option<UrsaProgress>,
     /// The round trip between the zone and its node of the global control plane, as the zone has measured it. An Ursa extension.
@@ -32,7 +32,7 @@ pub struct ZoneInsight {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UrsaProgress {
-    /// The history that the revisions belong to.
+    /// The id of the store history that the revisions belong to. Revisions of different histories cannot be compared.
     #[serde(default)]
     pub history: String,
     /// Everything up to this revision was sent.
@@ -50,7 +50,7 @@ pub struct KdsSubscription {
     pub id: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub global_instance_id: String,
-    /// RFC 3339.
+    /// When the zone connected, in RFC 3339.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect_time: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -79,7 +79,7 @@ pub struct KdsSubscriptionStatus {
     pub stat: BTreeMap<String, KdsStats>,
 }
 
-/// Counters of one kind; texts of decimal numbers.
+/// The response counters of one kind, as decimal strings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KdsStats {
@@ -144,7 +144,7 @@ pub struct KdsStream {
 }
 
 impl ZoneInsight {
-    /// Whether a subscription is open.
+    /// Whether the zone is connected, which means that it has an open subscription.
     pub fn is_online(&self) -> bool {
         self.subscriptions
             .iter()

@@ -130,7 +130,7 @@ impl<'de> Fault<'de> {
         self
     }
 
-    /// Where the value is, or would be.
+    /// Returns the path of the invalid or missing value.
     pub(super) fn place(&self) -> &[Step<'de>] {
         self.place.as_deref().unwrap_or_default()
     }

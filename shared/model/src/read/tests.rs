@@ -109,7 +109,7 @@ fn a_value_of_the_wrong_form_is_told_in_plain_words() {
         ),
     ] {
         assert_eq!(told(kind, spec.clone()), [(field.to_owned(), reason.to_owned())], "{spec}");
-        // Peers and the log get the same violations.
+        // Specs from peers and from the Raft log get the same violations.
         let found = (kind.descriptor().canonical)(spec).unwrap_err();
         assert_eq!((found.0.len(), found.0[0].field.as_str()), (1, field));
     }
@@ -144,7 +144,7 @@ fn all_that_is_wrong_is_told_with_what_is_allowed_there() {
     assert_eq!(found, want.map(|(field, reason)| (field.to_owned(), reason.to_owned())));
 }
 
-/// This includes fields with a type of their own, such as a duration, for which an empty text is invalid.
+/// Missing fields are also reported if an empty string is invalid for their type, such as a duration.
 #[test]
 fn whatever_is_missing_is_told_of_each_item() {
     let rate = json!({"default": {"local": {"http": {"requestRate": {}}}}});
@@ -322,7 +322,7 @@ fn protobuf_s_json_forms_are_taken() {
     assert_eq!(read.spec["networking"]["inbound"][0]["port"], 8080);
 }
 
-/// A Dataplane that a zone accepts but cannot encode would be missing at the global.
+/// If a zone accepted a Dataplane that it cannot encode, the Dataplane would never reach the global control plane.
 #[test]
 fn what_is_accepted_can_be_sent_to_a_peer() {
     let spec = json!({"networking": {
@@ -425,7 +425,7 @@ fn a_route_needs_what_kuma_s_schema_requires() {
             told(Kind::MeshHTTPRoute, spec.clone()),
             [(field.to_owned(), "is required".to_owned())]
         );
-        // As stored by earlier versions.
+        // Earlier versions stored the spec in this form.
         let stored = canonical(Kind::MeshHTTPRoute, spec);
         Kind::MeshHTTPRoute.written(&stored).unwrap();
     }

@@ -1,6 +1,6 @@
 //! Messages for unknown fields: the likely intended name, or the replacement of a Kuma 2 field.
 
-/// Longer names are not checked for typos.
+/// Maximum length of a field name for which a correction is suggested.
 const MAX_NAME: usize = 64;
 
 /// Fields of Kuma 2 that Kuma 3 no longer has. Source: `reserved` in Kuma's `api/mesh/v1alpha1/{mesh,dataplane}.proto`, and the CRDs of
@@ -9,7 +9,7 @@ pub(super) struct Former {
     /// The name of Ursa's type that would contain the fields.
     of: &'static str,
     fields: &'static [&'static str],
-    /// Whether the fields are accepted and ignored, so that exports from Kuma 2 work. False if ignoring them would widen what the resource selects.
+    /// Whether the fields are accepted and ignored, so that exports from Kuma 2 work. It is false if the resource would select more without these fields.
     pub(super) is_ignored: bool,
     instead: &'static str,
 }

@@ -84,7 +84,7 @@ impl<'a, 'de> Reader<'a, 'de> {
         })
     }
 
-    /// The members of an object: those of a type, or of a map. A blank has all that its type names.
+    /// Returns the members of a struct or map. A blank struct has all fields of its type.
     fn members(&self, of: Option<Type>) -> Result<Members<'a, 'de>, Fault<'de>> {
         let (entries, missing) = match (self.value, of) {
             (Some(Value::Object(map)), Some(of)) => (Some(map.iter()), self.notes.missing(self.place, map, of)),
@@ -314,7 +314,7 @@ struct Members<'a, 'de> {
     of: Option<Type>,
     /// The remaining members, or `None` if the object is a blank.
     entries: Option<map::Iter<'de>>,
-    /// Required fields that are not there; they come last, as blanks.
+    /// The required fields that are missing. They are returned last, as blanks.
     missing: Vec<&'de str>,
     /// The member whose key was returned last, with its value. A blank has no value.
     current: Option<(&'de str, Option<&'de Value>)>,

@@ -9,7 +9,7 @@ use std::{
 
 use super::Dataplane;
 
-/// Port of an inbound that has no service; nothing listens for it. Source: Kuma, IANA's reserved port.
+/// The placeholder port of an inbound that has no service. It gets no listener. Source: Kuma, which uses this port because IANA reserves it.
 pub const NO_SERVICE_PORT: u32 = 49151;
 
 /// A listening address. Names are not resolved, so two names of one host count as different.

@@ -23,7 +23,7 @@ use crate::{
 const MAX_LIST: usize = 1024;
 const BACKEND_KINDS: [&str; 3] = ["MeshService", "MeshExternalService", "MeshMultiZoneService"];
 const PROTOCOLS: [&str; 7] = ["grpc", "http", "http2", "kafka", "mysql", "tcp", "tls"];
-/// The values that a peer can decode. `UnSpecified` is the default.
+/// The IP family modes that a peer can decode. `UnSpecified` is the default.
 const IP_FAMILIES: [&str; 4] = ["UnSpecified", "DualStack", "IPv4", "IPv6"];
 const SERVICE_TAG: &str = "kuma.io/service";
 const PROTOCOL_TAG: &str = "kuma.io/protocol";

@@ -1,5 +1,5 @@
-//! The filter CORS of a gateway's route: which other sites a browser lets call it.
-//! Source: Gateway API, `HTTPCORSFilter` in `apis/v1/httproute_types.go`.
+//! The CORS filter of a gateway's route. It tells browsers which other origins may call the route. Source: Gateway API, `HTTPCORSFilter` in
+//! `apis/v1/httproute_types.go`.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ pub const ALL: &str = "*";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Cors {
-    /// Such as `https://shop.example.com`, `https://*.example.com:8443` or `*`.
+    /// The allowed origins, such as `https://shop.example.com`, `https://*.example.com:8443` or `*`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_origins: Vec<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -36,7 +36,7 @@ pub struct Origin<'a> {
     pub scheme: &'a str,
     /// A pattern of [`hostname`].
     pub host: &'a str,
-    /// Absent for the scheme's own port, which browsers leave out.
+    /// The port. `None` means the scheme's default port, which browsers omit.
     pub port: Option<u16>,
 }
 

@@ -1,6 +1,9 @@
-//! Validation of MeshHTTPRoute, and of the pieces that MeshRetry shares with it. Beyond Kuma's rules it refuses what Envoy
-//! would refuse later, at every proxy at once: a path rewrite without its value, a modified `host` header, control characters
-//! in a header value or a path that becomes one, a regular expression that is not RE2's. Source: Kuma, `pkg/plugins/policies/meshhttproute/api/v1alpha1/validation.go` and the schema beside it.
+//! Validation of MeshHTTPRoute, and of the types that MeshRetry shares with it.
+//!
+//! In addition to Kuma's rules, it rejects values that every proxy's Envoy would reject later. These are a path rewrite without a value, a modified `host`
+//! header, control characters in a header value or path, and a regular expression that RE2 does not accept.
+//!
+//! Source: Kuma, `pkg/plugins/policies/meshhttproute/api/v1alpha1/validation.go` and the schema beside it.
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -28,7 +31,7 @@ const MAX_ITEMS: usize = 1024;
 const MAX_BRANCHES: usize = 256;
 /// Maximum number of headers or query parameters of a match, and of filters of a rule.
 const MAX_PARTS: usize = 64;
-/// Maximum number of headers that one list of a modifier names; Kuma's bound.
+/// Maximum number of headers in one list of a header modifier. This is Kuma's limit.
 const MAX_MODIFIED: usize = 16;
 /// Longest path, query value or regular expression, in bytes; the Gateway API's bound.
 const MAX_VALUE: usize = 1024;
@@ -88,7 +91,7 @@ fn validate_regex(at: &str, pattern: &str, out: &mut Violations) {
     }
 }
 
-/// A header name as Kuma asks for it: 1..=256 bytes, lower case, no ':'.
+/// Checks a header name by Kuma's rules: 1..=256 bytes, lower case, no ':'.
 pub fn validate_header_name(at: &str, name: &str, out: &mut Violations) {
     let allowed = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || b"!#$%&'*+-.^_`|~".contains(&c);
     if name.is_empty() || name.len() > MAX_NAME || !name.bytes().all(allowed) {
@@ -336,7 +339,7 @@ impl RuleConf {
     }
 }
 
-/// The items of a list in a document; none if it has no such list.
+/// Returns the items of the field `list` in a document, or an empty slice if the field is not a list.
 fn items<'a>(document: &'a Value, list: &str) -> &'a [Value] {
     document.get(list).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
@@ -372,7 +375,7 @@ impl Spec for MeshHTTPRoute {
                 }
                 let backends = rule.default.backend_refs.as_deref().unwrap_or_default();
                 validate_len(&format!("{at}.default.backendRefs"), backends, MAX_BRANCHES, out);
-                // Envoy takes weights whose sum fits 32 bits.
+                // Envoy requires that the sum of the weights fits in 32 bits.
                 if backends.iter().map(|b| u64::from(b.weight)).sum::<u64>() > u64::from(u32::MAX) {
                     out.add(format!("{at}.default.backendRefs"), "sum of weights must not exceed 4294967295");
                 }

@@ -10,13 +10,13 @@ use crate::{
     validate::Violations,
 };
 
-/// Maximum number of items of any list of a conf.
+/// Maximum number of items in each list of the configuration.
 const MAX_LIST: usize = 64;
-/// Maximum number of affinity tags. With ten, the weight that the first has by default would not fit into 32 bits.
+/// Maximum number of affinity tags. With ten tags, the default weight of the first tag would not fit in 32 bits.
 const MAX_TAGS: usize = 9;
-/// Longest text of a conf, in bytes.
+/// Maximum length of a string in the configuration, in bytes.
 const MAX_TEXT: usize = 1024;
-/// Largest ring of hashes, and table of Maglev.
+/// Maximum size of a hash ring. `MAX_TABLE` is the maximum size of a Maglev table.
 const MAX_RING: u32 = 8_000_000;
 const MAX_TABLE: u32 = 5_000_011;
 
@@ -135,7 +135,7 @@ impl HashPolicy {
             validate_header_name(&format!("{at}.header.name"), &header.name.to_ascii_lowercase(), out);
         }
         if let Some(cookie) = &self.cookie {
-            // Both are written into an answer's `set-cookie`.
+            // The cookie's name and path are written into the `set-cookie` response header, so they must be valid there.
             validate_header_name(&format!("{at}.cookie.name"), &cookie.name.to_ascii_lowercase(), out);
             let is_path = |path: &String| path.starts_with('/') && path.len() <= MAX_TEXT;
             let is_written = |path: &String| path.bytes().all(|c| c == b' ' || c.is_ascii_graphic() && c != b';');

@@ -40,7 +40,7 @@ pub struct RequestPath {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestPathType {
     Exact,
-    /// Whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
+    /// Matches whole path segments: `/a` matches `/a` and `/a/b`, not `/ab`.
     Prefix,
 }
 
@@ -49,7 +49,7 @@ pub enum RequestPathType {
 pub struct GrpcCall {
     /// The service with its package, such as `shop.v1.Cart`.
     pub service: String,
-    /// Absent means all methods.
+    /// The gRPC method. Absent means all methods.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
 }
@@ -63,7 +63,7 @@ impl Access {
         }
     }
 
-    /// Whether the entry names a method, a path or a gRPC call, which a proxy sees only in HTTP.
+    /// Whether the entry has a condition on the method, path or gRPC call. A proxy can check these only on an HTTP inbound.
     pub fn names_requests(&self) -> bool {
         self.method.is_some() || self.path.is_some() || self.grpc.is_some()
     }
@@ -131,7 +131,7 @@ impl Access {
 }
 
 impl RequestPath {
-    /// Refuses a value that no normalized path can equal, because a denial with it would deny nothing.
+    /// Rejects a value that no normalized path can match, because a deny entry with that value would have no effect.
     fn check(&self) -> Result<(), &'static str> {
         let value = &self.value;
         if !value.starts_with('/') {
