@@ -1,5 +1,5 @@
-//! The policies that a new Mesh gets. Source: Kuma, `pkg/defaults/mesh`.
-//! There is no default MeshTrafficPermission: with an identity, and until someone allows it, nobody may call.
+//! The policies that a new Mesh gets. Source: Kuma, `pkg/defaults/mesh`. There is no default MeshTrafficPermission, so a proxy with an identity denies all
+//! calls until a user allows them.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Resource};
@@ -36,16 +36,16 @@ pub fn initial_policies(mesh: &str, skip: &[String]) -> Vec<(Kind, String, Value
         "idleTimeout": "2h0m0s",
         "http": {"requestTimeout": "0s", "streamIdleTimeout": "1h0m0s", "maxStreamDuration": "0s"}
     });
-    // The connection timeout and the limit on concurrent retries are omitted: multi-zone services have other defaults for them, which Kuma's values
-    // would override.
-    // A request may last as long as data flows. Kuma's 15 s for the whole response cuts off downloads, server-sent events and gRPC streams. For the
-    // same reason there is no per-try timeout, which would also repeat requests that a slow server is still processing.
+    // The connection timeout and the limit on concurrent retries are omitted, because Kuma's values would override the defaults of multi-zone services.
+    //
+    // There is no request timeout, because Kuma's 15 s cuts off downloads, server-sent events and gRPC streams. A per-try timeout would do the same, and would
+    // also repeat requests that a slow server is still processing.
     let outbound_timeout = json!({
         "idleTimeout": "1h0m0s",
         "http": {"requestTimeout": "0s", "streamIdleTimeout": "30m0s"}
     });
     let limits = json!({"connectionLimits": {"maxConnections": 1024, "maxPendingRequests": 1024, "maxRequests": 1024}});
-    // There is no `grpc` section: every value of its `retryOn`, and the default too, repeats calls that the application has received.
+    // There is no `grpc` section, because every gRPC retry condition, including the default, repeats calls that the application has already received.
     let http = json!({"numRetries": 5, "backOff": {"baseInterval": "25ms", "maxInterval": "250ms"}, "retryOn": HTTP_RETRY_ON});
     let retry = json!({"tcp": {"maxConnectAttempt": 5}, "http": http});
 

@@ -1,6 +1,5 @@
-//! Indexes the destinations of a proxy's requests. In: the services of a mesh. Out: [`Destination`]s, by KRI, labels or name. Invariant: code that
-//! builds configuration asks a destination for its ports, identities and members, and never for its kind. Source: Kuma,
-//! `pkg/xds/context/destination_index.go`.
+//! Indexes the services of a mesh as [`Destination`]s, by KRI, labels and name. Code that builds proxy configuration asks a destination for its ports,
+//! identities and members, and must not depend on its kind. Source: Kuma, `pkg/xds/context/destination_index.go`.
 
 use std::{borrow::Borrow, collections::BTreeSet, hash::Hash, slice, sync::Arc};
 
@@ -27,9 +26,9 @@ mod references;
 /// A destination of requests.
 #[derive(Clone, Debug)]
 pub enum Destination {
-    /// A service of one zone. If it is in this zone and has joined the services of other zones, calls to it fail over to these.
+    /// A MeshService of one zone. The second field is set for a local service that is part of a multi-zone service. Calls then fail over to the other zones.
     Service(Arc<Parsed<MeshService>>, Option<MultiZone>),
-    /// Services of several zones as one.
+    /// A MeshMultiZoneService, which combines services of several zones.
     MultiZone(MultiZone),
     /// A server outside of the mesh.
     External(External),
@@ -97,7 +96,7 @@ impl Destination {
         &service.map_or(self.resource(), |service| &service.resource).labels
     }
 
-    /// The services whose proxies answer. They have the destination's ports by number.
+    /// Returns the MeshServices whose proxies serve the destination. Their ports are matched to the destination's ports by number.
     pub fn members(&self) -> &[Arc<Parsed<MeshService>>] {
         match self {
             Self::Service(service, None) => slice::from_ref(service),
@@ -148,7 +147,8 @@ impl SortKey {
     }
 }
 
-/// Destinations by a key, oldest first. It is hashed, because each build of a proxy looks up each of its destinations several times.
+/// An index of destinations by a key. Each key's destinations are sorted oldest first. It is a hash map, because building a proxy's configuration needs
+/// several lookups per destination.
 #[derive(Clone, Debug)]
 struct Index<K: Hash + Eq>(HashTrieMapSync<K, Vec<Destination>>);
 
@@ -180,7 +180,7 @@ impl<K: Hash + Eq> Index<K> {
     }
 }
 
-/// All destinations of one mesh, indexed, and shared by its proxies. A copy is cheap, and so is a change of one of them.
+/// The index of all destinations of one mesh, shared by its proxies. Cloning the index is cheap, and so is changing one destination.
 #[derive(Clone, Debug, Default)]
 pub struct Destinations {
     all: RedBlackTreeMapSync<SortKey, Destination>,
@@ -189,7 +189,7 @@ pub struct Destinations {
     by_display_name: Index<String>,
     /// The MeshMultiZoneServices.
     multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>,
-    /// For each label of [`TOPOLOGY`], the number of services that prefer instances with the caller's value.
+    /// For each label of [`TOPOLOGY`], the number of services that prefer instances with the same label value as the caller.
     preferring: [usize; TOPOLOGY.len()],
 }
 
@@ -201,7 +201,7 @@ pub struct Backend<'a> {
 }
 
 impl Backend<'_> {
-    /// KRI of the port: the name of the cluster, endpoints and listener.
+    /// Returns the port's KRI, which is also the name of its Envoy cluster, endpoints and listener.
     pub fn kri(&self) -> Kri {
         self.destination.kri().with_section(self.port.section())
     }
@@ -211,7 +211,8 @@ impl Backend<'_> {
         sni(self.destination.resource(), &self.port.section())
     }
 
-    /// The SNI that a caller sends. For a joined service it is that of the MeshMultiZoneService, which the ingresses of all zones know.
+    /// Returns the SNI that a caller sends. A service that is part of a multi-zone service uses the SNI of the MeshMultiZoneService, which every zone's
+    /// ingress knows.
     pub fn sent_sni(&self) -> Option<String> {
         let Destination::Service(_, Some(multi)) = self.destination else {
             return self.sni();
@@ -314,7 +315,7 @@ impl Destinations {
         names.flatten().map(str::to_owned).collect()
     }
 
-    /// Finds the services of a MeshMultiZoneService. If it is a generated one, those of this zone then fail over to the others.
+    /// Finds the member services of a MeshMultiZoneService. If the resource is generated, this also makes its local members fail over to the other zones.
     fn join_zones(&mut self, multi: &Parsed<MeshMultiZoneService>) {
         let (wanted, group) = (&multi.spec.selector.mesh_service.match_labels, Group::of_generated(&multi.resource));
         let ports: Vec<Port> = multi.spec.ports.iter().map(Port::from).collect();
@@ -341,13 +342,13 @@ impl Destinations {
         self.add(Destination::MultiZone(all));
     }
 
-    /// The labels of [`TOPOLOGY`] by which some service prefers the instances near a caller.
+    /// Returns the labels of [`TOPOLOGY`] that at least one service uses to prefer nearby instances.
     pub fn preferred_topology(&self) -> impl Iterator<Item = &'static str> {
         let used = TOPOLOGY.into_iter().zip(self.preferring).filter(|(_, count)| *count > 0);
         used.map(|(label, _)| label)
     }
 
-    /// Returns the namespace to search for a reference that names none. For a service that is `home`. Other kinds belong to the whole mesh, so all
+    /// Returns the namespace to search for a reference that names none. A MeshService is searched in `home`. Other kinds belong to the whole mesh, so all
     /// namespaces are searched, unless `home` has a resource of that name.
     fn namespace_for<'h>(&self, kind: Kind, name: &str, home: &'h str) -> &'h str {
         let is_at_home =
@@ -397,7 +398,7 @@ impl Destinations {
         self.by_display_name.get(name)
     }
 
-    /// The port with this KRI: by name, by number as text, or the only one if the KRI has no section.
+    /// Looks up a port by its KRI. The section is the port's name or number. A KRI without a section finds the port only if the destination has exactly one.
     pub fn port(&self, kri: &Kri) -> Option<Backend<'_>> {
         let destination = self.get(kri)?;
         Some(Backend {
@@ -406,7 +407,7 @@ impl Destinations {
         })
     }
 
-    /// Destinations of a kind that have all these labels, oldest first. No labels: all of them.
+    /// Destinations of a kind that have all these labels, oldest first. Empty labels match all destinations of the kind.
     pub fn with_labels<'s, 'w>(&'s self, kind: Kind, wanted: &'w Labels) -> impl Iterator<Item = &'s Destination> + use<'s, 'w> {
         let name = wanted.get(labels::DISPLAY_NAME);
         let all = name.is_none().then(|| self.all.values());
@@ -431,7 +432,7 @@ impl Destinations {
     }
 }
 
-/// The port with this name or number, the first that fits; the only one when none is named.
+/// Returns the first port whose name or number is `section`. If `section` is empty, the destination must have exactly one port.
 fn find_port<'a>(destination: &'a Destination, section: &str) -> Option<&'a Port> {
     if section.is_empty() {
         return match destination.ports() {

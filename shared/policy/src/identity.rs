@@ -1,6 +1,5 @@
-//! Which MeshIdentity a proxy has, and the text of the SPIFFE id that it gives. Pure.
-//! Source: Kuma, `pkg/core/resources/apis/meshidentity/api/v1alpha1/helpers.go`.
-//! Not here: whether the text is a valid SPIFFE id (ursa-pki), and who issues the certificate.
+//! Selects a proxy's MeshIdentity, and renders the proxy's SPIFFE ID. It does no I/O. Validating the ID (ursa-pki) and issuing the certificate happen
+//! elsewhere. Source: Kuma, `pkg/core/resources/apis/meshidentity/api/v1alpha1/helpers.go`.
 
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ const DEFAULT_PATH: &str = "/workload/{{ .Workload }}";
 /// The default path for Pods. It includes the namespace, because service accounts in different namespaces may share a name.
 const DEFAULT_PATH_OF_PODS: &str = "/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}";
 
-/// Labels that a Dataplane must have; `None`: the identity selects nothing. Empty labels select every Dataplane.
+/// Returns the labels that a Dataplane needs to get this identity. `None` selects no Dataplane, and empty labels select all.
 fn wanted(identity: &MeshIdentity) -> Option<&Labels> {
     Some(&identity.selector.as_ref()?.dataplane.as_ref()?.match_labels)
 }

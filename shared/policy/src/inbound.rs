@@ -37,8 +37,8 @@ impl InboundRule {
     }
 }
 
-/// The rules of one kind of policy for one inbound or listener: first those that name a caller (exactly, then by prefix), then those that
-/// name an SNI, then those for all traffic; otherwise in rising precedence.
+/// The rules of one policy kind for one inbound or listener. They are sorted by what they match: exact SPIFFE ID, SPIFFE ID prefix, SNI, all traffic. Within
+/// each group, they are in rising precedence.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(transparent)]
 pub struct InboundRules {
@@ -126,7 +126,7 @@ impl InboundRules {
         })
     }
 
-    /// The origin of the last rule for all traffic whose configuration satisfies `says`.
+    /// Returns the origin of the highest-precedence rule for all traffic whose configuration passes the predicate `says`.
     pub fn source(&self, says: impl Fn(&Value) -> bool) -> Option<&RuleOrigin> {
         let mut for_all = self.rules.iter().rev().filter(|rule| rule.matching.is_none());
         for_all.find(|rule| says(&rule.conf)).map(|rule| &rule.origin)
@@ -167,7 +167,7 @@ impl CallerRules<'_> {
         typed::read(&*merge_confs(self.all.iter().chain(named))?)
     }
 
-    /// The origin of the most specific rule that matches the caller and whose configuration satisfies `says`. If `None`, the rules for all traffic
+    /// The origin of the most specific rule that matches the caller and whose configuration passes the predicate `says`. If `None`, the rules for all traffic
     /// apply ([`InboundRules::source`]).
     pub fn source(&self, caller: &Match, says: impl Fn(&Value) -> bool) -> Option<&RuleOrigin> {
         let mut named = self.applicable(caller)?.into_iter().rev();
@@ -195,8 +195,8 @@ impl CallerRules<'_> {
     }
 }
 
-/// The callers that rules of some kinds name by their SPIFFE id, each once, in the order in which a proxy has to try them: exact ones before
-/// prefixes, with SNI before without, the longer prefix first.
+/// Returns the distinct SPIFFE ID matches of these rules, in the order in which a proxy must try them. Exact IDs come before prefixes, matches with an SNI
+/// before those without, and longer prefixes before shorter ones.
 pub fn callers<'a>(kinds: impl IntoIterator<Item = &'a InboundRules>) -> Vec<&'a Match> {
     let named = kinds
         .into_iter()

@@ -1,18 +1,18 @@
 //! Selects and merges the policies that apply to a proxy, and resolves its destinations. Pure: no I/O, no clock, no Envoy types.
 //!
-//! In: the policies of one mesh ([`Policies`]), its [`Destinations`] and a proxy's Dataplane. Out: [`Matched`], the merged rules of each kind for
-//! each inbound and each destination, for whoever builds Envoy's configuration from them or shows them. Equal input gives equal output, in
-//! whatever order the policies are listed. No kind of policy is named here: what one does to a proxy is in `zone-cp/envoy/src/policy`.
+//! The input is a mesh's [`Policies`] and [`Destinations`], and a proxy's Dataplane. The result is [`Matched`]: the merged rules of each kind, for
+//! each inbound and each destination. It does not depend on the order of the policies. The effect of each kind of policy on Envoy's
+//! configuration is implemented in `zone-cp/envoy/src/policy`.
 //! Source: Kuma, `pkg/plugins/policies/core/{matchers,rules}`.
 //!
 //! ```text
-//! let destinations = Destinations::new(services, multi_zone);        // once per change of one of them
+//! let destinations = Destinations::new(services, multi_zone);        // rebuild when a service changes
 //! let matched = match_proxy(&policies, &destinations, &dataplane, "default");
 //! let timeouts = &matched.inbound["http"][&Kind::MeshTimeout];
 //! timeouts.for_all::<mesh_timeout::Conf>();                          // the configuration for all traffic, merged
 //! let timeouts = &matched.outbound[&Kind::MeshTimeout];
-//! timeouts.get(&destination)?.conf::<mesh_timeout::Conf>();          // merged, the destination by its KRI with section
-//! matched.proxy[&Kind::MeshPassthrough].conf::<mesh_passthrough::Conf>();    // of the proxy as a whole, merged
+//! timeouts.get(&destination)?.conf::<mesh_timeout::Conf>();          // the configuration for one port, by its KRI
+//! matched.proxy[&Kind::MeshPassthrough].conf::<mesh_passthrough::Conf>();    // the configuration for the whole proxy
 //! ```
 //! The crate also defines the default policies of a new Mesh ([`defaults`]) and selects a proxy's MeshIdentity ([`identity`]).
 #![cfg_attr(

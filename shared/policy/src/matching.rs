@@ -100,7 +100,7 @@ impl Mesh<'_> {
             let selected = self.selected(kind, dataplane, shadow, &mut matched.warnings);
             if info.rules {
                 for (section, rules) in &mut matched.inbound {
-                    // A gateway is selected as a whole, because its Dataplane does not list its listeners.
+                    // The policy selects a gateway as a whole, because the gateway's Dataplane does not list its listeners. So check the section name here.
                     let is_about = |policy: &Policy, s: &Selected| s.sections.contains(section) || (s.whole && policy.includes(section));
                     let about = selected.iter().filter(|((_, policy), s)| is_about(policy, s));
                     let about: Vec<_> = about.map(|(policy, _)| *policy).collect();
@@ -120,7 +120,7 @@ impl Mesh<'_> {
         matched
     }
 
-    /// The most important MeshGateway that selects a proxy.
+    /// Returns the MeshGateway with the highest precedence among those that select the proxy.
     fn gateway(&self, dataplane: &Parsed<Dataplane>, shadow: Shadow, warnings: &mut Vec<String>) -> Option<Parsed<MeshGateway>> {
         let mut all = self.selected(Kind::MeshGateway, dataplane, shadow, warnings);
         let ((_, chosen), _) = all.pop()?;

@@ -1,14 +1,14 @@
-//! Merging of configurations of rising precedence. Source: RFC 7396; Kuma, `pkg/plugins/policies/core/rules/merge`.
+//! Merges the configurations of several policies, in rising precedence. Source: RFC 7396; Kuma, `pkg/plugins/policies/core/rules/merge`.
 //!
-//! An absent field is left alone (a stored configuration never carries a null, so nothing is ever deleted); objects merge field by field;
-//! lists replace, except those whose name starts with `append`, which are concatenated, and the rules of routes, which are one list
-//! keyed by `matches`.
+//! An absent field keeps its earlier value. No field is ever deleted, because a stored configuration contains no null. Objects are merged field by field.
+//!
+//! A list replaces the earlier list, with two exceptions. Lists whose name starts with `append` are concatenated. Route rules are merged by their `matches`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use serde_json::{Map, Value};
 
-/// Merges `patch` into `target`: RFC 7396, and lists named `append…` are concatenated.
+/// Merges `patch` into `target` as RFC 7396 specifies, except that lists named `append…` are concatenated.
 pub fn merge_patch(target: &mut Value, patch: &Value) {
     let Value::Object(patch) = patch else {
         *target = patch.clone();
@@ -59,10 +59,10 @@ pub struct MergedRule {
     pub list: usize,
 }
 
-/// Merges lists of route rules (`matches` and `default`) of rising precedence: rules with equal `matches` become one, at the place of the
-/// most important of them, their defaults merged.
+/// Merges lists of route rules, given in rising precedence. Rules with equal `matches` become one rule with a merged `default`. That rule takes the position
+/// of the one with the highest precedence.
 ///
-/// Within one list the *first* rule is the most important one. So each list is reversed before, and the result after.
+/// Within one list, the *first* rule has the highest precedence. So each list is reversed before the merge, and the result is reversed after it.
 pub fn merge_rules<'a>(lists: impl IntoIterator<Item = &'a [Value]>) -> Vec<MergedRule> {
     struct Group<'a> {
         matches: Option<&'a Value>,

@@ -1,5 +1,5 @@
-//! The order of policies and of their items: later ones win. Total, so that it does not depend on how they were listed.
-//! Source: Kuma, `pkg/plugins/policies/core/rules/{sort,outbound,inbound}`.
+//! The precedence of policies and their items: later ones override earlier ones. The order is total, so it does not depend on the order of the input. Source:
+//! Kuma, `pkg/plugins/policies/core/rules/{sort,outbound,inbound}`.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -12,15 +12,15 @@ use crate::{policy::Policy, select::Role};
 
 /// Precedence of a policy or of one of its items: a greater rank wins. Fields are compared in order.
 ///
-/// Kuma leaves equal ranks in the order of its list; here the stored name decides, then the place in the policy.
+/// Kuma leaves ties in input order. Ursa breaks them by the stored name, and then by the item's index in the policy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank<'a> {
-    /// Mesh before Dataplane, and a Dataplane without section before one with. The number of labels does not count.
+    /// The top-level target, in rising precedence: Mesh, Dataplane, Dataplane with a section. The number of labels has no effect.
     top: (TargetKind, bool),
     /// The policy's origin, in rising precedence: the global, unknown, a zone.
     origin: u8,
     role: Role,
-    /// Kind of the item's target; for a MeshService, without section before with. All equal for `rules` and whole policies.
+    /// The kind of the `to` item's target. A MeshService with a section ranks above one without. The value is constant for `rules` and for whole policies.
     to: (TargetKind, bool),
     /// The lexicographically smaller name wins.
     display_name: Reverse<&'a str>,

@@ -43,7 +43,7 @@ pub struct RuleOrigin {
 pub struct ResourceRule {
     /// The merged configuration. For routes it is `{"rules": […]}`, as in a `to` item, with the highest-precedence rule first.
     pub conf: Arc<Value>,
-    /// Contributors, in rising precedence.
+    /// The policy items that were merged into this rule, in rising precedence.
     pub origins: Vec<RuleOrigin>,
     /// For routes: the origin of each rule, which is the highest-precedence policy that has a rule with the same matches.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -59,7 +59,7 @@ impl ResourceRule {
     }
 }
 
-/// The rules of one kind of policy, for the resources that some item names.
+/// The outbound rules of one policy kind, for each resource that a `to` item targets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ResourceRules {
     #[serde(serialize_with = "text::kri")]
@@ -69,7 +69,7 @@ pub struct ResourceRules {
 }
 
 impl ResourceRules {
-    /// The rule for a destination: for its section, else for the whole of it, else for the mesh.
+    /// Returns the most specific rule for a destination. It tries the destination's section, then the whole destination, then the mesh.
     pub fn get(&self, destination: &Kri) -> Option<&ResourceRule> {
         self.exactly(destination).or_else(|| self.rules.get(&self.mesh))
     }
@@ -195,7 +195,7 @@ pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Polic
     ResourceRules { mesh, rules }
 }
 
-/// Items in rising precedence, merged field by field.
+/// Merges items field by field. The items must be in rising precedence.
 fn fields(items: &[&Item<'_>]) -> Option<ResourceRule> {
     Some(ResourceRule {
         conf: merge_confs(items.iter().map(|i| &i.item.conf))?,
@@ -219,7 +219,7 @@ fn retries(items: &[&Item<'_>]) -> Option<ResourceRule> {
     Some(rule)
 }
 
-/// Items in rising precedence, whose rules are one list keyed by their matches.
+/// Merges the route rules of items, combining rules with equal matches. The items must be in rising precedence.
 fn routes(items: &[&Item<'_>]) -> Option<ResourceRule> {
     let lists = items
         .iter()
@@ -235,8 +235,8 @@ fn routes(items: &[&Item<'_>]) -> Option<ResourceRule> {
     })
 }
 
-/// Items in rising precedence, as one list of rules with the most important first. Each rule gets the `hostnames` of its item. Nothing is merged:
-/// equal matches may be for different hosts.
+/// Concatenates the rules of gateway routes, with the highest precedence first. `items` must be in rising precedence. Each rule gets the `hostnames` of its
+/// item. Rules are not merged, because equal matches may be for different hosts.
 fn gateway_routes(mut items: Vec<&Item<'_>>) -> ResourceRule {
     let origins = items.iter().map(|i| i.origin()).collect();
     items.reverse();

@@ -12,7 +12,7 @@ pub struct Parsed<T> {
 }
 
 impl<T: Spec> Parsed<T> {
-    /// Parses the spec. An error means that what is stored is not of the kind's schema.
+    /// Parses the resource's spec. Fails if the stored spec does not match the kind's schema.
     pub fn parse(resource: Arc<Resource>) -> Result<Self, serde_json::Error> {
         let spec = resource.spec()?;
         Ok(Self { resource, spec })
@@ -20,7 +20,7 @@ impl<T: Spec> Parsed<T> {
 }
 
 impl<T> Parsed<T> {
-    /// The resource's KRI, without section; the empty one for kinds that have none.
+    /// Returns the resource's KRI, without a section. Returns an empty KRI if the kind has no KRIs.
     pub fn kri(&self) -> Kri {
         Kri::of(&self.resource).unwrap_or_default()
     }

@@ -43,7 +43,7 @@ impl Policy {
     /// Reads a stored policy.
     ///
     /// # Errors
-    /// What is stored is not of the kind's schema.
+    /// The stored spec does not match the kind's schema.
     pub fn parse(resource: Arc<Resource>) -> Result<Self, serde_json::Error> {
         let spec = &*resource.spec.value();
         (resource.kind().descriptor().readable)(spec)?;
@@ -114,7 +114,7 @@ impl RuleItem {
     }
 }
 
-/// All policies of one mesh, by kind; of each kind in the order in which they were given. A copy is cheap.
+/// All policies of one mesh, grouped by kind. Each group keeps its input order. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Policies(BTreeMap<Kind, Arc<Vec<Arc<Policy>>>>);
 
@@ -132,7 +132,7 @@ impl Policies {
         next
     }
 
-    /// The policies of one kind among its resources, as [`Self::next`] gives them.
+    /// Does the work of [`Self::next`] for a single kind.
     pub fn next_of<L>(&self, kind: Kind, list: L, problems: &mut Vec<String>) -> Vec<Arc<Policy>>
     where
         L: IntoIterator<Item: Borrow<Arc<Resource>>>,
@@ -142,7 +142,7 @@ impl Policies {
         for resource in list {
             let resource: &Arc<Resource> = resource.borrow();
             let is_same = |known: &&Arc<Policy>| Arc::ptr_eq(&known.resource, resource);
-            // The old and the new list are both in key order, and mostly equal.
+            // Walk the old and the new list together. Both are in key order, and most of their items are the same.
             while !old.peek().is_some_and(is_same) && old.next_if(|known| known.resource.key <= resource.key).is_some() {}
             match old.next_if(is_same) {
                 Some(known) => next.push(known.clone()),

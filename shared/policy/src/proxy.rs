@@ -11,7 +11,7 @@ use crate::{merge::merge_confs, outbound::RuleOrigin, policy::Policy, typed};
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ProxyRule {
     pub conf: Arc<Value>,
-    /// Contributors, in rising precedence.
+    /// The policies that were merged into this rule, in rising precedence.
     pub origins: Vec<RuleOrigin>,
 }
 

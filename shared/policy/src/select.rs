@@ -1,8 +1,8 @@
-//! Decides whether a policy applies to a proxy, and to which of its inbounds and listeners.
-//! Source: Kuma, `pkg/plugins/policies/core/matchers/dataplane.go`. In Kuma, no policy applies to a proxy without inbounds, unless it is a gateway.
+//! Decides whether a policy applies to a proxy, and to which of its inbounds and listeners. Source: Kuma, `pkg/plugins/policies/core/matchers/dataplane.go`.
+//! In Kuma, no policy applies to a proxy without inbounds, unless it is a gateway.
 //!
-//! Kuma's engine still knows MeshHTTPRoute as a top-level target, which its validators refuse; here it is
-//! [`UnsupportedTarget`], as is every other kind that may not stand there.
+//! MeshHTTPRoute is an [`UnsupportedTarget`], like every other kind that is not allowed as a top-level target. Kuma's matcher still supports it, but Kuma's
+//! validators reject it.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,8 @@ use crate::parsed::Parsed;
 pub struct Selected {
     /// Section names of inbounds and of listeners.
     pub sections: BTreeSet<String>,
-    /// The proxy has no sections: it is a delegated gateway, or its application only calls others, as a job does. It is selected as a whole.
+    /// Whether the policy selects the whole proxy, which has no sections. Such a proxy is a delegated gateway, or its application only makes calls, as a job
+    /// does.
     pub whole: bool,
 }
 
@@ -35,7 +36,7 @@ impl Selected {
     }
 }
 
-/// A kind that may not be a policy's top-level target.
+/// The error for a kind that is not allowed as a policy's top-level target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unsupported targetRef kind '{}'", .0.as_str())]
 pub struct UnsupportedTarget(pub TargetKind);
@@ -45,8 +46,8 @@ pub fn is_shadow(policy: &Resource) -> bool {
     policy.label(labels::EFFECT) == Some("shadow")
 }
 
-/// Which inbounds and listeners of `dataplane` the policy with this top-level target selects; `None` as target means Mesh.
-/// Does not look at [`is_shadow`].
+/// Returns the inbounds and listeners of `dataplane` that the policy selects with this top-level `target`. A `target` of `None` means the whole mesh. The
+/// caller must check [`is_shadow`] itself.
 pub fn selects(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed<Dataplane>) -> Result<Selected, UnsupportedTarget> {
     let proxy = &dataplane.resource;
     if !same_zone(policy, proxy) || !same_namespace(policy, proxy) || Share::of(policy).is_some_and(|share| !share.contains(proxy)) {
@@ -104,7 +105,7 @@ fn same_namespace(policy: &Resource, proxy: &Resource) -> bool {
     }
 }
 
-/// All wanted labels equal the proxy's; a label it lacks equals the empty value, as in Kuma.
+/// Whether the proxy has all `wanted` labels. A missing label counts as an empty value, as in Kuma.
 pub fn has_labels(proxy: &Resource, wanted: &Labels) -> bool {
     wanted.iter().all(|(key, value)| {
         let have = if key == labels::DISPLAY_NAME {

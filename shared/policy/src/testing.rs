@@ -69,7 +69,8 @@ pub(crate) fn service_with(name: &str, of: &[(&str, &str)], suffix: &str, age: u
     Arc::new(Parsed::parse(Arc::new(resource)).unwrap())
 }
 
-/// backend in west (older) and east with ports `http` 8080 and (unnamed, tcp) 9000; redis in west with one tcp port.
+/// Builds three services. `backend` is in west (the older one) and east, with the ports `http` 8080 and unnamed TCP 9000. `redis` is in west, with one TCP
+/// port.
 pub(crate) fn destinations() -> Destinations {
     let ports = json!([{"name": "http", "port": 8080, "appProtocol": "http"}, {"port": 9000}]);
     let services = [

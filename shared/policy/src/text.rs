@@ -1,4 +1,4 @@
-//! Serializes KRIs as texts, in results that are hashed.
+//! Serializes KRIs as strings, so that the results of policy matching can be hashed.
 
 use std::collections::BTreeMap;
 

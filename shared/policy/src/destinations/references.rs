@@ -27,7 +27,7 @@ fn in_namespace<'a>(wanted: &'a Labels, namespace: &str) -> Cow<'a, Labels> {
     Cow::Owned(wanted)
 }
 
-/// The labels by which a route's backend finds its destination. `namespace` is the route's, and empty outside Kubernetes.
+/// Returns the labels that select the destination of a route's backend. `namespace` is the route's namespace, or empty outside Kubernetes.
 pub fn labels_of_backend<'b>(backend: &'b BackendRef, namespace: &str, destinations: &Destinations) -> Option<Cow<'b, Labels>> {
     let wanted = backend.labels.as_ref()?;
     let name = wanted.get(labels::DISPLAY_NAME).map_or("", String::as_str);
@@ -37,19 +37,19 @@ pub fn labels_of_backend<'b>(backend: &'b BackendRef, namespace: &str, destinati
     ))
 }
 
-/// Resolves a route's backend to a port, or to `None` if there is none. `namespace` is the route's, and empty outside Kubernetes.
+/// Resolves a route's backend to a port, or to `None` if there is none. `namespace` is the route's namespace, or empty outside Kubernetes.
 pub fn resolve_backend<'a>(backend: &BackendRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
     let wanted = labels_of_backend(backend, namespace, destinations)?;
     destinations.resolve(backend.kind.kind()?, &wanted, backend.section().as_deref().unwrap_or_default())
 }
 
-/// The display name by which an outbound of a Dataplane finds its destination; `None` if it goes by other labels alone.
+/// Returns the display name of an outbound's destination, or `None` if the outbound selects only by other labels.
 pub fn name_of_outbound(outbound: &OutboundRef) -> Option<String> {
     let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, "")?;
     wanted.labels.get(labels::DISPLAY_NAME).cloned()
 }
 
-/// Resolves an outbound of a Dataplane to a port, or to `None` if there is none. `namespace` is the Dataplane's.
+/// Resolves an outbound of a Dataplane to a port, or to `None` if there is none. `namespace` is the Dataplane's namespace.
 pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
     let kind = outbound.kind.parse().ok()?;
     let home = destinations.namespace_for(kind, &outbound.name, namespace);
@@ -57,11 +57,12 @@ pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destination
     destinations.resolve(kind, &wanted.labels, &wanted.section)
 }
 
-/// The labels and port of a Dataplane's reference. Labels win over the name; a name `service_namespace_svc_port` is Kuma's old tag.
+/// A Dataplane's reference to a backend, normalized to labels and a port. If the reference has labels, its name is ignored. The name may have the form of
+/// Kuma's old service tag, `service_namespace_svc_port`.
 struct BackendSelector<'a> {
     /// The labels that select the destination. There is at least one.
     labels: Cow<'a, Labels>,
-    /// The port's number as text; empty when none is named.
+    /// The port number as a string. Empty if the reference names no port.
     section: String,
 }
 
@@ -100,9 +101,8 @@ impl<'a> BackendSelector<'a> {
     }
 }
 
-/// The ports that a proxy may call, by their KRIs: those that its outbounds name; if none of these exists, those of its
-/// `reachableBackends`; all of the mesh if it has no such list.
-/// Source: Kuma, `GetReachableBackends` in `pkg/xds/context/destination_index.go`.
+/// Returns the ports that a proxy may call, by KRI. These are the ports that its outbounds refer to. If none of them exists, the result is that of
+/// [`callable`]. Source: Kuma, `GetReachableBackends` in `pkg/xds/context/destination_index.go`.
 pub fn reachable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
     let net = &dataplane.spec.networking;
     let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
@@ -119,8 +119,8 @@ pub fn reachable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinatio
     }
 }
 
-/// The ports that an application may call by name, by their KRIs: those of its proxy's `reachableBackends`; all of the mesh if it has no such
-/// list.
+/// Returns the ports that an application may call by name, by KRI. These are the ports in its proxy's `reachableBackends`, or all ports of the mesh if it has
+/// no such list.
 pub fn callable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
     let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
     let backends: Vec<Backend<'a>> = match listed(dataplane) {
@@ -160,7 +160,7 @@ fn listed_ports<'a>(listed: &ReachableBackendRef, home: &str, destinations: &'a 
     selected.flat_map(|d| ports(d, &wanted.section)).collect()
 }
 
-/// The ports of a destination with this name or number; all of them when none is named.
+/// Returns the destination's ports whose name or number is `section`. Returns all ports if `section` is empty.
 fn ports<'a>(destination: &'a Destination, section: &str) -> Vec<Backend<'a>> {
     let wanted = |port: &&Port| destination.is_called(port, section);
     let found = destination.ports().iter().filter(wanted);

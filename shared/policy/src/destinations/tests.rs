@@ -1,4 +1,4 @@
-//! Resolution of references: labels, age, ports, namespaces.
+//! Tests how references are resolved by labels, age, port and namespace.
 
 use serde_json::{Value, json};
 

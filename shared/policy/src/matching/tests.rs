@@ -9,7 +9,7 @@ use crate::{
     testing::{MESH, dataplane, destinations, frontend, matched, policies, policy as one, west},
 };
 
-/// A MeshTimeout for requests to anybody.
+/// Builds the spec of a MeshTimeout for requests to all destinations.
 fn to_all(conf: Value) -> Value {
     json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]})
 }
@@ -62,7 +62,7 @@ fn proxies_without_inbounds_get_outbound_policies() {
     assert!(connect(json!({})).is_some(), "a job");
 }
 
-/// A mesh that Kuma 2.14.3 made has a MeshTimeout with a stream idle timeout of 5 s for gateways alone.
+/// A mesh created by Kuma 2.14.3 has a MeshTimeout with a stream idle timeout of 5 s, which must apply only to gateways.
 #[test]
 fn kuma_2_policies_for_gateways_are_not_about_sidecars() {
     let is_about = |types: Value, networking: Value| {
@@ -150,7 +150,7 @@ fn to_target() -> impl Strategy<Value = Value> {
     ]
 }
 
-/// One policy of some kind.
+/// Generates a policy of a random kind.
 fn policy() -> impl Strategy<Value = Arc<Policy>> {
     let seconds = || (1_u32..4).prop_map(|n| format!("{n}s"));
     let body = prop_oneof![
@@ -233,7 +233,7 @@ proptest! {
     fn a_rule_s_conf_is_the_merge_of_its_origins(all in mesh()) {
         let all: Vec<_> = all.into_iter().filter(|p| p.kind() == Kind::MeshTimeout).collect();
         for (_, rule) in matched(&together(&all)).outbound[&Kind::MeshTimeout].iter() {
-            // Two policies may share a display name, and so a KRI: then the origin does not tell which it was.
+            // Two policies may have the same display name, and so the same KRI. The origin then does not identify the policy.
             let unique = rule.origins.iter().all(|o| all.iter().filter(|p| p.kri() == o.policy).count() == 1);
             if unique {
                 let of = |o: &crate::RuleOrigin| &all.iter().find(|p| p.kri() == o.policy).unwrap().to[o.rule_index].conf;

@@ -1,4 +1,4 @@
-//! Precedence, step by step: each line of a table has greater precedence than the one above it.
+//! Tests precedence. In each table, a row has higher precedence than the row above it.
 
 use serde_json::{Value, json};
 use ursa_model::Kind;

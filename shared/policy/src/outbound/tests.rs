@@ -69,7 +69,7 @@ fn items_become_rules_of_the_resources_they_name() {
             backend(&[("kuma.io/zone", "west")], Some("http")),
             vec!["kri_msvc_default_west__backend_http"],
         ),
-        // A number names a port only if it has no name.
+        // A port can be selected by number only if it has no name.
         (backend(&[("kuma.io/zone", "west")], Some("8080")), vec![]),
         (
             backend(&[("kuma.io/zone", "west")], Some("9000")),
@@ -134,7 +134,7 @@ fn the_kind_of_an_item_counts_before_the_name_of_its_policy() {
     let got = of_timeouts(&[("a", to(&[(mesh(), one.clone())])), ("z", to(&[(west_only.clone(), two.clone())]))]);
     assert_eq!(said(&got, WEST, None), two);
 
-    // Of two items of equal kind the smaller display name wins, and within a policy the later item.
+    // If two items have the same target kind, the policy with the smaller display name wins. Within a policy, the later item wins.
     let got = of_timeouts(&[
         ("a", to(&[(west_only.clone(), one.clone())])),
         ("z", to(&[(west_only.clone(), two.clone())])),

@@ -31,7 +31,7 @@ fn the_target() {
         (json!({"kind": "Dataplane", "sectionName": "http"}), &["http"]),
         (json!({"kind": "Dataplane", "sectionName": "9090"}), &["9090"]),
         (json!({"kind": "Dataplane", "sectionName": ""}), &all),
-        // A port number names an inbound only if it has no name.
+        // An inbound can be selected by port number only if it has no name.
         (json!({"kind": "Dataplane", "sectionName": "8080"}), &[]),
         (
             json!({"kind": "Dataplane", "sectionName": "http", "labels": {"kuma.io/workload": "backend"}}),
