@@ -1,4 +1,4 @@
-//! The answer to the question which zones have stored a revision.
+//! The response types that show which zones have stored a revision.
 use serde::{Deserialize, Serialize};
 
 /// The answer of `GET /zones/_applied`.
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub struct Applied {
     pub history: String,
     pub revision: u64,
-    /// Every zone that is connected and reports its progress has stored the revision.
+    /// Whether every connected zone that reports its progress has stored the revision.
     pub applied: bool,
     pub zones: Vec<ZoneState>,
 }
@@ -17,7 +17,7 @@ pub struct Applied {
 #[serde(default, rename_all = "camelCase")]
 pub struct ZoneState {
     pub name: String,
-    /// Connected and not disabled.
+    /// Whether the zone is connected and not disabled.
     pub online: bool,
     /// Whether the zone reports what it has stored. Kuma's zones do not.
     pub reports: bool,
@@ -32,7 +32,7 @@ pub struct ZoneState {
 }
 
 impl ZoneState {
-    /// Whether a wait for the revision has to wait for this zone.
+    /// Whether the zone is online and reports its progress, but has not stored the revision yet.
     pub fn is_pending(&self) -> bool {
         self.online && self.reports && !self.applied
     }

@@ -22,7 +22,7 @@ pub struct Authorities {
 pub struct Rotation {
     pub identity: String,
     pub step: Step,
-    /// The step, in words.
+    /// A description of the current step, for display.
     pub message: String,
     /// When the step began, in RFC 3339.
     pub since: String,

@@ -1,7 +1,7 @@
 //! The nodes of a control plane: `GET /cluster` and `GET /encryption`.
 use serde::{Deserialize, Serialize};
 
-/// The indexes of the log. An index that is not known is `None`.
+/// A node's Raft log indexes. An unknown index is `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Logs {
@@ -19,7 +19,7 @@ pub struct ClusterView {
     pub term: u64,
     pub leader: Option<u64>,
     pub history: String,
-    /// The history that this one continues after a recovery, if it does.
+    /// The earlier history from which this cluster was recovered, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<ursa_state::HistoryOrigin>,
     pub revision: u64,
@@ -28,7 +28,7 @@ pub struct ClusterView {
     pub purged: Option<u64>,
     /// The feature level that all nodes support and use.
     pub feature_level: u32,
-    /// Entries that are stored and not yet applied.
+    /// The number of log entries that are stored but not yet applied.
     pub lag: u64,
     pub quorum: bool,
     pub quorum_age_ms: u64,
@@ -51,7 +51,7 @@ pub struct ClusterView {
     /// When the certificate of this node expires, in seconds since 1970. Only for a node of a cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_ends: Option<i64>,
-    /// How long the leader has had entries without committing one, as it reports.
+    /// How long the leader has been waiting to commit its pending entries, as reported by the leader.
     pub commit_wait_ms: u64,
     /// This node's clock, in milliseconds since 1970.
     pub clock_ms: u64,
@@ -60,7 +60,7 @@ pub struct ClusterView {
     /// A warning with advice, if the configured timings are too short for the longest round trip.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timings_problem: Option<String>,
-    /// The timings that apply now.
+    /// The heartbeat interval in effect. The next two fields are the election timeouts in effect.
     pub heartbeat_ms: u64,
     pub election_timeout_min_ms: u64,
     pub election_timeout_max_ms: u64,
@@ -78,7 +78,7 @@ pub struct MemberView {
     pub this_node: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub leader: bool,
-    /// The member was heard from within the last seconds, or is this node.
+    /// Whether the member has responded in the last few seconds. Always true for this node.
     pub healthy: bool,
     /// The role that the member reports. The next four fields come from its report too.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -91,7 +91,7 @@ pub struct MemberView {
     pub revision: Option<u64>,
     #[serde(flatten)]
     pub logs: Option<Logs>,
-    /// Entries between the newest that any member is known to have and the newest that this one has applied.
+    /// How many log entries the member has yet to apply, compared with the newest entry that any member is known to have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
     /// The feature levels that the member's version supports, as the member reports them.
@@ -110,10 +110,10 @@ pub struct MemberView {
     /// The error of the connection to the member, or how its configuration differs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The member's stream of observed state is open.
+    /// Whether the stream of observed state from the member is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_connected: Option<bool>,
-    /// The node through which the member is heard, if there is no direct stream.
+    /// The node that relays the member's state, if there is no direct stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heard_through: Option<u64>,
 }
@@ -131,7 +131,7 @@ pub struct FeatureLevels {
 #[serde(default, rename_all = "camelCase")]
 pub struct EncryptionView {
     pub enabled: bool,
-    /// Everything is encrypted with `key`.
+    /// Whether all data is encrypted with the current `key`.
     pub settled: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -148,7 +148,7 @@ pub struct EncryptionView {
 }
 
 impl ClusterView {
-    /// Describes a leader that has committed none of its entries for five seconds, if there is one.
+    /// Returns a warning if the leader has had pending entries for five seconds without committing any.
     pub fn stalled_leader(&self) -> Option<String> {
         let (leader, seconds) = (self.leader?, self.commit_wait_ms / 1000);
         (seconds >= 5).then(|| format!("node {leader} leads, but has committed nothing for {seconds} s"))

@@ -16,7 +16,7 @@ pub struct DeletionList {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeletionsView {
-    /// The peer whose first full set lacked the resources: a zone, or `global` in a zone.
+    /// The peer whose initial full sync lacked the resources. It is a zone's name or, at a zone control plane, `global`.
     pub peer: String,
     pub kind: String,
     pub count: usize,
@@ -26,11 +26,11 @@ pub struct DeletionsView {
     pub since: String,
     /// `time` if the resources are deleted at `ends`, or `operator` if an administrator must confirm the deletion.
     pub waits_for: String,
-    /// When the first of the resources is deleted, unless it returns. Missing: an administrator must decide, the deletion was cancelled, or the
-    /// peer is not connected.
+    /// When the first of the resources will be deleted, unless the peer sends it again. Absent if an administrator must decide, the deletion was cancelled, or
+    /// the peer is not connected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ends: Option<String>,
-    /// Whether the peer has a stream. Only then does the time run, and only then can the deletions be confirmed.
+    /// Whether the peer is connected. While it is not, the countdown is paused and the deletions cannot be confirmed.
     pub connected: bool,
     pub kept: bool,
     /// The node to which the peer is connected.

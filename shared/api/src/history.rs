@@ -34,7 +34,7 @@ impl fmt::Display for Name {
     }
 }
 
-/// One resource that changed, without values.
+/// A change of one resource, without the resource's content.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Named {
@@ -58,7 +58,7 @@ impl Named {
     }
 }
 
-/// One resource that changed, with its values. A control plane writes them from borrowed resources.
+/// A change of one resource, with its content before and after. `R` lets a control plane serialize borrowed resources.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Valued<R = Value> {
     #[serde(flatten)]
@@ -103,7 +103,7 @@ pub struct RolledBack<T> {
     pub aborts_rollouts: Vec<String>,
 }
 
-/// A resource that differs, and that a rollback has left as it is.
+/// A resource that a rollback skipped, although it differs from the target revision.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Left {

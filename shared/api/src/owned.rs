@@ -29,7 +29,7 @@ pub struct OwnedResource {
     pub spec: Value,
     /// The revision that last changed the resource.
     pub revision: u64,
-    /// The parts of the resource that have no effect.
+    /// Warnings about parts of the resource that have no effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
