@@ -14,7 +14,7 @@ use ursa_state::{
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// How new a view must be.
+/// How up to date a view must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Freshness {
     /// The view contains every write that any node had acknowledged before the request.
@@ -30,7 +30,7 @@ pub enum Freshness {
 pub struct Unavailable {
     /// A fixed text for the client, such as `there is no leader`.
     pub reason: &'static str,
-    /// Address or id of the leader, if another node is known to be it.
+    /// The leader's address or id, if another node is known to be the leader.
     pub leader: Option<String>,
 }
 
@@ -79,24 +79,26 @@ pub trait Events: Send + Sync + 'static {
 
 /// State as the API reads and writes it. Every method returns within a deadline of its own.
 pub trait Backend: Send + Sync + 'static {
-    /// A view of both tiers.
+    /// Returns a view of the durable and the observed tier.
     fn catalog(&self, freshness: Freshness) -> BoxFuture<'_, Result<Catalog, Unavailable>>;
 
     /// Commits a changeset and waits until this node has applied it.
     fn propose(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, ProposeError>>;
 
-    /// A view that the leader provides without asking the other nodes, to decide a write on. If the write is then committed by
-    /// [`Backend::propose_in`] with the returned term, the view was the newest. `None` if there is no such view.
+    /// Returns the leader's own view and its term, without asking the other nodes. Returns `None` if no such view is available.
+    ///
+    /// The view may be outdated. Use it only to prepare a write, and commit that with [`Backend::propose_in`] and the returned term. A successful commit
+    /// proves that the view was current.
     fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, u64)>> {
         Box::pin(std::future::ready(None))
     }
 
-    /// As [`Backend::propose`], in the term of [`Backend::provisional`] only.
+    /// Like [`Backend::propose`], but commits only if this node is still the leader in the term that [`Backend::provisional`] returned.
     fn propose_in(&self, _term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, NotEarly>> {
         Box::pin(async move { Ok(self.propose(set).await?) })
     }
 
-    /// The reason, and what to do, if this node accepts no writes because its disk refuses them.
+    /// If this node's disk refuses writes, returns the reason and what to do about it.
     fn refusing(&self) -> Option<String> {
         None
     }
@@ -111,7 +113,7 @@ pub trait Backend: Send + Sync + 'static {
         watch::channel(ObservedView::default()).1
     }
 
-    /// A receiver for the store's newest view, and the owner of the tasks of watching clients. `None` if watching is not supported.
+    /// Returns a receiver for the store's newest view, and the task group in which to run the clients' watches. Returns `None` if watching is not supported.
     fn views(&self) -> Option<(watch::Receiver<View>, Tasks)> {
         None
     }
@@ -126,8 +128,8 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// Global: zones whose Dataplanes are not known here, because they have not connected yet. While there are any, no Mesh can be deleted,
-    /// since it may still have proxies.
+    /// At the global control plane, returns the zones whose Dataplanes are unknown because the zones have not connected yet. While this list is not empty, no
+    /// Mesh can be deleted, because it may still have proxies.
     fn unknown_zones(&self) -> Vec<ZoneName> {
         Vec::new()
     }

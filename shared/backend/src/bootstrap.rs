@@ -1,10 +1,10 @@
-//! Creates the resources that every control plane starts with: the default Mesh, a zone's own Zone, the rules for hostnames, the keys that sign
-//! tokens, the first administrator's token, and the id of the deployment.
+//! Creates the resources that every control plane starts with: the default Mesh, a zone's own Zone, the rules for hostnames, the keys that sign tokens, the
+//! first administrator's token, and the id of the deployment.
 //!
-//! Idempotent, and one atomic changeset: a crash leaves all of it or nothing. Several nodes may run it at the same time.
+//! The resources are created in one atomic changeset. The operation is idempotent, and several nodes may run it at the same time.
 //!
-//! Source: Kuma, `pkg/defaults` and `pkg/plugins/authn/api-server/tokens/admin_token_bootstrap.go`. Unlike Kuma, a federated zone has administrators
-//! of its own, since no address is trusted and the keys of the global's user tokens do not leave the global.
+//! Source: Kuma, `pkg/defaults` and `pkg/plugins/authn/api-server/tokens/admin_token_bootstrap.go`. Unlike in Kuma, a federated zone has its own
+//! administrators. Ursa trusts no client because of its address, and does not sync the global control plane's user token keys to zones.
 
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ pub struct Bootstrapped {
     pub revision: Revision,
     /// How many resources were created.
     pub created: usize,
-    /// Content of the GlobalSecret `admin-user-token`: a secret.
+    /// The content of the GlobalSecret `admin-user-token`. It is a credential, so do not log it.
     pub admin_token: Option<String>,
     /// Id of the deployment; a federated zone learns it from its global.
     pub cluster_id: Option<String>,
@@ -109,7 +109,7 @@ impl From<InvalidKey> for Error {
 /// Creates the default resources that are missing.
 ///
 /// # Errors
-/// See [`Error::is_retryable`]; a caller retries those with a back-off.
+/// If [`Error::is_retryable`] is true for the error, retry with a back-off.
 pub fn ensure_defaults<'a>(backend: &'a dyn Backend, site: &'a Site, options: &'a Options) -> BoxFuture<'a, Result<Bootstrapped, Error>> {
     Box::pin(async move {
         let created = create_missing(backend, site, Some(options)).await?;
@@ -163,7 +163,7 @@ async fn missing_of_meshes(catalog: &Catalog, site: &Site) -> Result<Vec<Op>, Er
     Ok(ops)
 }
 
-/// Content of the GlobalSecret `admin-user-token`: a secret.
+/// Returns the content of the GlobalSecret `admin-user-token`. It is a credential, so do not log it.
 pub fn admin_token_in(view: &View) -> Option<String> {
     let key = ResourceKey::new(Kind::GlobalSecret, "", keys::ADMIN_TOKEN).ok()?;
     String::from_utf8(keys::content(view.get(&key)?)).ok()
@@ -218,8 +218,8 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
             ops.push(create(site, key, serde_json::json!({}), None));
         }
     }
-    // Store the default generators only at a new control plane. An existing one may have nodes that do not know this kind, and applies them without
-    // storing them.
+    // Store the default generators only in a new control plane. An existing control plane may have older nodes that do not know this kind. There, the defaults
+    // apply without being stored.
     if is_new {
         for (name, spec) in hostname_generator::defaults(site.is_global()) {
             ops.push(create(site, ResourceKey::new(Kind::HostnameGenerator, "", name)?, spec, None));

@@ -1,5 +1,5 @@
-//! Creates the resources that belong to a new Mesh: its default policies and the key that signs its dataplane tokens. Source: Kuma,
-//! `pkg/defaults/mesh`. Here all of it is in the changeset that creates the Mesh.
+//! Creates the resources that belong to a new Mesh: its default policies and the key that signs its dataplane tokens. Source: Kuma, `pkg/defaults/mesh`. Ursa
+//! creates them in the same changeset as the Mesh.
 
 use tokio::task::spawn_blocking;
 use ursa_model::{Kind, Labels, ResourceKey, kind::secret::Secret, labels, resource::InvalidKey};
@@ -21,7 +21,7 @@ pub enum Error {
     Json(#[from] serde_json::Error),
 }
 
-/// New signing keys. Each takes 0.1 to 0.3 s of CPU time, so they are made on a blocking thread.
+/// Generates signing keys. It uses a blocking thread, because each key takes 0.1 to 0.3 s of CPU time.
 pub(crate) async fn signing_keys(count: usize) -> Result<Vec<SigningKey>, Error> {
     spawn_blocking(move || (0..count).map(|_| SigningKey::generate()).collect::<Result<Vec<_>, _>>())
         .await
@@ -29,7 +29,7 @@ pub(crate) async fn signing_keys(count: usize) -> Result<Vec<SigningKey>, Error>
         .map_err(Error::Key)
 }
 
-/// An op that creates a resource of the control plane's own, with computed labels. Refused if it exists.
+/// Builds an operation that creates a default resource, with its computed labels. The operation fails if the resource exists.
 pub(crate) fn create(site: &Site, key: ResourceKey, spec: serde_json::Value, owner: Option<ResourceKey>) -> Op {
     let labels = labels::computed(site.labels(), key.kind(), key.mesh(), key.name(), Labels::new(), None);
     Op::Put(Put {
@@ -42,7 +42,7 @@ pub(crate) fn create(site: &Site, key: ResourceKey, spec: serde_json::Value, own
     })
 }
 
-/// A secret that holds `data`.
+/// Builds an operation that creates a secret with the content `data`.
 pub(crate) fn secret(site: &Site, kind: Kind, mesh: &str, name: &str, data: &[u8], owner: Option<ResourceKey>) -> Result<Op, Error> {
     Ok(create(
         site,
@@ -52,8 +52,8 @@ pub(crate) fn secret(site: &Site, kind: Kind, mesh: &str, name: &str, data: &[u8
     ))
 }
 
-/// The ops that accompany the creation of `mesh`. Resources that exist already, from an earlier mesh of that name, are left as they are. `skip` is
-/// the Mesh's `skipCreatingInitialPolicies`; the signing key is made in any case.
+/// Builds the operations that create the default resources of `mesh`. Resources that exist already, from an earlier mesh of that name, are left as they are.
+/// `skip` is the Mesh's `skipCreatingInitialPolicies`; the signing key is made in any case.
 ///
 /// # Errors
 /// If no signing key can be generated.

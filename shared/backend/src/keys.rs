@@ -1,5 +1,4 @@
-//! Finds the secrets of tokens in a [`Catalog`], and the key that signs. Which secrets these are, and how they are read, is in
-//! [`ursa_pki::token::stored`].
+//! Finds the token signing keys and related secrets in a [`Catalog`]. [`ursa_pki::token::stored`] defines their names and formats.
 
 use std::sync::Arc;
 
@@ -20,7 +19,7 @@ pub fn of_family(catalog: &Catalog, family: &Family, mesh: &str) -> Vec<Arc<Reso
     secrets
 }
 
-/// Names and contents, as a [`Family`] reads them.
+/// Returns the name and decoded content of each secret, in the form that a [`Family`] takes.
 pub fn named(secrets: &[Arc<Resource>]) -> impl Iterator<Item = (&str, Vec<u8>)> {
     secrets.iter().map(|s| (s.name(), content(s)))
 }

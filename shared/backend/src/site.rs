@@ -14,7 +14,7 @@ pub enum Site {
 }
 
 impl Site {
-    /// The site as the model knows it, for computed labels.
+    /// Converts the site to the model's type, which is needed to compute labels.
     pub fn labels(&self) -> labels::Site<'_> {
         match self {
             Self::Global => labels::Site::Global,
