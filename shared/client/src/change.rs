@@ -11,15 +11,14 @@ const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_'
 /// An administrative change. The request may be repeated. The control plane refuses a change that would lose its quorum, and gives the reason.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Let a node join. The fields are its id (`None`: the control plane chooses one), its address, and how long the `token` in the response is
-    /// valid.
+    /// Invite a node to join. The fields are its id, its address, and the lifetime of the join token. If the id is `None`, the control plane chooses one.
     AddNode(Option<u64>, String, String),
     /// Make a node that has joined a voter. If a second node is given, it leaves in the same step.
     PromoteNode(u64, Option<u64>),
     RemoveNode(u64),
     /// Change the address of a node.
     MoveNode(u64, String),
-    /// Transfer leadership to this node. `None`: to the node with the most recent log.
+    /// Transfer leadership to the given node. With `None`, the node with the most recent log becomes the leader.
     TransferLead(Option<u64>),
     /// Delete the resources that a zone lacked when it reconnected: all of them, or only those of the given kind.
     ConfirmDeletions(String, Option<String>),

@@ -35,7 +35,7 @@ const MAX_ANSWER: usize = 256 * 1024 * 1024;
 pub type Request = hyper::Request<Full<Bytes>>;
 type Driver = Pin<Box<http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Bytes>>>>;
 
-/// Why a request got no response. Each variant stands for one remedy that the caller has.
+/// Why a request got no response. Each variant needs a different remedy from the caller.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The node is unreachable or has closed the connection. Retry, or try another node.
@@ -56,7 +56,7 @@ pub enum Error {
 pub struct Connection {
     address: String,
     sender: http1::SendRequest<Full<Bytes>>,
-    /// `None` once the connection has ended.
+    /// The future that performs the connection's I/O. `None` once the connection has ended.
     driver: Option<Driver>,
     is_used: bool,
 }
@@ -114,7 +114,7 @@ impl Connection {
         };
         let answer = drive(address, &mut self.driver, limit, sent).await?;
         let answer = answer.map_err(|error| broken(address, &error))?;
-        // The port for proxies responds to every request in gRPC, with status 200.
+        // Detect a connection to the proxies' gRPC port. That port responds to every request with status 200 and a gRPC content type.
         let content = answer.headers().get(header::CONTENT_TYPE);
         match content.is_some_and(|content| content.as_bytes().starts_with(b"application/grpc")) {
             true => Err(Error::Port(address.clone())),
