@@ -1,8 +1,8 @@
-//! Serves `POST /cluster/backup`: an encrypted backup of everything that this node has applied, as one file. Administrators can request it
-//! on any node; it is encrypted to the recipients in the request.
+//! Serves `POST /cluster/backup`: an encrypted backup of everything that this node has applied, as one file. Administrators can request it on any node; it is
+//! encrypted to the recipients in the request.
 //!
-//! Writes continue while a backup is made, and nothing leaves the process unencrypted. Only one backup runs at a time, and it is given up
-//! when the client stops reading. A backup that fails ends as a broken HTTP answer, so that it cannot be taken for a complete file.
+//! Writes continue during a backup, and no data leaves the process unencrypted. Only one backup runs at a time, and it is aborted if the client stops reading.
+//! If a backup fails, the HTTP response is aborted, so that the client cannot mistake it for a complete file.
 
 use std::{
     io::{self, BufWriter, Write},
@@ -31,7 +31,7 @@ use ursa_store::{Store, backup::Export};
 const ACCESS: &str = "a backup of the control plane";
 /// Maximum size of the request. It is enough for the largest allowed number of recipients.
 const MAX_BODY: usize = 64 * 1024;
-/// Bytes per piece of the answer, and how many pieces may wait for the client.
+/// The size of each chunk of the response, in bytes. `PIECES` is the number of chunks that may be buffered for the client.
 const PIECE: usize = 256 * 1024;
 const PIECES: usize = 4;
 /// A client that reads nothing for this long is considered gone.
@@ -53,7 +53,7 @@ struct Parts {
     turn: Arc<Semaphore>,
 }
 
-/// The route.
+/// Builds the router for `POST /cluster/backup`.
 pub(crate) fn router(store: Store) -> Router {
     let turn = Arc::new(Semaphore::new(1));
     Router::new()
@@ -111,12 +111,12 @@ async fn backup(State(parts): State<Parts>, Extension(caller): Extension<Caller>
     Ok((StatusCode::OK, headers, Body::from_stream(ReceiverStream::new(receiver))).into_response())
 }
 
-/// Writes the backup into the answer. Blocks.
+/// Writes the backup into the response body. This function blocks.
 fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) {
     let mut broken = BrokenOff(Some(pieces.clone()));
     let mut out = BufWriter::with_capacity(PIECE, pieces);
     let written = export.write(recipients, &mut out).and_then(|()| Ok(out.flush()?));
-    // After a failure, what is left in the buffer is dropped.
+    // Take the writer apart, so that it does not flush its buffer after a failure.
     let (_, _) = out.into_parts();
     let revision = export.head.revision;
     match written {

@@ -1,7 +1,7 @@
-//! This node as a member of its cluster: its certificate, its part of the store's configuration, and its readiness. What is shown of the
-//! cluster is in [`crate::status`].
+//! This node's membership of its cluster: its certificate, its cluster configuration for the store, and its readiness. [`crate::status`] reports the cluster's
+//! state.
 //!
-//! A node is ready only while it can answer a linearizable read. It counts as healthy even when it cannot.
+//! A node is ready only while it can answer a linearizable read. Its health check passes even when it is not ready.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -31,8 +31,8 @@ const READINESS: Duration = Duration::from_millis(500);
 /// A node is not ready after this long without contact with a majority, or after two election timeouts if that is longer.
 const CONTACT: Duration = Duration::from_secs(2);
 
-/// Reasons for which a node is not ready, as `notReady` names them: it has no contact with a majority, has not yet applied entries that
-/// were committed long ago, or has no vote where one is needed.
+/// The reasons that `notReady` can show. `quorum`: the node has no contact with a majority. `behind`: it has not applied entries that were committed long ago.
+/// `vote`: it must be a voter to be ready, and is not one yet.
 const NO_QUORUM: &str = "quorum";
 const BEHIND: &str = "behind";
 const NO_VOTE: &str = "vote";
@@ -51,7 +51,7 @@ pub(crate) fn node_tls(cluster: &Cluster) -> Result<NodeTls> {
     })
 }
 
-/// The token with which this node joins; `None` if it does not join, or if the file is gone, which is allowed after the node has joined.
+/// Reads this node's join token. Returns `None` if no token file is configured, or if the node has already joined and the file was deleted.
 fn join_token(cluster: &Cluster, data_dir: &Path) -> Result<Option<Secret<String>>> {
     let Some(path) = &cluster.join_token_file else { return Ok(None) };
     if !path.exists() {
@@ -77,7 +77,7 @@ pub(crate) fn first_start(cluster: &Cluster) -> ursa_store::FirstStart {
     }
 }
 
-/// The store's part of the configuration. Changed certificate files are loaded while the process runs.
+/// Builds the store's cluster configuration. Also spawns a task that reloads the certificate files when they change.
 pub(crate) fn store_config(cluster: &Cluster, data_dir: &Path, tasks: &Tasks) -> Result<ClusterConfig> {
     let (sender, tls) = watch::channel(Arc::new(node_tls(cluster)?));
     let files = cluster.clone();
@@ -109,12 +109,12 @@ pub(crate) fn store_config(cluster: &Cluster, data_dir: &Path, tasks: &Tasks) ->
     })
 }
 
-/// The id of the node that calls on the listener for the other nodes.
+/// Returns the id of the calling node, for a request on the listener for the other nodes.
 pub(crate) fn node_of(extensions: &tonic::Extensions) -> Option<u64> {
     extensions.get::<PeerNode>().map(|peer| peer.id)
 }
 
-/// Contact with the quorum, for the server of zone streams.
+/// Tells the KDS server whether this node has contact with a quorum.
 pub(crate) struct StoreQuorum(pub(crate) watch::Receiver<QuorumContact>);
 
 impl Quorum for StoreQuorum {
@@ -123,8 +123,10 @@ impl Quorum for StoreQuorum {
     }
 }
 
-/// Keeps the process unready while it cannot answer linearizable reads, and while it has no vote if it `needs_vote`, until cancelled.
-/// The process is unready from this call on, not only from the first poll: the caller's own guards may be gone by then.
+/// Updates the process' readiness until cancelled. The process is not ready while it cannot answer linearizable reads or, with `needs_vote`, while it is not a
+/// voter.
+///
+/// The process becomes not ready at this call, before the future is polled, because the caller may drop its own readiness guards in between.
 pub(crate) fn watch_readiness(store: Store, needs_vote: bool, readiness: Readiness, cancel: CancellationToken) -> impl Future<Output = ()> {
     let guard = readiness.guard(NO_QUORUM);
     follow_readiness(store, needs_vote, (readiness, guard), cancel)
@@ -136,7 +138,7 @@ async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (R
     let mut unready = Some((NO_QUORUM, guard));
     let mut recovered = false;
     loop {
-        // Contact is counted from the start of the process, so it proves a majority only after one has answered.
+        // The contact's age starts at zero when the process starts. So it proves nothing until a majority has answered once.
         recovered = recovered || store.status().recovered;
         // A change of leader alone does not make the node unready: requests wait for the next leader. Otherwise all nodes would be unready
         // at the same time, for an event that takes less than a second.
@@ -146,7 +148,7 @@ async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (R
         let why = match (in_contact, &unready) {
             (false, _) => Some(NO_QUORUM),
             (true, None) => Some(BEHIND).filter(|_| store.behind() > patience),
-            // The first message of a leader does not show how much was missed. Only a read that is answered shows that reads work again.
+            // The leader's first message does not show how far behind this node is. So become ready only after a linearizable read succeeds.
             (true, Some(_)) => tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,

@@ -48,8 +48,7 @@ pub fn everywhere(port: u16) -> SocketAddr {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// This node's number among the nodes of its control plane, 1 or greater. It belongs to the data folder and never changes.
-    /// Default 1.
+    /// This node's id in its control plane, 1 or greater. It is tied to the data folder, and must never change. Default 1.
     pub id: u64,
 }
 
@@ -59,20 +58,20 @@ impl Default for Node {
     }
 }
 
-/// The certificate of every server of the process. Without files a CA and a certificate are made under `<data_dir>/tls`.
+/// The certificate for all servers of the process. If no files are set, a CA and a certificate are generated under `<data_dir>/tls`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
     /// Server certificate chain, PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cert_file: Option<PathBuf>,
-    /// Its private key, PEM.
+    /// The server certificate's private key, PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
-    /// The CA that signed it, PEM.
+    /// The CA that signed the server certificate, PEM.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_file: Option<PathBuf>,
-    /// Further names and addresses for the certificate that is made here, such as those of a load balancer.
+    /// Additional names and addresses for the generated certificate, such as those of a load balancer.
     pub extra_sans: Vec<String>,
 }
 
@@ -84,34 +83,35 @@ impl Tls {
     }
 }
 
-/// This node among the others of its control plane. All nodes have the same list of members.
+/// The cluster settings of a control plane with several nodes. All nodes must have the same list of members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
     /// Address and port to listen on for the other nodes. Default `0.0.0.0:5683`, which is every address of the machine.
     pub listen: SocketAddr,
-    /// All members, this node included, as the others reach them. It founds the group on the first start; an odd number of three or
-    /// more survives the loss of any minority.
+    /// All members, including this node, with the addresses at which the other nodes reach them. The list creates the Raft group on the first start. Use an
+    /// odd number of three or more members: the cluster survives the loss of any minority.
     pub members: Vec<Member>,
-    /// Addresses at which only this node reaches some members, for example through a forwarder. Default empty.
+    /// Overrides the addresses at which this node connects to some members, for example to go through a forwarder. Default empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dial: Vec<Member>,
     /// Interval of the leader's heartbeats. It must be the same on all nodes, like the two timeouts below. While all three have their
     /// defaults, they grow with the round trips between the nodes. Default 80ms.
     #[serde(with = "humantime_serde")]
     pub heartbeat: Duration,
-    /// Shortest time without a heartbeat before a node stands for election: at least three heartbeats. Default 240ms.
+    /// Minimum time without a heartbeat before a node starts an election. It must be at least three heartbeat intervals. Default 240ms.
     #[serde(with = "humantime_serde")]
     pub election_timeout_min: Duration,
-    /// Longest such time, and the time for which a silent leader keeps its lease: at least a heartbeat more than the shortest. A fail-over
-    /// takes up to about twice as long. Default 450ms.
+    /// Maximum time without a heartbeat before a node starts an election. It is also the length of the leader's lease. It must exceed the minimum by at least
+    /// one heartbeat interval. A fail-over takes up to about twice this time. Default 450ms.
     #[serde(with = "humantime_serde")]
     pub election_timeout_max: Duration,
-    /// What this node does while its data folder is empty: `found` the group together with the other members, `wait` until a node that has
-    /// data adds it (for a control plane that grows from one node: the node with the data founds, the empty ones wait), or `join` a running
-    /// group. Later starts ignore it. Default `found`.
+    /// What this node does when it starts with an empty data folder. Later starts ignore it. Default `found`.
+    ///
+    /// `found` creates a new Raft group with the other members. `join` joins a running group. `wait` waits until a node with data adds this node. To grow a
+    /// single node into a cluster, use `found` on that node and `wait` on the new ones.
     pub first_start: FirstStart,
-    /// With `first_start: join`: file with the token that `POST /cluster/members` or `global-cp member add` gave for this node. It may be
+    /// The file with this node's join token, for `first_start: join`. `POST /cluster/members` or `global-cp member add` creates the token. The file may be
     /// deleted once the node has joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join_token_file: Option<PathBuf>,
@@ -120,7 +120,7 @@ pub struct Cluster {
     pub ready_with_vote_only: bool,
     /// This node's certificate, PEM; `global-cp pki node` makes it. It also serves the REST API and zone sync unless `tls` is configured.
     pub cert_file: PathBuf,
-    /// Its private key, PEM.
+    /// The private key of this node's certificate, PEM.
     pub key_file: PathBuf,
     /// The cluster's CA, PEM.
     pub ca_file: PathBuf,
@@ -142,7 +142,7 @@ pub enum FirstStart {
 pub struct Member {
     /// The node's `node.id`.
     pub id: u64,
-    /// `host:port` of its `cluster.listen`.
+    /// The `host:port` at which the node's `cluster.listen` is reached.
     pub address: String,
 }
 
@@ -216,7 +216,7 @@ impl Cluster {
     /// Advice about settings that are valid but probably not intended.
     pub fn advice(&self) -> Option<String> {
         let count = self.members.len();
-        // A node that joins may not list all members, so its count says nothing.
+        // A joining node may not list all members, so do not check its count.
         (count.is_multiple_of(2) && self.first_start != FirstStart::Join).then(|| {
             format!(
                 "{count} members survive the loss of {} only, as {} do: an odd number is better",

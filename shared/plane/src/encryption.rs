@@ -1,5 +1,5 @@
-//! Serves `/encryption`: how the data of the called node is encrypted on its disk, and the rotation of its data key. For administrators.
-//! Answers contain ids of keys, never a key.
+//! Serves `/encryption` to administrators. It shows how this node's data is encrypted on disk, and rotates the data key. Responses contain key ids, but never
+//! keys.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(crate) fn view(status: EncryptionStatus) -> EncryptionView {
     }
 }
 
-/// The routes.
+/// Builds the router for `/encryption`.
 pub(crate) fn router(store: Store) -> Router {
     Router::new()
         .route("/encryption", get(show))
@@ -65,7 +65,7 @@ async fn show(
 ) -> Result<Json<EncryptionView>, Error> {
     allowed(&caller)?;
     let mut status = store.watch_encryption();
-    // The answer says whether the rotation is complete, also after a timeout.
+    // Ignore a timeout, because the response shows whether the rotation is complete.
     let settled = status.wait_for(|status| status.settled);
     let _ = ending.run_until_cancelled(within(wanted.wait.min(PATIENCE), settled)).await;
     Ok(Json(view(store.encryption())))

@@ -1,9 +1,8 @@
-//! The orderly shutdown of a process, whether a signal asked for it or a part of the process has failed. It works from the moment the store is open,
-//! also while the node is still looking for the others.
+//! The graceful shutdown of a process, after a signal or the failure of a task. It works as soon as the store is open, even while the node is still searching
+//! for the other nodes.
 //!
-//! Order: the node reports not ready; another node takes over the lead; zone streams end with Unavailable, and the zones connect to other nodes;
-//! running requests end; the other nodes are told the last changes; the store is closed. It stays open until nothing needs it any more. A write that
-//! was answered is never given up to end sooner.
+//! First the node reports not ready and transfers leadership. Then zone streams end with Unavailable, so the zones connect to other nodes. Running requests
+//! finish, and the other nodes get the last updates. The store is closed last. An acknowledged write is never dropped to shut down faster.
 
 use std::{process::ExitCode, sync::Arc, time::Duration};
 
@@ -16,7 +15,7 @@ use ursa_runtime::{
 };
 use ursa_store::Store;
 
-/// Longest wait for another node to take over the lead; it takes some 10 ms.
+/// Timeout for the transfer of leadership, which normally takes tens of milliseconds.
 const HAND_OVER: Duration = Duration::from_secs(3);
 /// Shutdown time limit for the streams between the nodes and the checkpoint.
 const LAST: Duration = Duration::from_secs(3);
@@ -27,8 +26,8 @@ type Hook = Box<dyn FnOnce() + Send>;
 
 /// Runs a program. If it fails, the reason is printed to stderr on one line, without a backtrace, for the person who started the program.
 pub fn exit_code(run: impl FnOnce() -> anyhow::Result<()>) -> ExitCode {
-    // The allocator asks for huge pages where it can, which makes an idle control plane take half as much memory again. Kernels without
-    // huge pages refuse the call, which does no harm.
+    // Disable transparent huge pages. The allocator requests them, which makes an idle control plane use 50 % more memory. The call fails harmlessly on
+    // kernels without huge pages.
     let _ = nix::sys::prctl::set_thp_disable(true);
     match run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -41,17 +40,17 @@ pub fn exit_code(run: impl FnOnce() -> anyhow::Result<()>) -> ExitCode {
 
 /// The tasks of a process, grouped by the phase of the shutdown in which they end.
 pub(crate) struct ShutdownPhases {
-    /// Waits for signals. When a task of this group ends, the process ends.
+    /// The tasks that wait for signals. When a task of this group ends, the process ends.
     pub(crate) process: Tasks,
-    /// Servers and everything that serves clients, zones and proxies: ends first.
+    /// The servers, and all tasks that serve clients, zones and proxies. They end first.
     pub(crate) front: Tasks,
-    /// The store and the streams between the nodes: ends last.
+    /// The store and the streams between the nodes. They end last.
     pub(crate) back: Tasks,
     hooks: Arc<Mutex<Vec<Hook>>>,
 }
 
 impl ShutdownPhases {
-    /// From now on the process ends when one of its parts ends, for whatever reason.
+    /// Creates the task groups. If `front` or `back` stops for any reason, the whole process shuts down.
     pub(crate) fn new() -> Self {
         let (process, front, back) = (Tasks::new(), Tasks::new(), Tasks::new());
         for part in [front.clone(), back.clone()] {
@@ -78,7 +77,7 @@ impl ShutdownPhases {
         self.hooks.lock().push(hook);
     }
 
-    /// Runs until a signal or a failure, then through the whole shutdown. `grace` is for running requests.
+    /// Waits for a signal or a failure, and then performs the shutdown. Running requests get the time `grace` to finish.
     pub(crate) async fn run(&self, store: Store, grace: Duration) -> ExitStatus {
         let Self {
             process,

@@ -47,9 +47,9 @@ use crate::{
 mod nodes;
 mod zone_sync;
 
-/// Stages kept for `/stages`: some thousand changes with all their proxies.
+/// The number of stage records kept for `/stages`. It is enough for a few thousand changes with all their proxies.
 const STAGES: usize = 65_536;
-/// The version that is reported to kumactl and to stock zones.
+/// The Kuma version that Ursa reports to kumactl and to zones that run Kuma.
 const BASED_ON_KUMA: &str = "3.0.0";
 
 /// Configuration of a host.
@@ -92,8 +92,8 @@ pub struct Host {
     listeners: Listeners,
 }
 
-/// Marks the process as not ready when a start fails. The failed start drops its guards of readiness while the port is still served, and
-/// without this the process would be reported as ready.
+/// Keeps the process not ready if its start fails. A failed start drops its readiness guards while the diagnostics port is still open, so the process would
+/// otherwise report ready.
 struct Failing(Option<Readiness>);
 
 impl Drop for Failing {
@@ -145,7 +145,7 @@ async fn open_store(config: &HostConfig, cluster: Option<&Cluster>, back: &Tasks
         .await
         .with_context(|| format!("store in {}", config.data_dir.display()))?;
     if !is_ours && let Err(stranger) = owner.claim(&config.data_dir, &store.view()) {
-        // The reason for the failed start is returned, whatever the result of the store's shutdown.
+        // Ignore an error of the shutdown, so that the caller gets the original error.
         let _ = store.shutdown().await;
         return Err(stranger);
     }
@@ -188,7 +188,7 @@ fn follow_observed(plane: &Plane, events: &Recorder, tasks: &Tasks) {
 }
 
 impl Host {
-    /// A control plane of one node. See [`Host::open_in`].
+    /// Opens a control plane that has a single node. See [`Host::open_in`].
     ///
     /// # Errors
     /// As [`Host::open_in`].
@@ -196,11 +196,11 @@ impl Host {
         Box::pin(async move { Self::open_in(config, None, diagnostics_address).await })
     }
 
-    /// Opens the data folder and the store, as one node of `cluster` if there is one. Diagnostics are served first, so that a slow start
-    /// can be watched. The process is not ready until the caller drops the returned guard, which it does when its servers are up.
+    /// Opens the data folder and the store, as one node of `cluster` if there is one. Diagnostics are served first, so that a slow start can be watched. The
+    /// process is not ready until the caller drops the returned guard, which it does when its servers are up.
     ///
     /// # Errors
-    /// A port is taken, files cannot be made, the store does not open: each message says what to do.
+    /// A port is in use, a file cannot be created, or the store cannot be opened. The message says what to do.
     pub fn open_in(
         config: HostConfig,
         cluster: Option<Cluster>,
@@ -301,11 +301,11 @@ impl Host {
         self.phases.on_stop(Box::new(hook));
     }
 
-    /// Creates the resources that every control plane starts with, and writes the administrator's token beside the data. On a node of a
-    /// cluster that has started before, this happens in the background once it has found the other nodes.
+    /// Creates the resources that every control plane starts with, and writes the administrator's token beside the data. On a node of a cluster that has
+    /// started before, this happens in the background once it has found the other nodes.
     ///
     /// # Errors
-    /// They cannot be made or stored, or the file cannot be written.
+    /// The resources cannot be created, or the token file cannot be written.
     pub fn ensure_defaults<'a>(&'a self, site: &'a Site) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let (plane, site, dir) = (self.plane.clone(), site.clone(), self.data_dir.clone());
@@ -364,7 +364,7 @@ impl Host {
         });
     }
 
-    /// Serves the REST API. `entrance` is the port where zones connect at a global, and proxies at a zone.
+    /// Serves the REST API. `entrance` is the gRPC port: zones connect to it at a global control plane, and proxies at a zone.
     ///
     /// # Errors
     /// The port is taken.
@@ -437,13 +437,13 @@ impl Host {
         })
     }
 
-    /// Runs until told to stop, or until a task that may not end did; then ends everything in order. `grace` is for running requests.
+    /// Runs until a signal arrives or an essential task ends, and then shuts down gracefully. Running requests get the time `grace` to finish.
     pub fn run(self, grace: Duration) -> BoxFuture<'static, ExitStatus> {
         Box::pin(async move { self.phases.run(self.plane.store.clone(), grace).await })
     }
 
-    /// As [`Host::run`], but first completes `start`, the rest of the program's start. That may wait long for the other nodes, so a signal
-    /// can stop it too; everything then ends in the same order.
+    /// Like [`Host::run`], but first awaits `start`, the rest of the program's startup. Startup may wait a long time for the other nodes, so a signal also
+    /// interrupts it and shuts down gracefully.
     ///
     /// # Errors
     /// Returns the error of `start`, after an orderly shutdown. A start that was stopped by a signal is not an error.
@@ -455,7 +455,7 @@ impl Host {
             started = start => started,
         };
         let Err(error) = started else { return Ok(running.await) };
-        // A start that ends because it was told to stop is no failure.
+        // If a shutdown was already requested, the error is its consequence and not a failure.
         let process = &self.phases.process;
         let failed = process.stop_reason().is_none();
         if failed {
@@ -480,7 +480,7 @@ async fn ensure_defaults(tasks: &Tasks, plane: Plane, site: Site, dir: PathBuf, 
         match attempt {
             Ok(_) => break,
             Err(error) if error.is_retryable() => {
-                // The store logs why it cannot write them, each time that the cause changes.
+                // Log this only once. The store logs the cause whenever it changes.
                 if !std::mem::replace(&mut told, true) {
                     info!(error = %Chain(&error), "the default resources cannot be read yet: waiting");
                 }

@@ -20,16 +20,16 @@ use ursa_rest::{Access, Caller, Error};
 use ursa_runtime::{address::host_port, config, lease::Deadline};
 use ursa_store::{MemberChange, MemberDone, MemberError, Objection, Store};
 
-/// Longest wait of a request: a new node copies all data before it votes. The client can repeat the request after that.
+/// Maximum time that a request waits. A change can take longer, because a new node copies all data before it votes. The client can then repeat the request.
 const PATIENCE: Duration = Duration::from_secs(50);
 const ACCESS: &str = "the members of the control plane";
-/// Largest body: it holds an address and an id.
+/// Maximum size of a request body, which holds only an address and an id.
 const MAX_BODY: usize = 16 * 1024;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Invited {
-    /// Missing: the control plane chooses one that was never used.
+    /// The new node's id. If absent, the control plane chooses an id that was never used.
     id: Option<u64>,
     address: String,
     #[serde(with = "humantime_serde", default = "an_hour")]
@@ -69,7 +69,7 @@ struct Answer {
     valid_until: Option<String>,
 }
 
-/// The routes.
+/// Builds the router for `/cluster/members` and `/cluster/leader`.
 pub(crate) fn router(store: Store) -> Router {
     Router::new()
         .route("/cluster/members", post(invite))
@@ -79,7 +79,7 @@ pub(crate) fn router(store: Store) -> Router {
         .with_state(store)
 }
 
-/// Reads the body; an empty one gives the default.
+/// Parses a JSON request body. An empty body gives the value `empty`, if that is set.
 fn read<T: DeserializeOwned>(body: &Bytes, empty: Option<T>) -> Result<T, Error> {
     if body.len() > MAX_BODY {
         return Err(Error::bad_request(format_args!("the body has more than {MAX_BODY} bytes")));

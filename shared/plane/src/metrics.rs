@@ -1,5 +1,6 @@
-//! The numbers of `GET /cluster` as gauges. They are read from the store when the metrics are requested, so that they are never stale.
-//! Names: `leader` and `resources_count` are Kuma's; the others are ours. Labels are ids of members, the five roles, kinds.
+//! Exports the values of `GET /cluster` as gauges. They are read from the store at each scrape, so they are never stale.
+//!
+//! `leader` and `resources_count` have the same names as in Kuma. The only labels are member ids, the five Raft roles, and resource kinds.
 
 use std::{fmt, time::Duration};
 

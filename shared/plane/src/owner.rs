@@ -1,8 +1,8 @@
-//! Records in `control-plane.json` which control plane a data folder belongs to: a global one, or the zone of that name. The id of a node is checked
-//! by the store.
+//! Records in `control-plane.json` which control plane a data folder belongs to: a global one, or the zone of that name. The id of a node is checked by the
+//! store.
 //!
-//! A zone's certificates, and what its global knows of it, depend on its name, so its folder cannot be used under another one. A program that is
-//! started on another one's folder refuses it before it reads anything else there, and says what to do.
+//! A zone's folder cannot be used under another zone name, because its certificates and its state at the global control plane depend on the name. A program
+//! that starts on another control plane's folder fails before it reads anything else there, and says what to do.
 
 use std::{fmt, io::ErrorKind, path::Path};
 
@@ -42,7 +42,7 @@ impl Owner {
         }
     }
 
-    /// Checks the owner of the folder, before anything else in it is read. `false`: no owner is recorded yet.
+    /// Checks the owner of the folder, before anything else in it is read. Returns `false` if no owner is recorded yet.
     ///
     /// # Errors
     /// The folder belongs to another control plane.
@@ -70,8 +70,8 @@ impl Owner {
         fs::write_atomic(&path, text.as_bytes(), fs::PRIVATE).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// The other control plane that the stored resources belong to, if any. A zone control plane creates the Zone of its own name; both
-    /// kinds create keys for the tokens of their own users, which are never synced.
+    /// Returns the owner of the stored resources, if that is another control plane. Two kinds of resource show the owner: the Zone that a zone control plane
+    /// creates for itself, and the user token keys, which are never synced.
     fn stranger(&self, view: &View) -> Option<Self> {
         let zones = view.list(Kind::Zone).filter(|zone| Origin::of(&zone.labels) == Some(Origin::Zone));
         let zones: Vec<Self> = zones.map(|zone| Self::Zone(zone.name().to_owned())).collect();

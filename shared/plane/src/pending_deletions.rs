@@ -1,8 +1,8 @@
-//! Serves `/held-removals`: resources that were missing from a peer's first full set and are not deleted yet. Administrators can list them,
-//! and confirm or cancel the deletion.
+//! Serves `/held-removals`: resources that were missing from a peer's initial full sync and are not deleted yet. Administrators can list them, and confirm or
+//! cancel the deletion.
 //!
-//! Every node answers for all nodes, by a call to each; if a node did not answer, the response says so. A confirmation applies only to
-//! deletions that are pending at that moment.
+//! The node that gets the request asks all other nodes. The response lists the nodes that did not answer. A confirmation applies only to deletions that are
+//! pending at that moment.
 
 use std::{
     collections::BTreeMap,
@@ -38,7 +38,7 @@ use crate::Plane;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Names shown per zone and kind.
 const MAX_NAMES: usize = 100;
-/// Attempts to set the label while other writers change the Zone.
+/// Maximum number of attempts to set the Zone's label, if concurrent writes conflict with it.
 const RACES: usize = 5;
 const ACCESS: &str = "the removals that are held";
 
@@ -97,7 +97,7 @@ impl PendingDeletions {
         }
     }
 
-    /// Called once zone sync runs.
+    /// Sets the source of the pending deletions. Call it when zone sync starts.
     pub(crate) fn set(&self, deletions: Deletions) {
         let _ = self.deletions.set(deletions);
     }
@@ -110,7 +110,7 @@ impl PendingDeletions {
             .with_state(self.clone())
     }
 
-    /// The pending deletions of this node, for another node or for itself.
+    /// Lists this node's pending deletions, after confirming those that the request names. Also returns how many were confirmed.
     pub(crate) fn answer(&self, request: &HeldRequest) -> Result<(Vec<DeletionsView>, u64), tonic::Status> {
         let Some(deletions) = self.deletions.get() else {
             return Ok((Vec::new(), 0));
@@ -160,8 +160,8 @@ impl PendingDeletions {
         Ok((items, confirmed, missing))
     }
 
-    /// Sets whether pending deletions of the peer are cancelled. At a global this is a label of the Zone, which every node sees and which
-    /// stays; in a zone it lasts as long as this process runs.
+    /// Sets whether the peer's pending deletions are cancelled. The global control plane stores this as a label on the Zone, so it persists and all nodes see
+    /// it. A zone keeps it only in memory.
     async fn set_kept(&self, peer: &str, kept: bool, caller: &Caller) -> Result<(), Error> {
         if self.plane.role == Role::Zone {
             if peer != GLOBAL {

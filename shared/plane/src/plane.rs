@@ -21,7 +21,7 @@ type Status = dyn Fn(&Resource) -> Option<Value> + Send + Sync;
 
 /// A second storage for resources besides the store: in Kubernetes, the API server.
 pub trait Copies: Send + Sync + 'static {
-    /// Returns once this storage has the resources with these keys, as of `revision`.
+    /// Waits until this storage has the resources with these keys, as of `revision`.
     fn hold(&self, keys: Vec<ResourceKey>, revision: Revision) -> BoxFuture<'_, Result<(), String>>;
 }
 
@@ -80,19 +80,19 @@ impl Plane {
         self
     }
 
-    /// Lets clients watch lists, in tasks of this owner.
+    /// Enables watches on lists. The watches run in the task group `tasks`.
     pub(crate) fn with_clients(mut self, tasks: &Tasks) -> Self {
         self.clients = Some(tasks.clone());
         self
     }
 
-    /// The observed tier as readers see it: zones without a holder are shown as offline. Computed once per change.
+    /// Returns the observed tier as readers see it. Zones whose state no node confirms are shown as offline. The result is cached until the next change.
     fn shown(&self) -> ObservedView {
         let newest = self.observed.view();
         self.shown.lock().of(&newest)
     }
 
-    /// Notifies those who wait for changes of the shown view, until cancelled.
+    /// Publishes the readers' view of the observed tier after each change, until cancelled.
     pub fn run_shown(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut changes = self.observed.subscribe();
@@ -108,12 +108,12 @@ impl Plane {
         })
     }
 
-    /// Both tiers as KDS reads them.
+    /// Returns the source from which KDS reads the durable and the observed tier.
     pub fn source(&self) -> Source {
         Source::new(self.role, self.store.subscribe(), self.observed.clone())
     }
 
-    /// Proposes a changeset. A broken precondition is no error, but a result: see [`Applied::rejected`].
+    /// Proposes a changeset. A failed precondition is not an error. It is returned in [`Applied::rejected`].
     ///
     /// # Errors
     /// Any store error except [`Error::Rejected`].
@@ -211,7 +211,7 @@ impl Backend for Plane {
         self.respondent.get().cloned()
     }
 
-    /// At the global: zones whose copy has no holder, so that their Dataplanes may have changed.
+    /// At the global control plane, returns the zones whose state no node confirms. Their Dataplanes may have changed.
     fn unknown_zones(&self) -> Vec<ZoneName> {
         if self.role != Role::Global {
             return Vec::new();
@@ -262,7 +262,7 @@ impl Backend for Plane {
     }
 }
 
-/// Turns a broken precondition into a result.
+/// Converts the error for a failed precondition into an `Ok` result. Other errors stay errors.
 fn rejected(error: Error) -> Result<Applied, Error> {
     match error {
         Error::Rejected { op, reason, revision } => Ok(Applied {
@@ -283,8 +283,8 @@ fn not_proposed(error: Error) -> ProposeError {
     }
 }
 
-/// Translates an error of the store for zone sync. `elsewhere`: another node may have the disk space that this one lacks, so the peer
-/// should connect there, as if this node were away.
+/// Converts a store error for zone sync. Set `elsewhere` if another node may have disk space. A full disk is then reported as unavailable, so that the peer
+/// connects to another node.
 fn not_stored(error: &Error, elsewhere: bool) -> SinkError {
     let why = error.to_string();
     match error {

@@ -24,7 +24,7 @@ use ursa_sync::{
 };
 use ursa_traffic::{Query, Window, picture::Missing};
 
-/// The size of a message without its answer, in bytes.
+/// The bytes that a message may need in addition to the answer that it carries.
 const REST: usize = 1024;
 
 /// Timeout for a zone's recent traffic. It is short, because the zone has the data in memory and an open GUI page polls for it.
@@ -34,7 +34,7 @@ const HISTORY_PATIENCE: Duration = Duration::from_secs(10);
 /// Identical traffic queries within this time share one answer, because many people may have the page open.
 const SHARED_FOR: Duration = Duration::from_secs(1);
 
-/// A zone that returned no traffic is asked again after this time. A Kuma zone would log every question.
+/// A zone that returned no traffic is asked again after this time. Without the delay, a Kuma zone would log each repeated question.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Number of zones that a survey asks concurrently. A question can be 2 MiB.
@@ -46,7 +46,7 @@ type Asked = Shared<question::Traffic>;
 /// Forwards questions to zones, with a limit on concurrent questions. Clones share the limit.
 #[derive(Clone)]
 pub(crate) struct ZoneQuestions {
-    /// The newest questions for traffic, and when they were asked.
+    /// Recent traffic queries, each with its start time and its shared result.
     traffic: Arc<Mutex<Vec<(Instant, Query, Asked)>>>,
     /// Zones that returned no traffic, with the time and the reason.
     silent: Arc<Mutex<BTreeMap<String, (Instant, Missing)>>>,
@@ -119,7 +119,7 @@ impl ZoneQuestions {
         })
     }
 
-    /// The answer for another node, if the zone's streams end here.
+    /// Asks a zone on behalf of another node. If the zone is not connected to this node, the answer says so.
     pub(crate) async fn answer(&self, asked: ZoneQuestion) -> Result<ZoneAnswer, Status> {
         let zone: ZoneName = asked.zone.parse().map_err(|_| Status::invalid_argument("no name of a zone"))?;
         let question = serde_json::from_str(&asked.question).map_err(|_| Status::invalid_argument("no question that is known here"))?;
@@ -147,7 +147,7 @@ async fn traffic_of(questions: ZoneQuestions, zone: String, query: Query) -> Res
     let told = ask_for_traffic(questions, zone.clone(), query).await;
     match &told {
         Ok(_) => silent.lock().remove(&zone),
-        // A zone with a slow disk still has its newest numbers.
+        // Do not mark the zone as unresponsive if only a history query failed. Its disk may be slow, while it can still serve recent traffic from memory.
         Err(_) if needs_history => None,
         Err(why) => silent.lock().insert(zone, (Instant::now(), why.clone())),
     };

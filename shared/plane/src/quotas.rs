@@ -33,7 +33,7 @@ impl LeadersQuotas {
         }
     }
 
-    /// The route for other nodes.
+    /// Builds the gRPC routes on which the leader receives quota requests from the other nodes.
     pub(crate) fn routes(&self, node_of: NodeOf) -> Router {
         let service = QuotasServer::new(ForNodes {
             quotas: self.clone(),

@@ -102,7 +102,7 @@ async fn answer(State(requests): State<Requests>, request: Request, next: Next) 
     response
 }
 
-/// The method, if the API knows it; clients may send any text.
+/// Returns the method as a metric label. Unknown methods become `other`, because a client can send any text.
 fn known(method: &str) -> &'static str {
     let known = ["GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "PATCH"];
     known.into_iter().find(|known| *known == method).unwrap_or("other")

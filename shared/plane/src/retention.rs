@@ -1,5 +1,5 @@
-//! Drops old history: the leader proposes the oldest revision to keep, and all nodes drop what is before it. Nothing is dropped that the
-//! configured retention keeps.
+//! Compacts old history. The leader proposes the oldest revision to keep, and all nodes drop the earlier ones. Revisions within the configured retention are
+//! never dropped.
 
 use std::time::Duration;
 
@@ -9,13 +9,12 @@ use ursa_runtime::{CancellationToken, error::Chain, heartbeat};
 use ursa_state::Retention;
 use ursa_store::Store;
 
-/// How often the age of the history is checked. Too many revisions are noticed at once.
+/// How often the history's age is checked. The number of revisions is checked on every write.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Number of surplus revisions that are collected before they are dropped, so that not every write causes a compaction: at least this many,
-/// or a hundredth of the limit.
+/// Minimum number of surplus revisions before a compaction, so that not every write causes one. If 1 % of the limit is larger, that is used instead.
 const MIN_SLACK: u64 = 65;
 
-/// Runs until cancelled.
+/// Compacts the history whenever it exceeds `keep`, until cancelled.
 pub(crate) async fn run(store: Store, keep: Retention, cancel: CancellationToken) {
     let slack = MIN_SLACK.max(keep.revisions / 100);
     let mut views = store.subscribe();
@@ -49,7 +48,7 @@ pub(crate) async fn run(store: Store, keep: Retention, cancel: CancellationToken
         match compacted {
             Ok(_) if by_age => info!(floor, "history up to this revision is compacted: it exceeds the age or size limit"),
             Ok(_) => debug!(floor, "history up to this revision is compacted: it exceeds the size limit"),
-            // Tried again at the next tick, or by the next leader.
+            // The compaction is retried at the next tick, or by the next leader.
             Err(error) => debug!(error = %Chain(&error), floor, "history could not be compacted yet"),
         }
     }

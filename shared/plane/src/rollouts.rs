@@ -15,7 +15,7 @@ use ursa_state::{Catalog, Changeset, Op, RequestId, View, question::Question, su
 
 use crate::Plane;
 
-/// Interval between checks. The global control plane has new numbers once a second.
+/// The interval between checks. The global control plane gets new traffic statistics once a second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state that the leader decides on, and its term.
@@ -32,7 +32,7 @@ async fn next_look(plane: &Plane, ticker: &mut heartbeat::Ticker, has_work: fn(&
     None
 }
 
-/// Runs until cancelled.
+/// Advances rollouts and CA rotations while this node is the leader, until cancelled.
 pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     let rollouts = async {
         let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
@@ -68,7 +68,7 @@ async fn supervise(plane: &Plane, (catalog, term): &Lead, rollout: Active, mut s
     if let Some(zones) = plane.respondent()
         && let Some(step) = supervisor.look(&rollout, catalog, zones.as_ref(), now).await
     {
-        // Asking the zones took some time, which must not count as a part of the next wave.
+        // Read the clock again, so that the time spent asking the zones does not count as part of the next wave.
         let at = if step == Step::Watch { now } else { Timestamp::now() };
         commit(plane, *term, &key, &format!("{step:?}"), rollout.ops(&step, catalog, at)).await;
     }

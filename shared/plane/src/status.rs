@@ -25,7 +25,7 @@ use crate::{
     group::{Group, NodeStatus},
 };
 
-/// Sources of the answer.
+/// The sources of the data in `GET /cluster`.
 pub(crate) struct Parts {
     pub(crate) store: Store,
     /// The streams to the other nodes. `None` in a zone.
@@ -51,7 +51,7 @@ impl StatusSource {
         self.0.get().map(|parts| parts.store.counts()).unwrap_or_default()
     }
 
-    /// `GET /cluster`.
+    /// Builds the router for `GET /cluster`.
     pub(crate) fn router(&self) -> Router {
         Router::new().route("/cluster", get(show)).with_state(self.clone())
     }
@@ -90,7 +90,7 @@ fn logs(status: &NodeStatus) -> Logs {
 /// Explains timings that a user has set too short for the distance between the nodes.
 fn timings_problem(status: &StoreStatus) -> Option<String> {
     let (round_trip, lease) = (status.longest_round_trip, status.timings.election_max);
-    // The leader's last acknowledged heartbeat is up to two round trips old. One more leaves no room for a late packet.
+    // The lease must cover three round trips. The last acknowledged heartbeat can be two round trips old, and the third allows for a late packet.
     (!status.timings.adaptive && round_trip * 3 > lease).then(|| {
         format!(
             "the longest round trip between two nodes is {} ms, too long for cluster.election_timeout_max ({lease:?}): set it to {}ms, \

@@ -25,7 +25,7 @@ pub struct Encryption {
     /// first start. The default protects the data only if the folder is disclosed without this file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_file: Option<PathBuf>,
-    /// The key itself, for `URSA_ENCRYPTION__KEY`, in place of a file.
+    /// The key-encryption key itself, instead of a file. It is meant to be set through `URSA_ENCRYPTION__KEY`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<Secret<String>>,
     /// Files with earlier key-encryption keys. At the start the data keys are wrapped again with the present one; the files can be deleted

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::config::Problems;
 use ursa_store::local::events::Keep;
 
-/// Smallest useful limit: some thousand events.
+/// Minimum of `max_bytes`. It is enough for a few thousand events.
 const LEAST: u64 = 1 << 20;
 
 /// The events that this node keeps for `GET /events`.

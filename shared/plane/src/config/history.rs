@@ -6,12 +6,13 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::config::Problems;
 use ursa_state::{MAX_REVISIONS, Retention};
 
-/// How much history can be read and rolled back to. The leader's configuration applies, so give all nodes the same.
+/// How much history can be read and rolled back to. The leader's configuration applies, so set the same values on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct History {
-    /// Revisions that are kept, 100 to 1,000,000; up to a hundredth more before they are dropped. Default 100,000: about 10 MiB of
-    /// memory and of each snapshot for policies of half a KiB, and 30 MiB for the newest 10,000.
+    /// The number of revisions to keep, from 100 to 1,000,000. Compaction may lag by up to 1 % of this number. Default 100,000.
+    ///
+    /// With policies of 0.5 KiB, the default takes about 10 MiB in memory and in each snapshot, plus 30 MiB for the newest 10,000 revisions.
     pub max_revisions: u64,
     /// Older revisions are dropped, but never the newest 1,000. The value must be at least a minute. Default 30days.
     #[serde(with = "humantime_serde")]

@@ -3,15 +3,15 @@
 use serde::{Deserialize, Serialize};
 use ursa_runtime::config::Problems;
 
-/// Smallest useful limit: the resources of an empty control plane and some more.
+/// Minimum of `max_bytes`. It is a little more than the default resources of an empty control plane need.
 const LEAST: u64 = 1 << 20;
 
-/// Fewest log entries between two snapshots, since each snapshot contains the whole state.
+/// Minimum number of log entries between two snapshots. Snapshots are expensive, because each contains the whole state.
 const LEAST_ENTRIES: u64 = 100;
 /// Smallest size of a log file.
 const LEAST_SEGMENT: u64 = 64 << 10;
 
-/// Limits of the store. Give all nodes the same.
+/// Limits of the store. Set the same values on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Store {

@@ -1,7 +1,6 @@
-//! Checks the heartbeat and the election timeouts of a cluster, puts them into the store's configuration, and compares them between two
-//! nodes.
+//! Checks the heartbeat and the election timeouts of a cluster, puts them into the store's configuration, and compares them between two nodes.
 //!
-//! Periods that pass [`check`] are used as they are; the store does not correct any silently.
+//! The store uses values that pass [`check`] unchanged.
 
 use std::time::Duration;
 
@@ -10,16 +9,16 @@ use ursa_store::StoreConfig;
 
 use super::Cluster;
 
-/// Allowed range of the heartbeat interval. Less is below the delays on a busy machine; more makes every loss of a leader an outage.
+/// Allowed range of the heartbeat interval. A busy machine cannot keep a shorter interval. With a longer one, every loss of a leader causes an outage.
 const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
 /// Minimum election timeout, in heartbeats. One heartbeat may be lost and one late without an election.
 const HEARTBEATS: u32 = 3;
 /// Maximum election timeout. A fail-over takes up to twice as long, and clients wait for it.
 const LONGEST: Duration = Duration::from_secs(10);
-/// How many election timeouts a request is held: somewhat longer than a fail-over, which takes two timeouts, a vote and an entry.
+/// The minimum timeout of reads and writes, in election timeouts. It is a little longer than a fail-over, which takes two timeouts, a vote and one log entry.
 const HELD: u32 = 4;
 
-/// The periods of a node, as it reports them to the others.
+/// A node's heartbeat interval and election timeouts, as it reports them to the other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Timing {
     pub(crate) heartbeat: Duration,
@@ -28,7 +27,7 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// In whole milliseconds, as they are sent.
+    /// Reads the timings from the store's configuration. They are truncated to milliseconds, as they are on the wire.
     pub(crate) fn of(store: &StoreConfig) -> Self {
         let whole = |time: Duration| Duration::from_millis(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
         Self {
@@ -38,7 +37,7 @@ impl Timing {
         }
     }
 
-    /// How the periods of this node and those of a peer differ; `None` if they agree.
+    /// Describes how this node's timings differ from a peer's. Returns `None` if they are equal.
     pub(crate) fn differs(&self, theirs: &Self) -> Option<String> {
         let describe = |t: &Self| format!("{:?}, {:?}, {:?}", t.heartbeat, t.election_min, t.election_max);
         (self != theirs).then(|| {
@@ -85,13 +84,13 @@ pub(super) fn check(cluster: &Cluster, problems: &mut Problems) {
     });
 }
 
-/// Whether the user has left all three periods at their defaults. Only then do they follow the round trips.
+/// Whether the heartbeat and both election timeouts have their defaults. Only then does the store adapt them to the round-trip times.
 fn has_default_timings(cluster: &Cluster) -> bool {
     let periods = |cluster: &Cluster| (cluster.heartbeat, cluster.election_timeout_min, cluster.election_timeout_max);
     periods(cluster) == periods(&Cluster::default())
 }
 
-/// Puts the periods, and the timeouts that must not be shorter than a fail-over, into the store's configuration.
+/// Copies the timings into the store's configuration. Also raises the read and write timeouts so that they outlast a fail-over.
 pub(crate) fn apply(cluster: &Cluster, store: &mut StoreConfig) {
     store.timings.heartbeat = cluster.heartbeat;
     store.timings.election_min = cluster.election_timeout_min;

@@ -1,8 +1,7 @@
 //! Records the events of this control plane in the node's own database, and reads them for `GET /events`.
 //!
-//! Events are reported by the other parts of the process. The submodules report more: they derive events from the stored and the observed
-//! resources and from the state of the other nodes, so that every node of a global control plane has the same events. No other part ever
-//! waits for the recording.
+//! Other parts of the process report events, and never wait for them to be recorded. The submodules derive further events from stored and observed resources,
+//! and from the state of the other nodes. So every node of a global control plane has the same events.
 
 use std::{fmt, sync::Arc};
 
@@ -33,7 +32,7 @@ mod resources;
 pub(crate) mod told;
 pub(crate) mod zones;
 
-/// The events as the REST API reads them.
+/// Gives the REST API read access to the event log.
 pub(crate) struct Kept {
     log: EventLog,
     /// Owns the tasks of clients that follow the events.

@@ -13,7 +13,7 @@ use ursa_store::{Peers, Store};
 /// An event is reported after this long without a leader. A normal change of leader takes less than a second.
 const LEADERLESS_LIMIT: Duration = Duration::from_secs(3);
 
-/// Runs until cancelled.
+/// Reports changes of the leader and the members, until cancelled.
 pub(super) fn watch(store: Store, peers: Peers, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (mut leader, mut others) = (store.leader(), peers.watch_others());

@@ -1,8 +1,8 @@
 //! Reports events of resources, from the committed changes: created, changed, removed; the steps of rollouts and CA rotations; and a MeshIdentity that cannot
 //! issue certificates.
 //!
-//! Every change is reported once, also across restarts, unless its revision was compacted meanwhile. Events contain names of resources and
-//! nothing else of their content. Many changes of one kind in one revision become one event.
+//! Every change is reported once, also across restarts, unless its revision was compacted meanwhile. Events contain the names of resources, but not their
+//! content. Many changes of one kind in one revision become one event.
 
 use std::collections::BTreeMap;
 
@@ -22,20 +22,20 @@ use ursa_state::{
 };
 use ursa_store::{Store, local::events::EventLog};
 
-/// From this number on, changes of one kind in one revision are reported as one event.
+/// If one revision has at least this many changes of one kind, they are reported as a single event.
 const MANY: usize = 20;
-/// Number of names in such an event.
+/// The number of resource names that a combined event lists.
 const NAMED: usize = 5;
 /// Prefix of the labels that control planes write for each other.
 const OURS: &str = "ursa.io/";
 
-/// Runs until cancelled.
+/// Reports the events of each new revision, until cancelled.
 pub(super) fn watch(store: Store, log: EventLog, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (mut views, start) = (store.subscribe(), Timestamp::now());
         let (mut told, since) = match log.told().await {
             Ok(Some(told)) => (told, Timestamp::default()),
-            // At the first start with events, older changes are not reported.
+            // On the first start with events enabled, do not report earlier changes.
             _ => (0, start),
         };
         loop {
@@ -59,7 +59,7 @@ pub(super) fn watch(store: Store, log: EventLog, recorder: Recorder, cancel: Can
     })
 }
 
-/// The events of one revision. Pure.
+/// Derives the events of one revision.
 fn reports(changes: &RevisionChanges) -> Vec<Report> {
     let mut groups: BTreeMap<(Kind, &str), (Reason, Vec<&Change>)> = BTreeMap::new();
     for change in &changes.changes {
@@ -98,8 +98,7 @@ fn zone(change: &Change) -> &str {
     resource.and_then(|resource| resource.zone()).unwrap_or_default()
 }
 
-/// The reason of a change's event. There is none for observed resources, for resources that nobody may read, and for Dataplanes, whose proxies have
-/// events of their own.
+/// Returns the event reason for a change. Returns `None` for read-only and internal kinds, and for Dataplanes, whose proxies have their own events.
 fn reason(change: &Change) -> Option<Reason> {
     let descriptor = change.key.kind().descriptor();
     if descriptor.internal || descriptor.read_only || change.key.kind() == Kind::Dataplane {

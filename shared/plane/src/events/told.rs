@@ -26,10 +26,11 @@ use ursa_sync::{
 
 use crate::group::NodeOf;
 
-/// Timeout for forwarding events to another node. After it, that node misses them.
+/// Timeout for forwarding events to another node. If it expires, that node does not get the events.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// At a zone: forwards the new events that zones report to the global until cancelled. Earlier ones were sent by the previous process.
+/// Runs in a zone, and forwards its new events to the global control plane until cancelled. Events from before this start are skipped, because the previous
+/// process sent them.
 pub(crate) fn tell(
     events: Arc<dyn ursa_backend::Events>,
     mut global: EventsToGlobal,
@@ -98,7 +99,7 @@ impl FromZones {
         of_zone(reports).for_each(|report| self.recorder.record(report));
     }
 
-    /// The route for other nodes.
+    /// Builds the gRPC routes on which this node receives events from the other nodes.
     pub(crate) fn routes(&self, node_of: NodeOf) -> Router {
         let service = EventsServer::new(ForNodes {
             events: self.clone(),

@@ -1,7 +1,7 @@
 //! Reports events of zones and their proxies, of a zone's connection to the global, and of deletions that zone sync holds back.
 //!
-//! Events of zones and proxies come from comparing two successive views of the observed tier, apart from the path of the changes
-//! themselves. What was already so when this process started causes no event.
+//! Events of zones and proxies are found by comparing successive views of the observed tier, so they do not delay the changes themselves. The state at the
+//! start of the process causes no events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +33,7 @@ const CERTIFICATES: Duration = Duration::from_secs(60);
 /// A proxy that appears for the first time is reported only if it connected within this time. An older connection causes no event.
 const NEW: Duration = Duration::from_secs(60);
 
-/// The event message for a zone with Kuma's control plane. Without the advice, its proxies' calls to other zones would fail silently.
+/// The event message for a zone that runs Kuma's control plane. It includes advice, because calls from that zone would otherwise fail without an explanation.
 const KUMA_ZONE: &str = "its control plane is connected. It is Kuma's, whose proxies offer TLS 1.2 where Ursa's ask for 1.3: for calls from there, a \
     MeshTLS has to say tlsVersion: {min: TLS12, max: TLS13}";
 
@@ -55,10 +55,10 @@ pub(crate) fn watch(mut shown: watch::Receiver<ObservedView>, recorder: Recorder
     })
 }
 
-/// The events that follow from the differences of two views. Pure but for the clock.
+/// Derives events from the differences between two views. It reads the clock, but has no side effects.
 fn compare(before: &ObservedView, now: &ObservedView) -> Vec<Report> {
     let mut found = Vec::new();
-    // Most changes are counters of responses, which cause no event.
+    // Compare only the subscriptions. Most changes affect only response counters, which cause no event.
     let same = |old: &Arc<Resource>, new: &Arc<Resource>| Arc::ptr_eq(old, new) || subscriptions(old) == subscriptions(new);
     for zone in now.list(Kind::ZoneInsight) {
         let old = before.get(&zone.key);
@@ -68,7 +68,7 @@ fn compare(before: &ObservedView, now: &ObservedView) -> Vec<Report> {
     }
     for proxy in now.list(Kind::DataplaneInsight) {
         let old = before.get(&proxy.key);
-        // Nothing is known of the proxies of an offline zone; the event of the zone itself covers them.
+        // Skip the proxies of an offline zone. Their state is unknown, and the zone's own event covers them.
         let unseen = |resource: &Arc<Resource>| resource.label(OBSERVED_AS_OF).is_some();
         if !old.is_some_and(|old| same(old, proxy) || unseen(old)) && !unseen(proxy) {
             of_proxy(old, proxy, &mut found);
@@ -247,7 +247,7 @@ pub(crate) fn watch_deletions(deletions: Deletions, recorder: Recorder, cancel: 
 pub(crate) struct Watched<A> {
     pub(crate) auth: A,
     pub(crate) recorder: Recorder,
-    /// Limits the reports: a refused zone tries again every other second.
+    /// Throttles the reports, because a refused zone retries every two seconds.
     pub(crate) refusals: Throttle,
 }
 

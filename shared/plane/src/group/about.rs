@@ -1,5 +1,5 @@
-//! The report that a node sends to the other nodes about itself: its configured periods once per connection, and its state every second. Both come
-//! from the store's status. A field that a peer leaves out is unknown, not zero.
+//! The report that a node sends to the other nodes about itself: its configured Raft timings once per connection, and its state every second. Both come from
+//! the store's status. A field that a peer leaves out is unknown, not zero.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -16,12 +16,12 @@ pub struct NodeStatus {
     pub last_log: Option<u64>,
     pub applied: Option<u64>,
     pub snapshot: Option<u64>,
-    /// The node answers linearizable reads.
+    /// Whether the node can answer linearizable reads.
     pub ready: bool,
     pub revision: u64,
-    /// How long the node, as the leader, has had entries without committing one.
+    /// If the node is the leader, how long it has been waiting to commit its pending entries.
     pub commit_wait: Duration,
-    /// Milliseconds by which its clock is ahead of this node's, less the time that the report took.
+    /// How far the node's clock is ahead of this node's, in milliseconds. The value is too low by the report's transit time.
     pub clock_ahead_ms: Option<i64>,
 }
 
@@ -45,7 +45,7 @@ impl NodeStatus {
 #[derive(Clone)]
 pub(crate) struct About {
     pub(crate) timing: Timing,
-    /// Called every second for each peer: quick, no I/O.
+    /// Returns this node's status. It is called every second for each peer, so it must be fast and do no I/O.
     pub(crate) status: Arc<dyn Fn() -> NodeStatus + Send + Sync>,
 }
 

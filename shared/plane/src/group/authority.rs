@@ -1,12 +1,12 @@
-//! Decides which node writes the observed state of a zone: the one with the newest stream from it. Nodes that have received each other's
-//! claims agree on it. A node that has received no newer claim assumes that it may write.
+//! Decides which node may write a zone's observed state: the node with the zone's newest stream. Each node announces its streams to the others as claims. A
+//! node assumes that it may write until it receives a newer claim.
 
 use tokio::sync::watch;
 use ursa_model::ZoneName;
 use ursa_state::Authority;
 use ursa_sync::{Claims, claims::Claim};
 
-/// [`Authority`] over the claims of zone streams.
+/// An [`Authority`] that decides by the nodes' claims on zone streams.
 pub(crate) struct ByClaims {
     claims: Claims,
     own: watch::Receiver<std::sync::Arc<[Claim]>>,
@@ -19,8 +19,8 @@ impl ByClaims {
 }
 
 impl Authority for ByClaims {
-    /// Returns the epoch of this node's claim on a zone, unless another node has a newer claim. The stream on which the zone sends its resources
-    /// decides. Until that has begun, the zone's other stream does.
+    /// Returns the epoch of this node's claim on a zone, unless another node has a newer claim. The claim on the zone-to-global stream is used or, until that
+    /// stream opens, the claim on the zone's other stream.
     fn claimed(&self, zone: &str) -> Option<u64> {
         let mine = self
             .own

@@ -1,8 +1,9 @@
 //! Saves the observed state in the node's own database, so that a restarted node can show it, marked with its age.
 //!
-//! Writing happens apart from the path of any change and at a bounded rate; only what changed is written. The copy of a zone counts only if
-//! it is complete. Rows that cannot be read are dropped with a warning, since the zone sends its state again. Earlier versions kept one
-//! file per zone: these are read once, and deleted when the rows are written.
+//! A background task writes only the changed rows, at a limited rate. A zone's saved copy is used only if it is complete. Unreadable rows are dropped with a
+//! warning, because the zone sends its state again.
+//!
+//! Earlier versions saved one file per zone. These files are read once, and deleted after their content is written as rows.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,11 +28,11 @@ use super::wire;
 
 /// Interval at which changes are written.
 const PERIOD: Duration = Duration::from_secs(10);
-/// Rows written per period. Zones whose last write is oldest come first, and each is written completely.
+/// The row limit of one pass. Zones are written in the order of their last write, oldest first. A zone that was started is finished, even beyond the limit.
 const PER_PERIOD: usize = 5_000;
 /// Rows written in one batch. A larger copy is written in several batches, and counts only once the last one is written.
 const TOGETHER: usize = 500;
-/// Longest wait for the saved state at the start.
+/// Timeout for loading the saved state at startup.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Largest file of an earlier version that is read.
 const MAX_FILE: u64 = 1024 * 1024 * 1024;
@@ -61,7 +62,7 @@ struct Document {
     resources: Vec<Resource>,
 }
 
-/// The view whose resources are the saved rows of a zone.
+/// What was last saved for a zone: the view that its rows came from, and the number of that pass.
 #[derive(Clone)]
 struct Written {
     view: ObservedView,
@@ -89,7 +90,7 @@ fn head_key(zone: &str) -> [u8; 16] {
 }
 
 impl Checkpoint {
-    /// Loads the saved copies into the observed tier, without a holder. `files` is the folder of an earlier version.
+    /// Loads the saved copies into the observed tier, marked as unconfirmed. `files` is the folder in which earlier versions saved them.
     pub(crate) async fn load(local: Local, files: PathBuf, observed: &Observed) -> Self {
         let read = within(PATIENCE, read(&local, observed)).await;
         let emptied = local.emptied();
@@ -132,7 +133,7 @@ impl Checkpoint {
         let mut ticker = heartbeat::every(PERIOD, &cancel);
         let mut told = false;
         loop {
-            // What was read from an earlier version's files is written at once.
+            // Write the state that was read from an earlier version's files at once, without waiting for a tick.
             let goes_on = (self.files.is_some() && !cancel.is_cancelled()) || ticker.tick().await;
             let limit = if goes_on && self.files.is_none() { PER_PERIOD } else { usize::MAX };
             let done = self.write(observed.view(), limit).await;
@@ -150,7 +151,7 @@ impl Checkpoint {
                             "the observed state could not be saved; trying again in the next period"
                         );
                     }
-                    // A failure is tried again in the next period.
+                    // After a failure, write everything again in the next pass.
                     self.files = None;
                     self.forget_written();
                 }
@@ -161,14 +162,14 @@ impl Checkpoint {
         }
     }
 
-    /// After an error the state of the rows is unknown: everything is written again.
+    /// Makes the next pass write all rows again. Call it after an error, when the state of the rows is unknown.
     fn forget_written(&mut self) {
         for written in self.written.values_mut() {
             written.view = ObservedView::default();
         }
     }
 
-    /// Writes the rows that are due, once.
+    /// Performs one pass, which writes the changed rows.
     async fn write(&mut self, view: ObservedView, limit: usize) -> anyhow::Result<()> {
         self.round += 1;
         let emptied = self.local.emptied();
@@ -187,7 +188,7 @@ impl Checkpoint {
                 self.written.insert(zone, Written { view: view.clone(), round });
             }
         }
-        // Where the copy of a zone has not changed, the newest view replaces the older one, which can then be freed.
+        // If a zone's copy is unchanged, keep the newest view instead of the old one, so that the old view's memory is freed.
         for (zone, written) in &mut self.written {
             if at(&written.view, zone).is_some() && at(&written.view, zone) == at(&view, zone) {
                 written.view = view.clone();
@@ -211,7 +212,7 @@ struct Planned {
     gone: bool,
 }
 
-/// The zones that changed, those with the oldest write first, until `limit` rows are reached.
+/// Plans the writes for the zones that changed, starting with the least recently written zone. Stops when it reaches `limit` rows.
 fn plan(written: &BTreeMap<String, Written>, now: &ObservedView, limit: usize) -> Vec<Planned> {
     let zones: BTreeSet<&str> = written
         .keys()
@@ -285,7 +286,7 @@ fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> 
         };
         serde_json::to_vec(&head).ok()
     });
-    // With several batches, the head is removed first and written last, so that an incomplete copy never counts.
+    // If there are several batches, remove the `Head` row first and write it last. An incomplete copy is then never loaded.
     if batches.len() > 1
         && let Some(first) = batches.first_mut()
     {

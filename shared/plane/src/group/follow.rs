@@ -1,8 +1,7 @@
-//! The receiving side of the streams between nodes: one task per other node, which puts the observed state that the node sends, and its
-//! claims, into this process.
+//! The receiving side of the streams between nodes. One task per peer applies the observed state and the claims that the peer sends.
 //!
-//! When a node has sent nothing or been disconnected for [`GRACE`], the state of its zones becomes unconfirmed. When a node restarts, nothing that
-//! its earlier process sent counts as confirmed.
+//! When a node has sent nothing or been disconnected for [`GRACE`], the state of its zones becomes unconfirmed. When a node restarts, nothing that its earlier
+//! process sent counts as confirmed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,7 +23,7 @@ use super::{
     wire::{Assembler, MAX_FRAME_BYTES, Message, Readable},
 };
 
-/// First and longest pause before a node is called again.
+/// The initial and the maximum back-off for reconnecting to a node.
 const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// Why a stream ended.
@@ -90,7 +89,7 @@ impl Group {
                     }
                     Err(end) => end,
                 };
-                // The loss of a connection is logged once.
+                // Log the error only if it differs from the previous one.
                 let problem = Chain(&end).to_string();
                 if problem != last_problem {
                     match end {
@@ -156,7 +155,8 @@ impl Group {
                         return End::OtherHistory;
                     }
                     let instance: Arc<str> = instance.into();
-                    // If the same process connects again, its state still counts. A new process starts without any.
+                    // If the same process reconnects, its state stays confirmed. If the node has restarted, the state from its previous process becomes
+                    // unconfirmed.
                     if away.as_ref().is_some_and(|a| a.instance != instance) {
                         self.gone(node, away.take());
                     }
@@ -189,7 +189,7 @@ impl Group {
                     }
                 }
                 (Ok(Some(Message::Alive(status))), Some(_)) => self.note(node, |peer| peer.status = status),
-                // A stream has one hello, as its first frame.
+                // A hello must be the first frame of a stream, and must not occur again.
                 (Ok(Some(_)), _) => return End::Nonsense(super::wire::DecodeError::Lacks("its place in the stream")),
             }
         }

@@ -1,15 +1,15 @@
-//! Streams between the nodes of a global, besides the replicated log: each node reports which zones are connected to it, and what it
-//! observes of them (ZoneInsights, Dataplanes, DataplaneInsights).
+//! The gRPC streams on which the nodes of a global control plane exchange observed state: ZoneInsights, Dataplanes and DataplaneInsights. Each node reports on
+//! the zones that are connected to it. This state does not go through the Raft log, and delays no write.
 //!
-//! There is one stream per pair of nodes and direction (`proto/proto/observed.proto`). It begins with a full copy of everything that the
-//! sender has; then come the sender's own changes, coalesced if the receiver is slow. There is no queue: only a position in a short journal
-//! of keys, and a full copy for a receiver that is too far behind. None of this costs an entry of the log or delays a change.
+//! Each pair of nodes has one stream per direction (`proto/proto/observed.proto`). A stream starts with a full copy of the sender's state, followed by the
+//! sender's own changes. Nothing is queued for a slow receiver. Its changes are coalesced through a short journal of keys, and it gets a new full copy if it
+//! falls too far behind.
 //!
-//! A node that is silent for [`SILENCE`] or away for [`GRACE`] no longer vouches for its zones. Readers then see them and their proxies as
-//! offline, with the label `ursa.io/observed-as-of`; the stored copies are not changed. If only the link between two nodes is cut, a third
-//! node relays the state ([`relay`]). While no node vouches for a zone no Mesh can be deleted, since the zone may have proxies in it.
+//! If a node sends nothing for [`SILENCE`], or is disconnected for [`GRACE`], the state of its zones becomes unconfirmed. Readers then see these zones and
+//! their proxies as offline, with the label `ursa.io/observed-as-of`. The stored copies do not change. While any zone is unconfirmed, no Mesh can be deleted,
+//! because the zone may have proxies in it. If only the link between two nodes fails, a third node relays the state ([`relay`]).
 //!
-//! Every second a node also reports its own state, and in its hello the configured periods ([`about`]).
+//! A node also sends its Raft timings in its hello, and its own status every second ([`about`]).
 
 use std::{
     collections::BTreeMap,
@@ -54,8 +54,8 @@ pub const GRACE: Duration = Duration::from_secs(3);
 const ALIVE: Duration = Duration::from_secs(1);
 /// A peer that sends nothing for this long counts as gone, even if its connection is open.
 const SILENCE: Duration = Duration::from_secs(4);
-/// How often copies of deleted Zones are searched for. Deletions are followed at once; the sweep covers copies that arrive while a Zone is
-/// being deleted.
+/// The interval of the sweep that removes the observed state of deleted Zones. A deletion normally removes that state at once. The sweep catches state that
+/// arrived during the deletion.
 const SWEEP: Duration = Duration::from_secs(10);
 
 /// Id of a peer, as a label of metrics.
@@ -83,7 +83,7 @@ pub struct PeerState {
     pub instance: String,
     /// The state that the peer last reported.
     pub status: Option<NodeStatus>,
-    /// How the peer's configured periods differ from this node's, if they do.
+    /// How the peer's Raft timings differ from this node's, if they do.
     pub differs: Option<String>,
     /// The node that relays the peer's state while there is no direct stream.
     pub through: Option<u64>,
@@ -101,9 +101,9 @@ struct Inner {
     observed: Observed,
     views: watch::Receiver<View>,
     about: About,
-    /// Set by the host once zone sync runs.
+    /// Answers other nodes' requests for pending deletions. The host sets it when zone sync starts.
     pending_deletions: OnceLock<PendingDeletions>,
-    /// Set by the host once zone sync runs.
+    /// Forwards other nodes' questions to zones. The host sets it when zone sync starts.
     questions: OnceLock<ZoneQuestions>,
     peers: Mutex<BTreeMap<u64, PeerState>>,
     metrics: Metrics,
@@ -128,7 +128,7 @@ impl Group {
         }
     }
 
-    /// Claims of zone streams, shared by all nodes.
+    /// Returns the claims, which record the node that each zone's streams are connected to.
     pub fn claims(&self) -> &Claims {
         &self.inner.claims
     }

@@ -1,8 +1,7 @@
-//! Receives the state of a node through a third one while the direct link is cut, so that its zones stay shown as they are.
+//! Receives a node's observed state through a third node while the direct link is down, so that its zones do not appear offline.
 //!
-//! A node relays only what it receives directly, so that no frame travels in circles. It sends full copies, at most once a second, and only
-//! while the link is cut. The rules for owners and copies are the same as on direct streams. Claims are not relayed: two nodes without a
-//! direct link do not end each other's streams.
+//! A node relays only state that it received directly, which prevents loops. It sends full copies, at most once a second, and only while the link is down. The
+//! receiver applies them like those of a direct stream. Claims are not relayed, so two nodes without a direct link do not end each other's zone streams.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,7 +23,7 @@ use super::{
     wire::{self, Assembler, MAX_FRAME_BYTES, Message, Readable},
 };
 
-/// Relays the state of node `of` to a peer, until one of the three nodes is gone. Returns the reason.
+/// Relays the state of node `of` to a peer, until one of the three nodes is gone. Returns why the stream ended.
 pub(super) async fn tell(
     group: &Group,
     of: u64,
@@ -88,7 +87,7 @@ struct Unheard {
 }
 
 impl Group {
-    /// The process of a node whose direct stream is open.
+    /// Returns the instance id of `node`, if its direct stream is open.
     fn hears(&self, node: u64) -> Option<String> {
         let peers = self.inner.peers.lock();
         peers.get(&node).filter(|peer| peer.connected).map(|peer| peer.instance.clone())
@@ -140,7 +139,7 @@ impl Group {
         client.follow(request).await.ok().map(tonic::Response::into_inner)
     }
 
-    /// Handles frames until the stream ends or there is a direct stream. `None`: nothing was received.
+    /// Handles relayed frames until the stream ends or a direct stream opens. Returns `None` if nothing was received.
     async fn hear_through(&self, node: u64, via: u64, stream: &mut Streaming<Frame>) -> Option<Unheard> {
         let mut assembler = Assembler::default();
         let mut unheard: Option<Unheard> = None;

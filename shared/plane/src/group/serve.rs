@@ -1,6 +1,6 @@
 //! The sending side of the streams between nodes: a full copy of what this node holds, then the changes.
 //!
-//! A slow peer makes this side wait, but never queue: several changes of a resource in the meantime are sent as one.
+//! The sender waits for a slow peer, and queues nothing. If a resource changes several times meanwhile, only its newest state is sent.
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -21,7 +21,7 @@ use super::{
     wire::{self, Readable},
 };
 
-/// Frames that the transport has not written yet. Each has at most half a MiB, except for single large resources.
+/// Maximum number of frames that wait for the transport. A frame has at most 0.5 MiB, unless it holds a single larger resource.
 const QUEUE: usize = 4;
 /// Time for sending the last updates when this process ends.
 const FINAL_UPDATES_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
@@ -57,7 +57,7 @@ pub(super) fn history_bytes(history: HistoryId) -> Bytes {
     }
 }
 
-/// Nodes of different histories must not exchange state. A node without a history yet will learn that of the other one.
+/// Whether two nodes may exchange state. They must have the same history, unless one has no history yet and so will adopt the other's.
 pub(super) fn same_history(ours: HistoryId, theirs: &[u8]) -> bool {
     ours.0 == 0 || theirs.is_empty() || theirs == ours.0.to_be_bytes()
 }
@@ -113,7 +113,7 @@ impl Service for Server {
     }
 }
 
-/// Answers other nodes of the cluster only. Whether the user may confirm deletions was checked by the API of the calling node.
+/// Lists or confirms pending deletions for another node. The calling node's API has already checked the user's permission.
 fn answer_pending_deletions(group: &Group, request: &HeldRequest) -> Result<HeldAnswer, Status> {
     let Some(pending) = group.inner.pending_deletions.get() else {
         return Ok(HeldAnswer::default());
@@ -134,7 +134,7 @@ fn alive(group: &Group) -> Frame {
     wire::frame(Body::Alive(Alive { status }))
 }
 
-/// Sends until the peer or this process ends. Returns the reason.
+/// Streams the observed state to a peer, until the peer disconnects or this process stops. Returns why the stream ended.
 async fn tell(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel: &CancellationToken) -> &'static str {
     let inner = &group.inner;
     let (mut views, mut claims) = (inner.observed.subscribe(), inner.claims.own());
@@ -179,7 +179,7 @@ async fn tell(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel
     }
 }
 
-/// Sends the changes that result from the end of the zones' streams.
+/// Sends the last updates at shutdown, which show that this node's zone streams have ended.
 async fn send_final_updates(group: &Group, readable: &Readable, tx: &Sender, follower: &mut Follower) -> &'static str {
     let updates = follower.updates(&group.inner.observed.view(), Timestamp::now());
     let send = async {

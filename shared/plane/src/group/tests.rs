@@ -23,7 +23,7 @@ use ursa_test_kit::{network, patience, wait};
 use super::*;
 use crate::config::Timing;
 
-/// Stands for a node's certificate.
+/// The calling node's id. It replaces the node's certificate in these tests.
 #[derive(Clone, Copy)]
 struct Caller(u64);
 
@@ -235,7 +235,7 @@ async fn a_dead_node_leaves_its_copies_and_comes_back_with_nothing() {
         assert_eq!(value(&view, "a"), Some(1), "what was seen stays");
         assert!(view.copy_of("east").unwrap().as_of >= before);
     }
-    // After its restart it knows nothing, and learns the state from the others.
+    // The restarted node has no state, and gets it from the other nodes.
     let again = start(1, "b", &mut addresses).await;
     again.follow_all(&addresses);
     again.wait("a copy from the others", |v| value(v, "a") == Some(1)).await;
@@ -275,7 +275,7 @@ async fn a_node_that_is_cut_off_is_heard_through_another_one() {
         two.put("east", "a", 2);
         one.wait("the next one", |v| value(v, "a") == Some(2)).await;
         assert_eq!(one.group.peers()[&2].through, Some(3));
-        // The zone connects to node 1, whose stream is newer, and node 2 learns of it in the same way.
+        // The zone opens a newer stream to node 1, and node 2 learns of that through the relay.
         let moved = one.connect("west", 1);
         one.put("west", "b", 1);
         two.wait("the other way", |v| holder(v, "west") == Some(Holder::Node(1))).await;
@@ -353,7 +353,7 @@ async fn a_node_of_another_history_is_not_heard() {
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition, "{refused}");
 }
 
-/// The store of a node, for its own database.
+/// Opens a store, which the test needs only for the node's local database.
 async fn a_store(dir: &std::path::Path) -> Store {
     Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &Tasks::new())
         .await

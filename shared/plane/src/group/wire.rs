@@ -20,11 +20,11 @@ use ursa_sync::claims::{Claim, StreamKind};
 use super::about::{self, NodeStatus};
 use crate::config::Timing;
 
-/// Resources are collected to frames of about this size.
+/// The target size of a frame. Resources are added to a frame until it has about this size.
 const FRAME_BYTES: usize = 512 * 1024;
-/// Largest frame: one resource (at most some MiB) or the deletions of one update.
+/// Maximum size of a frame. It must fit one resource of a few MiB, or the deletions of one update.
 pub(super) const MAX_FRAME_BYTES: usize = 16 * 1024 * 1024;
-/// Largest copy of one zone: 100,000 proxies with their insights.
+/// Maximum size of one zone's copy. It is enough for 100,000 proxies with their insights.
 const MAX_COPY_BYTES: usize = 1024 * 1024 * 1024;
 
 /// Why a frame from a peer is refused.
@@ -95,7 +95,7 @@ pub(super) enum Message {
     Alive(Option<NodeStatus>),
 }
 
-/// A claim without the id of its node, which follows from the connection.
+/// A claim as it is sent. It has no node id, because the receiver knows the sender from the connection.
 #[derive(Debug)]
 pub(super) struct ClaimOf {
     zone: ZoneName,
@@ -144,7 +144,7 @@ fn at(at: CopyAt) -> Option<peer::CopyAt> {
     })
 }
 
-/// The frames of an update, each made when it is asked for.
+/// Encodes an update as frames. The frames are built lazily.
 pub(super) fn frames(update: Update) -> impl Iterator<Item = Frame> + Send {
     let (head, resources) = match update {
         Update::Drop { zone, up_to } => {
@@ -210,12 +210,12 @@ fn json(value: &impl serde::Serialize) -> Option<Bytes> {
 /// Assembles frames to messages.
 #[derive(Default)]
 pub(super) struct Assembler {
-    /// An update whose resources are still coming, and their bytes so far.
+    /// An update whose resources are still arriving, with the number of bytes received so far.
     open: Option<(Update, usize)>,
 }
 
 impl Assembler {
-    /// The next message, if this frame completes one.
+    /// Adds a frame. Returns a message if this frame completes one.
     ///
     /// # Errors
     /// [`DecodeError`]; the stream cannot be used after that.

@@ -1,4 +1,4 @@
-//! Connects this node with the others: serves them, and follows what they observe.
+//! Connects this node to the other nodes: serves their requests, and receives their observed state.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
@@ -53,7 +53,7 @@ async fn observe(tasks: &Tasks, group: &Group, observed: &Observed, local: Optio
     tasks.spawn("observed-sweep", OnExit::Shutdown, |cancel| sweeping.sweep(cancel));
 }
 
-/// Serves the other nodes: the store's own calls, and their requests and reports about zones.
+/// Serves the other nodes' requests: Raft calls, observed state, quotas and events.
 pub(super) fn serve(listener: TcpListener, store: &Store, group: Option<&Group>, quotas: &LeadersQuotas, events: &Recorder, back: &Tasks) {
     let told = FromZones {
         recorder: events.clone(),
@@ -67,7 +67,7 @@ pub(super) fn serve(listener: TcpListener, store: &Store, group: Option<&Group>,
     store.serve_peers(listener, routes, back);
 }
 
-/// Follows every other member, also those that join later. The task of a member that leaves ends by itself, and is not started again.
+/// Spawns a task that receives the observed state of each other member, including members that join later. When a member leaves, its task ends by itself.
 pub(super) fn follow(tasks: &Tasks, store: &Store, group: Option<&Group>) {
     let (Some(peers), Some(group)) = (store.peers().cloned(), group.cloned()) else {
         return;

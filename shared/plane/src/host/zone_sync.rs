@@ -20,7 +20,7 @@ use crate::{
 };
 
 impl Host {
-    /// This node among the others of a global, as the server of zone streams must know it; `None` in a zone.
+    /// Returns what the KDS server needs to know about the cluster: the quorum contact and the claims on zone streams. Returns `None` in a zone.
     pub fn group(&self) -> Option<ursa_sync::Group> {
         let group = self.group.as_ref()?;
         Some(ursa_sync::Group {
@@ -76,7 +76,7 @@ impl Host {
         });
     }
 
-    /// Reports clients that call themselves a zone and are refused.
+    /// Wraps `auth` so that each refused zone is reported as an event.
     pub fn watch_refusals(&self, auth: impl ZoneAuth) -> Arc<dyn ZoneAuth> {
         Arc::new(zones::Watched {
             auth,
