@@ -17,11 +17,11 @@ use crate::{
     services::Services,
 };
 
-/// A lost proxy gives a warning for this many milliseconds.
+/// How long a lost proxy causes a warning, in milliseconds.
 const LOST_FOR: u64 = 3600 * 1000;
 /// Maximum number of incidents that get a finding of their own.
 const INCIDENTS: usize = 20;
-/// The number of services from which destinations on demand save a sidecar more than a third of its memory.
+/// Minimum number of services for suggesting destinations on demand. From this size, they save more than a third of a sidecar's memory.
 const MANY_SERVICES: usize = 100;
 
 /// The answer of `GET /_health`.

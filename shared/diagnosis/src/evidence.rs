@@ -10,7 +10,7 @@ pub struct Evidence {
     pub catalog: Catalog,
     /// The zone of this control plane; `None` at a global one.
     pub here: Option<String>,
-    /// The mesh to check. `None` stands for all meshes.
+    /// The mesh to check. `None` means all meshes.
     pub mesh: Option<String>,
     pub now: Timestamp,
     /// Each zone's degraded edges and recent changes.
@@ -21,7 +21,7 @@ pub struct Evidence {
     pub missing: Vec<Missing>,
     /// The proxies that died in the last day and have not returned.
     pub lost: Vec<LostProxy>,
-    /// The events `ClockDiffers` of the last minutes, newest first.
+    /// The `ClockDiffers` events of the last few minutes, newest first.
     pub wrong_clocks: Vec<Event>,
 }
 
@@ -87,7 +87,7 @@ impl Evidence {
     }
 }
 
-/// The name that a proxy's calls have in the traffic.
+/// Returns the name under which a proxy appears as a caller in traffic statistics.
 pub(crate) fn caller(dataplane: &Resource) -> Caller {
     Caller {
         zone: dataplane.zone().unwrap_or_default().to_owned(),
@@ -96,7 +96,7 @@ pub(crate) fn caller(dataplane: &Resource) -> Caller {
     }
 }
 
-/// The name that a port or a service has in the traffic.
+/// Returns the name under which a port or service appears in traffic statistics.
 pub(crate) fn callee(kri: ursa_model::Kri) -> Callee {
     Callee {
         kind: kri.kind().map(Kind::name).unwrap_or_default().to_owned(),

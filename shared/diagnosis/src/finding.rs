@@ -12,7 +12,7 @@ pub enum Verdict {
     Ok,
     /// The result is not known, or the user may not see it.
     Unknown,
-    /// The checked part works, but not always, or not as one may expect.
+    /// The checked part works, but unreliably or in an unexpected way.
     Warning,
     Failed,
 }
@@ -22,7 +22,7 @@ pub enum Verdict {
 pub struct Finding {
     pub verdict: Verdict,
     pub message: String,
-    /// Empty if nothing has to be done.
+    /// What to do about the finding. Empty if no action is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
 }

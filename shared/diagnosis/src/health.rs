@@ -19,21 +19,21 @@ use crate::{Evidence, listed};
 #[serde(rename_all = "camelCase")]
 pub enum State {
     Online,
-    /// It works only in part.
+    /// The proxy, zone or service works only in part.
     Degraded,
-    /// It exists, but calls to it fail.
+    /// The proxy, zone or service exists, but calls to it fail.
     Failing,
     Offline,
     /// A service has no proxy or no calls, and nothing shows a fault.
     Idle,
-    /// This control plane does not know.
+    /// This control plane has no information about the state.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
 impl State {
-    /// The state's word, as in JSON.
+    /// Returns the state's name, as it appears in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Self::Online => "online",
@@ -53,7 +53,7 @@ pub struct Health {
     /// The reason for a state other than online. Empty if it is online.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// When the reason came about, in RFC 3339. Shown after the reason, as in `it disconnected 24s ago`.
+    /// When this state began, in RFC 3339. It is shown after the reason, as in `it disconnected 24s ago`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<String>,
 }
@@ -79,7 +79,7 @@ impl Health {
         }
     }
 
-    /// The state of anything in a zone that is not connected. Its proxies keep their configuration, so it may still work.
+    /// Returns the health of a proxy or service in a disconnected zone. It is unknown, because proxies keep their configuration and may still work.
     pub(crate) fn in_disconnected_zone(zone: &str) -> Self {
         Self::new(State::Unknown, format!("zone {zone} is not connected"))
     }
@@ -114,7 +114,7 @@ pub(crate) fn expired_at(insight: &DataplaneInsight, now: Timestamp) -> Option<&
     (Timestamp::parse_rfc3339(end)? < now).then_some(end)
 }
 
-/// Judges a proxy by its connection, its inbounds and listeners, and its certificate.
+/// Determines a proxy's health from its connection, its inbounds and listeners, and its certificate.
 pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, now: Timestamp) -> Health {
     let Some(insight) = insight.filter(|insight| insight.is_online()) else {
         return Health::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone()));
@@ -137,7 +137,7 @@ pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, 
     Health::new(state, reasons.join("; "))
 }
 
-/// Judges a stored Dataplane. `here` is the zone of this control plane.
+/// Determines the health of a stored Dataplane. `here` is the zone of this control plane.
 pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now: Timestamp) -> Health {
     match dataplane.zone().filter(|zone| is_zone_offline(catalog, here, zone)) {
         Some(zone) => Health::in_disconnected_zone(zone),
@@ -145,7 +145,7 @@ pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now
     }
 }
 
-/// Judges a zone by its connection to the global control plane.
+/// Determines a zone's health from its connection to the global control plane.
 pub fn of_zone_connection(is_enabled: bool, insight: Option<&ZoneInsight>) -> Health {
     match insight {
         _ if !is_enabled => Health::new(State::Offline, DISABLED),
@@ -154,10 +154,11 @@ pub fn of_zone_connection(is_enabled: bool, insight: Option<&ZoneInsight>) -> He
     }
 }
 
-/// The reason of a zone that an administrator has disabled.
+/// The `reason` in the health of a zone that an administrator has disabled.
 pub(crate) const DISABLED: &str = "it is disabled";
 
-/// Judges a stored Zone by its connection. `here` is the zone of this control plane, which knows no connections of zones.
+/// Determines the health of a stored Zone from its connection. `here` is this control plane's zone. If it is set, the health is unknown, because only the
+/// global control plane sees these connections.
 pub fn of_zone(catalog: &Catalog, here: Option<&str>, zone: &Resource) -> Health {
     match here {
         Some(_) => Health::new(State::Unknown, "this is not the global control plane"),
@@ -187,7 +188,7 @@ pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String>
     }
 }
 
-/// Judges all zones, by their connections and their ingresses. At a zone control plane the list is empty.
+/// Determines the health of all zones from their connections and their ingresses. At a zone control plane the list is empty.
 pub fn of_zones(evidence: &Evidence) -> Vec<Named> {
     let zones = evidence.catalog.list(Kind::Zone).into_iter().filter(|_| evidence.here.is_none());
     let judge = |zone: std::sync::Arc<Resource>| {

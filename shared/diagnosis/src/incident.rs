@@ -1,6 +1,7 @@
-//! Explains alarms: names the change, the application, the instance, the ingress, the certificate or the clock behind each.
+//! Explains alarms. For each alarm it finds the cause: a change, the application, an instance, an ingress, a certificate or a clock.
 //!
-//! All services behind one unreachable ingress give one incident. A service that fails because a service that it calls fails names that root.
+//! The alarms of all services behind one unreachable ingress become one incident. If a service fails because one of its dependencies fails, its incident names
+//! that dependency as the root cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,7 @@ mod tls;
 
 pub use changes::ChangedResource;
 
-/// Maximum number of seconds by which an incident may begin before the incident that causes it is noticed.
+/// How many seconds after an incident its root cause may be detected.
 const ROOT_LATER: u64 = 20;
 
 /// The answer of `GET /traffic/alarms`.
@@ -50,7 +51,7 @@ pub enum Blame {
     Instance,
     /// A service that this one calls: the incident's `root`.
     Dependency,
-    /// The ingress of the service's zone, or the network before it.
+    /// The ingress of the service's zone, or the network path to it.
     Ingress,
     Certificate,
     Clock,
@@ -104,7 +105,7 @@ impl Incident {
         }
     }
 
-    /// Creates the incident of an alarm that a control plane has given without an explanation.
+    /// Creates an incident from an alarm alone. Use it when the control plane sent no explanation.
     pub fn without_evidence(alarm: Alarm) -> Self {
         let mut incident = Self::new(alarm);
         match incident.alarm.cause.as_ref().map(|cause| changes::describe(&cause.revision, &[])) {
@@ -114,7 +115,7 @@ impl Incident {
         incident
     }
 
-    /// Whether it is an alarm, and not a notice, and its calls are still bad.
+    /// Whether the incident is a confirmed alarm, rather than a notice, and is not yet recovering.
     pub fn is_acute(&self) -> bool {
         self.alarm.certain && self.alarm.recovering.is_none()
     }
@@ -213,7 +214,8 @@ fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evide
     }
 }
 
-/// Finds the incident that directly causes each incident, if any. That is one of a service that its service calls, and that began no later.
+/// Finds the index of each incident's direct cause, if any. The cause is the incident of a service that the affected service calls, and it must not have begun
+/// later.
 fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> Vec<Option<usize>> {
     let mut by_caller: BTreeMap<(&str, &Caller), Vec<usize>> = BTreeMap::new();
     for (index, Incident { alarm, .. }) in incidents.iter().enumerate() {
@@ -289,7 +291,7 @@ fn join_by_ingress(incidents: Vec<Incident>) -> Vec<Incident> {
     joined
 }
 
-/// Builds and explains the incidents. Alarms come before notices, and roots before their consequences.
+/// Builds and explains the incidents. Alarms come before notices, and root causes before their consequences.
 pub fn of(evidence: &Evidence) -> Incidents {
     let mut incidents: Vec<Incident> = alarms::of(&evidence.findings).into_iter().map(Incident::new).collect();
     for Incident { alarm, .. } in &mut incidents {
@@ -326,7 +328,7 @@ pub fn of(evidence: &Evidence) -> Incidents {
     }
     let roots = direct_roots(&incidents, &services);
     for index in 0..incidents.len() {
-        // Services that call each other in a circle have no root.
+        // If failing services call each other in a cycle, there is no root cause.
         let chain = std::iter::successors(roots[index], |root| roots[*root]).take(incidents.len());
         let Some(root) = chain.last().filter(|root| roots[*root].is_none()) else {
             continue;

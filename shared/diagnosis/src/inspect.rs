@@ -28,7 +28,7 @@ pub struct MeshPicture {
     mesh: String,
     catalog: Catalog,
     rollouts: Vec<Active>,
-    /// The policies of the proxies that these rollouts have reached, by the rollouts' indexes.
+    /// A cache of the policies in effect. The key lists the indexes of the rollouts that have reached a proxy.
     policies: Mutex<BTreeMap<Vec<usize>, Arc<Policies>>>,
     pub destinations: Destinations,
     by_kri: BTreeMap<Kri, Arc<Resource>>,
@@ -130,7 +130,7 @@ pub fn selected(policy: &Resource, dataplane: &Parsed<Dataplane>) -> Selected {
     target(policy).map_or_else(|_| Selected::default(), |t| selected_by(policy, t.as_ref(), dataplane))
 }
 
-/// The policies that select a proxy, by kind; within a kind from the weakest to the strongest.
+/// Returns the policies that select a proxy, grouped by kind and in rising precedence.
 pub fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>) -> Vec<(Arc<Resource>, Selected)> {
     let mut all = Vec::new();
     let rollouts = rollouts_of(catalog, mesh);
@@ -153,12 +153,12 @@ pub fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>)
     all
 }
 
-/// The SPIFFE id of a proxy, once the MeshIdentity that selects it is ready. `here`: the zone, at a zone control plane.
-/// Source: Kuma, `computeSpiffeID` in `pkg/api-server/dataplane_layout_endpoint.go`.
+/// The SPIFFE id of a proxy, once the MeshIdentity that selects it is ready. `here` is this control plane's zone, if it has one. Source: Kuma,
+/// `computeSpiffeID` in `pkg/api-server/dataplane_layout_endpoint.go`.
 pub fn spiffe_id(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>, here: Option<&ZoneName>) -> Option<SpiffeId> {
     let zone = dataplane.resource.zone().or(here.map(|z| z.as_str()))?;
     let all = parsed::<MeshIdentity>(catalog, Kind::MeshIdentity, mesh);
-    // The global also has identities that other zones made for themselves.
+    // Skip identities that were created in other zones. The global control plane has those too.
     let of_zone = all.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
     let chosen = identity::selecting(of_zone, dataplane).into_iter().next()?;
     let status: MeshIdentityStatus = chosen.resource.status().ok()?;

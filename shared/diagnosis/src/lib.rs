@@ -1,4 +1,4 @@
-//! Says what works in a mesh, what does not, and why. The REST API, `ursactl` and the web pages all show these verdicts, in these words.
+//! Says what works in a mesh, what does not, and why. The REST API, `ursactl` and the web pages all show this crate's verdicts and texts.
 //! The crate is pure: callers pass the catalog, the zones' traffic and the time.
 //!
 //! ```text

@@ -12,10 +12,11 @@ use crate::{
     services::{ServiceHealth, Services, by_proxies},
 };
 
-/// The share of failed calls in the last minute, and the minimum number of calls, at which a service without an alarm counts as degraded.
+/// The thresholds at which a service without an alarm counts as degraded: the share of failed calls in the last minute, and the minimum number of calls.
 const DEGRADED: (f64, u64) = (0.05, 20);
 
-/// Describes the last minute's calls to a service, if they make it degraded even without an alarm. Some denials are normal, so half must be denied.
+/// Describes the last minute's calls to a service, if they make it degraded even without an alarm. Denials count only if at least half of the calls were
+/// denied, because some denials are normal.
 pub(crate) fn bad_calls(service: &ServiceHealth) -> Option<String> {
     let calls = service.traffic.as_ref().filter(|calls| calls.calls >= DEGRADED.1)?;
     let denied: u64 = calls
@@ -53,7 +54,7 @@ fn add_calls(service: &mut ServiceHealth, incident: Option<&Incident>) {
     };
 }
 
-/// Judges all services.
+/// Determines the health of all services, from their proxies, calls and incidents.
 pub fn of(evidence: &Evidence, incidents: &[Incident]) -> Services {
     let all = ListOptions {
         size: usize::MAX,

@@ -35,7 +35,7 @@ pub struct ServiceHealth {
     pub service: Callee,
     #[serde(flatten)]
     pub health: Health,
-    /// `None` if its proxies are not known here.
+    /// The counts of the service's proxies. `None` if this control plane does not know its proxies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxies: Option<Proxies>,
     /// The workloads behind the service. They are the callers in its outgoing calls.
@@ -54,7 +54,7 @@ pub struct Proxies {
     pub total: usize,
 }
 
-/// Judges a service by the state that its zone has published.
+/// Determines a service's health from the state that its zone has published.
 pub fn by_published_state(state: ServiceState) -> Health {
     match state {
         ServiceState::Available => Health::new(State::Online, ""),
@@ -93,7 +93,7 @@ fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evid
     };
 }
 
-/// Judges all services by their proxies alone.
+/// Determines the health of all services from their proxies only.
 pub(crate) fn by_proxies(evidence: &Evidence) -> Vec<ServiceHealth> {
     let kinds = [Kind::MeshService, Kind::MeshMultiZoneService, Kind::MeshExternalService];
     let resources: Vec<_> = kinds.into_iter().flat_map(|kind| evidence.list(kind)).collect();

@@ -1,4 +1,4 @@
-//! Verdicts at a global control plane, in the mesh of [`crate::why::tests`]: `frontend` of zone east may call `backend` of east and west.
+//! Tests the health verdicts at a global control plane, in the mesh of [`crate::why::tests`]: `frontend` of zone east may call `backend` of east and west.
 
 use std::time::Duration;
 
@@ -90,7 +90,7 @@ fn a_zone_that_has_lost_its_ingress_fails_also_after_the_dataplane_is_gone() {
     assert!(failures(&evidence(&mesh))[0].ends_with("the ingress of zone west is offline"));
 }
 
-/// Adds the Pod `NAME` of the workload `kw` in the namespace `shop`, with its service as a headless Service gives it.
+/// Adds a Pod of the workload `kw` in the namespace `shop`, and the service that a headless Service creates for that Pod.
 fn add_pod(mesh: &mut Mesh, zone: &str, name: &str) {
     let own = [
         ("k8s.kuma.io/namespace", "shop"),

@@ -31,17 +31,17 @@ pub struct ChangedResource {
     pub changed_again: Option<u64>,
 }
 
-/// The number that a stored revision has at the control plane that numbered `blamed`. `None` if it has none there.
+/// Translates a stored revision into the numbering of the control plane that `blamed` comes from. Returns `None` if that control plane has no such revision.
 fn number(evidence: &Evidence, blamed: &Revision, changes: &RevisionChanges) -> Option<u64> {
     match blamed.zone.as_str() {
         zone if zone == evidence.here.as_deref().unwrap_or_default() => Some(changes.revision),
-        // A zone's revision that came from the global control plane records the global's number.
+        // A zone revision that was synced from the global control plane also records the global revision.
         "" => changes.global.map(|global| global.revision),
         _ => None,
     }
 }
 
-/// Whether these revisions only added zones, services and proxies. That reconfigures many proxies, and breaks no call that worked before.
+/// Whether these revisions only added zones, services and proxies. Such changes reconfigure many proxies, but cannot break a call that worked before.
 pub(crate) fn only_add(evidence: &Evidence, blamed: &Revision) -> bool {
     let view = &evidence.catalog.durable;
     let is_blamed = |changes: &RevisionChanges| {
@@ -56,7 +56,7 @@ pub(crate) fn only_add(evidence: &Evidence, blamed: &Revision) -> bool {
     is_complete && changes.peek().is_some() && changes.all(|change| change.before.is_none() && DERIVED.contains(&change.key.kind()))
 }
 
-/// Finds the resources that people changed in these revisions. Empty if this control plane does not have them.
+/// Finds the resources that users changed in these revisions. Returns an empty list if this control plane does not have the revisions.
 pub(super) fn of(evidence: &Evidence, blamed: &Revision) -> Vec<ChangedResource> {
     let view = &evidence.catalog.durable;
     let is_by_people = |resource: &Resource| {

@@ -27,7 +27,8 @@ pub(super) fn behind(service: &ServiceHealth, evidence: &Evidence) -> Vec<Arc<Re
     proxies
 }
 
-/// Whether a caller's proxy knows this Dataplane as `host`: by an address in the same zone, by its id in another one.
+/// Whether `host` in a caller's statistics refers to this Dataplane. `host` is an address for a proxy in the caller's zone, and an instance id for one in
+/// another zone.
 fn is_host(proxy: &Resource, host: &str) -> bool {
     let Some((address, _port)) = host.rsplit_once(':') else {
         // In its own zone, the name of a Pod's Dataplane ends in the namespace.
@@ -56,7 +57,7 @@ pub(super) fn culprit(incident: &Incident, service: &ServiceHealth, evidence: &E
         .iter()
         .map(|proxy| (failures(proxy), proxy))
         .max_by_key(|(failures, _)| *failures)?;
-    // Failures of TCP calls to another zone belong to its ingress, and so to no instance.
+    // Count only failures that belong to an instance. A failed TCP call to another zone is attributed to that zone's ingress.
     let at_instances: u64 = proxies.iter().map(|proxy| failures(proxy)).sum();
     let is_alone = own * 10 >= at_instances * 9 && own * 4 >= counts.failed() && incident.alarm.share < 0.9;
     (is_alone && own > 0 && proxies.len() > 1).then(|| culprit.display_name().to_owned())

@@ -1,4 +1,4 @@
-//! Explains calls whose TLS handshakes fail: by a certificate that has expired, or by a wrong clock.
+//! Explains failed TLS handshakes that are caused by an expired certificate or a wrong clock.
 
 use ursa_model::Kind;
 use ursa_traffic::detector;
@@ -11,10 +11,11 @@ use crate::{
     services::ServiceHealth,
 };
 
-/// Returns the blame, the reason and the advice, if failed handshakes explain an incident better than its cause does.
+/// Returns the blame, the reason and the advice, if failed TLS handshakes explain the incident. This takes precedence over a configuration change as the
+/// cause.
 pub(super) fn explain(incident: &Incident, service: Option<&ServiceHealth>, evidence: &Evidence) -> Option<(Blame, String, String)> {
     let alarm = &incident.alarm;
-    // One failed handshake fails all the requests that wait for its connection.
+    // The threshold is only one fifth, because one failed handshake fails all requests that wait for its connection.
     if alarm.what != detector::Kind::Failed || alarm.counts.tls_failures * 5 < alarm.counts.failed().max(1) {
         return None;
     }

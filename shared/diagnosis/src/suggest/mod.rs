@@ -1,5 +1,5 @@
-//! Suggests settings that fit the calls that were seen: [`permissions()`], [`timeouts()`] and [`reachable_backends`]. Pure.
-//! In: the flows of a mesh, and its resources. Out: resources that `apply` takes, with notes for the person who reads them first.
+//! Suggests settings from the observed calls of a mesh: [`permissions()`], [`timeouts()`] and [`reachable_backends`]. It does no I/O. A suggestion is a
+//! resource that can be applied, with notes for the user who reviews it.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ pub use permissions::permissions;
 pub use reachable::reachable_backends;
 pub use timeouts::timeouts;
 
-/// Longest name of a suggested policy. Its display name is a label, and Kubernetes takes no longer value.
+/// Maximum length of a suggested policy's name. The name becomes a label value, which Kubernetes limits to this length.
 const MAX_NAME: usize = 63;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -34,7 +34,7 @@ pub struct Suggestions {
 /// The answer of `GET /meshes/MESH/_suggestions/…`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SuggestionsBody {
-    /// The shortest time that the numbers of a zone cover.
+    /// The time span that the statistics cover, in seconds. If zones differ, it is the shortest span.
     pub seconds: u64,
     #[serde(flatten)]
     pub suggestions: Suggestions,
@@ -48,7 +48,7 @@ pub struct Suggestion {
     pub notes: Vec<String>,
 }
 
-/// An item of a list `allow` or `allowWithShadowDeny`.
+/// An unused entry of a permission's `allow` or `allowWithShadowDeny` list.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Unused {
     pub policy: String,
@@ -81,7 +81,7 @@ fn policy(state: &MeshState<'_>, kind: Kind, about: &Callee, spec: Value) -> Val
     let parts = ["seen", name, port, namespace, zone].into_iter().filter(|part| !part.is_empty());
     let plain = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
     let mut readable: String = parts.collect::<Vec<_>>().join("-").chars().map(plain).collect();
-    // The parts may have hyphens themselves, so only the hash tells all ports apart.
+    // Append a hash to make the name unique. The readable part can be ambiguous, because names may contain hyphens.
     let hash = hashed(of, "x", &[&format!("{zone}_{namespace}_{name}_{port}")]);
     let hash = hash.rsplit('-').next().unwrap_or_default();
     readable.truncate(MAX_NAME - 1 - hash.len().min(8));

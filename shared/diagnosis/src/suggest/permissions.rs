@@ -1,5 +1,5 @@
-//! Suggests a MeshTrafficPermission for each port that was called, which allows only its callers. Also lists the existing rules that no call used.
-//! Invariant: a suggestion allows no caller that the existing permissions refuse. Refused calls are counted too, and must not become permissions.
+//! Suggests a MeshTrafficPermission for each port that was called, which allows only its callers. Also lists the existing rules that no call used. A
+//! suggestion never allows a caller that the existing permissions deny. This matters because the traffic statistics include denied calls.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,11 +34,11 @@ const MAX_PROXIES: usize = 3;
 
 /// A place where permissions are checked: one port of a service in one zone, or the egresses of a zone for one external service.
 struct Entrance {
-    /// The labels that select its proxies.
+    /// The labels that select the proxies of this entrance.
     labels: Labels,
-    /// Its proxies, each with the inbound or listener that takes the calls.
+    /// The proxies of this entrance, each with the name of the inbound or listener that receives the calls.
     proxies: Vec<(Arc<Parsed<Dataplane>>, String)>,
-    /// An egress leads to many servers, so its permissions name the SNI.
+    /// Whether the entrance is an egress. An egress serves many destinations, so its permissions must also match the SNI.
     is_egress: bool,
     /// The calls and the callers that were seen, by SPIFFE id and SNI.
     callers: BTreeMap<(String, String), (u64, BTreeSet<String>)>,
@@ -91,7 +91,7 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
 }
 
 impl Entrances<'_> {
-    /// Notes the calls of a flow at each entrance that they may have taken. A service of several zones has one in each.
+    /// Records a flow's calls at each entrance that they may have used. A multi-zone service has one entrance per zone.
     fn add(&mut self, backend: &Backend<'_>, flow: &Flow) {
         let mut ports = Vec::new();
         if let Some(service) = backend.destination.outside() {

@@ -1,5 +1,5 @@
-//! Suggests for each workload with redirected traffic the list of services that it has called. Each suggestion is a part of a Dataplane or a Pod,
-//! and not a whole resource.
+//! Suggests `reachableBackends` for each workload with transparent proxying: the services that it has called. A suggestion is a fragment of a Dataplane or
+//! Pod, not a whole resource.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,7 @@ pub fn reachable_backends(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions 
                 "its Dataplanes",
                 json!({"networking": {"transparentProxying": {"reachableBackends": list}}}),
             ),
-            // JSON is valid YAML.
+            // The annotation takes YAML, and JSON is valid YAML.
             false => (
                 "the template of its Pods",
                 json!({"metadata": {"annotations": {"kuma.io/reachable-backends": list.to_string()}}}),
@@ -52,7 +52,8 @@ pub fn reachable_backends(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions 
     found
 }
 
-/// Returns the services whose routes lead to one of `services`. A call is counted for the route's backend, but the application has named these.
+/// Returns the services whose routes lead to one of `services`. The statistics show a route's backend, but the proxy must also be able to reach the service
+/// that the application called.
 fn routed_to(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, services: &BTreeSet<Kri>) -> Vec<Kri> {
     let (matched, destinations) = (state.picture.matched(proxy), &state.picture.destinations);
     let tables = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute].map(|kind| matched.outbound.get(&kind));

@@ -1,4 +1,4 @@
-//! Suggestions at a global control plane, in the mesh of [`crate::why::tests`]: `frontend` of zone east may call `backend` of east and west.
+//! Tests suggestions at a global control plane, in the mesh of [`crate::why::tests`]: `frontend` of zone east may call `backend` of east and west.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels};
@@ -32,7 +32,7 @@ fn flow(id: &str, to: Callee, requests: u64) -> Flow {
     flow
 }
 
-/// Each suggestion must be a resource that can be written.
+/// Computes suggestions, and asserts that each is a valid resource.
 fn suggested(mesh: &Mesh, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions, flows: &[Flow]) -> Suggestions {
     let catalog = mesh.catalog();
     let found = suggest(&MeshState::new(&catalog, "default", None, NOW), flows);

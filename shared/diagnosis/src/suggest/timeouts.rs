@@ -13,7 +13,7 @@ use crate::why::MeshState;
 const ENOUGH: u64 = 1000;
 const QUANTILE: f64 = 0.999;
 const MARGIN: f64 = 3.0;
-/// The timeouts that are suggested, in seconds. A shorter one than a second would cut requests whenever a machine is busy for a moment.
+/// The timeouts that may be suggested, in seconds. A timeout below one second would cut off requests whenever a machine is briefly busy.
 const TIMEOUTS: [u32; 12] = [1, 2, 3, 5, 10, 15, 30, 60, 120, 300, 600, 1800];
 
 pub fn timeouts(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
@@ -42,7 +42,7 @@ fn timeout(counts: &Counts) -> Result<(u32, String), String> {
     let answers = counts.latency.calls();
     let slow = counts.latency.quantile(QUANTILE).filter(|_| answers >= ENOUGH);
     let slow = slow.ok_or_else(|| format!("{answers} requests were timed, and {ENOUGH} are needed"))?;
-    // A request that timed out has no measured latency.
+    // Requests that timed out have no measured latency. If they are more than 0.1 %, the percentile is unknown.
     if counts.timeouts > answers / 1000 {
         return Err(format!(
             "{} requests timed out, so their duration is unknown; raise the present timeout first",

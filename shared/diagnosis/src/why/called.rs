@@ -78,7 +78,7 @@ pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, b
         state.proxies.iter().filter(is_behind).cloned().collect()
     };
     let is_online = |proxy: &Arc<Parsed<Dataplane>>| state.connection(&proxy.resource) == Connection::Online;
-    // A joined service fails over only for the callers in its own zone.
+    // A local service fails over to other zones only for callers in its own zone. A call to another zone's service goes only to that service.
     let of_other_zone = destination.service().filter(|service| state.zone(&service.resource) != own);
     let members = of_other_zone.map_or(destination.members(), std::slice::from_ref).iter();
     let members = members.filter_map(|service| Some((service.as_ref(), member_port(service, backend.port)?, behind(service))));
@@ -174,7 +174,7 @@ fn connected(target: &Target<'_>, offline: &[Connected<'_>], present: &[Connecte
     }
 }
 
-/// The finding for a service in another zone. A zone knows only the state that the other zone reports.
+/// Builds the finding for a service in another zone. A zone control plane does not know that service's proxies, only its reported state.
 fn elsewhere(target: &Target<'_>, service: &Parsed<MeshService>) -> Finding {
     let (title, zone) = (&target.title, &target.zone);
     let advice = format!("Ask the global control plane, or that of zone {zone}, for the rest of the way");
@@ -200,7 +200,7 @@ pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -
         .or_else(|| ports.iter().find(|port| port.port == called.port))
 }
 
-/// Whether an inbound takes the calls to a port with this target.
+/// Whether the inbound receives the calls to a service port with this `targetPort`.
 pub(crate) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
     match target {
         TargetPort::Number(port) => inbound.port == *port,
@@ -208,7 +208,7 @@ pub(crate) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
     }
 }
 
-/// The proxies with an inbound for the port whose application takes calls.
+/// Returns the proxies that have a ready inbound for the port, and the finding for this step.
 fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) -> (Vec<Served>, Finding) {
     let wanted = port.target();
     let shown = match &wanted {

@@ -1,4 +1,4 @@
-//! The first step: which proxy calls.
+//! The first step of the diagnosis: finds the caller's proxy.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ type Proxies = Vec<Arc<Parsed<Dataplane>>>;
 pub(super) fn find(state: &MeshState<'_>, name: &str) -> (Option<Arc<Parsed<Dataplane>>>, Finding) {
     let called = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.name() == name || proxy.resource.display_name() == name;
     let of_workload = |proxy: &&Arc<Parsed<Dataplane>>| {
-        // The traffic shows a workload of a cluster as `NAME.NAMESPACE`.
+        // Also accept `NAME.NAMESPACE`, which is how traffic statistics show a Kubernetes workload.
         proxy.resource.label(labels::WORKLOAD) == Some(name) || crate::evidence::caller(&proxy.resource).to_string() == name
     };
     let by = |wanted: &dyn Fn(&&Arc<Parsed<Dataplane>>) -> bool| -> Proxies { state.proxies.iter().filter(wanted).cloned().collect() };

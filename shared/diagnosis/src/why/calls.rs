@@ -1,4 +1,4 @@
-//! The last steps: the rollouts that change a call, how such calls ended in the last minute, and their alarm.
+//! The last steps of the diagnosis: rollouts that affect the call, the results of such calls in the last minute, and their alarms.
 
 use ursa_model::{Kind, Kri};
 use ursa_policy::Matched;
@@ -9,7 +9,7 @@ use ursa_traffic::{Edge, Reason, picture::Figures};
 use super::{Ends, Finding, Step};
 use crate::{Evidence, check, incident, listed};
 
-/// One finding for each rollout whose changes these calls already pass. The other steps judge by those changes.
+/// Returns a finding for each rollout whose changes already apply to these calls. The other steps evaluate the changed policies.
 pub(super) fn rollouts(catalog: &Catalog, edge: &Edge) -> Vec<Finding> {
     let of_mesh = Active::all(&catalog.durable).filter(|rollout| rollout.resource.mesh() == edge.mesh);
     let reaching = of_mesh.filter(|rollout| Scope::of(rollout, catalog).has_changes(edge));
@@ -49,7 +49,8 @@ pub fn last_minute(ends: &Ends, evidence: &Evidence) -> Option<Figures> {
     Some(Figures::of(&flow.counts, flow.open, ursa_traffic::lookout::MINUTE)).filter(|figures| figures.calls > 0)
 }
 
-/// The findings for the last minute's calls, and for their alarms. Only an alarm fails: calls may have failed before a repair.
+/// The findings for the last minute's calls, and for their alarms. Only an alarm gives the verdict `Failed`, because the last minute may include failures from
+/// before a fix.
 pub fn findings(ends: &Ends, evidence: &Evidence) -> Vec<Finding> {
     let missing = evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone);
     let calls = match (last_minute(ends, evidence), missing) {

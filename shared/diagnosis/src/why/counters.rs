@@ -1,5 +1,5 @@
-//! Calls that the Envoys on both sides refused or failed to forward since they started. The REST API queries the proxies.
-//! Source of the names: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>,
+//! Interprets Envoy's counters of calls that the caller's or the called proxy refused or failed to forward. The counters start with the proxy. The REST API
+//! fetches them. Source of the names: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>,
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/listeners/stats> and
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac_filter>.
 
@@ -60,7 +60,7 @@ const AT_CALLER: [Counter; 9] = [
         "Raise `requestTimeout`, or make the service faster",
     ),
 ];
-/// Counters of the inbound in the called Envoy. The first also exists for connections, under another prefix.
+/// Counters of the inbound in the called Envoy. `rbac.denied` also exists for TCP connections, under another prefix.
 const AT_CALLED: [Counter; 3] = [
     (
         "rbac.denied",

@@ -27,7 +27,7 @@ pub(super) enum Connection {
     Online,
     /// Holds the time of the disconnect, if the proxy was ever connected.
     Offline(Option<String>),
-    /// Its zone is not connected to this control plane.
+    /// The proxy's zone is not connected to this control plane.
     Unknown,
 }
 
@@ -116,7 +116,7 @@ impl<'a> MeshState<'a> {
 
     pub(super) fn security(&self, proxy: &Parsed<Dataplane>) -> Security {
         let zone = self.zone(&proxy.resource);
-        // The global also has identities that other zones made for themselves.
+        // Skip identities that were created in other zones. The global control plane has those too.
         let of_zone = self.identities.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
         let selecting = identity::selecting(of_zone, proxy);
         let Some(first) = selecting.first().copied() else {
@@ -126,11 +126,11 @@ impl<'a> MeshState<'a> {
             Ok(id) => Security::Certificate(id),
             Err(why) => Security::Missing(format!("MeshIdentity {} gives it no name: {why}", issuer.resource.display_name())),
         };
-        // An identity that has never issued a certificate is not active. One without a provider never issues, so it counts at once.
+        // An identity takes effect once it has issued a certificate. An identity without a provider never issues any, so it takes effect at once.
         let in_force = selecting
             .iter()
             .find(|i| i.spec.provider.is_none() || self.may_have_issued(i, zone));
-        // No control plane sees the certificates of SPIRE.
+        // Assume that the proxy has its certificate, because the control plane cannot see those that SPIRE issues.
         if let Some(spire) = in_force.filter(|i| i.spec.is_spire()) {
             return named(spire);
         }

@@ -1,8 +1,8 @@
-//! Explains a call from a proxy to a service: whether it should work, else where it ends and what to do.
+//! Diagnoses a call from a proxy to a service. It says whether the call should work and, if not, at which step it fails and what to do.
 //!
-//! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`Explanation`]
-//! with one [`Finding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics. Policies are matched by the code that also configures the
-//! proxies ([`ursa_policy`]), as in [`crate::inspect`].
+//! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`Explanation`] with one
+//! [`Finding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics. Policies are matched by the code that also
+//! configures the proxies ([`ursa_policy`]), as in [`crate::inspect`].
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub enum Step {
     Outbound,
     /// The caller has an identity, if it needs one.
     Identity,
-    /// An ingress leads into the other zone, or an egress out of the mesh.
+    /// An ingress is available for a call to another zone, and an egress for a call that leaves the mesh.
     Gateway,
     /// The service has proxies that are connected.
     Proxies,
@@ -106,7 +106,7 @@ impl Finding {
     }
 }
 
-/// The two proxies of a call, and how their Envoys name it in their statistics.
+/// The two proxies of a call, and the names under which the call appears in their statistics.
 #[derive(Clone, Debug)]
 pub struct Ends {
     pub caller: Arc<Resource>,
@@ -114,7 +114,7 @@ pub struct Ends {
     pub cluster: String,
     /// The called side. `None` if this control plane cannot query it.
     pub called: Option<CalledEnd>,
-    /// The name that these calls have in the traffic.
+    /// The key of these calls in traffic statistics.
     pub edge: Edge,
     /// The caller's timeouts for these calls, in words. Empty if no MeshTimeout applies.
     pub timeouts: String,
@@ -131,7 +131,7 @@ pub struct CalledEnd {
 #[derive(Clone, Debug, Default)]
 pub struct Explanation {
     pub steps: Vec<Finding>,
-    /// `None` if the diagnosis stopped before it found an Envoy to query.
+    /// The proxies to query for statistics. `None` if the diagnosis stopped before it found them.
     pub ends: Option<Ends>,
 }
 
@@ -165,9 +165,9 @@ pub struct Asked<'a> {
     pub mesh: &'a str,
     /// The zone of this control plane; `None` at a global one.
     pub here: Option<&'a str>,
-    /// A Dataplane, a workload or a service.
+    /// The name of the calling Dataplane, workload or service.
     pub caller: &'a str,
-    /// A service as people call it: `backend`, `backend:8080`, `http://backend.svc.mesh.local/`, `127.0.0.1:10001`; or its KRI.
+    /// The called service: its KRI, or an address such as `backend`, `backend:8080`, `http://backend.svc.mesh.local/` or `127.0.0.1:10001`.
     pub service: &'a str,
     pub now: Timestamp,
 }

@@ -40,7 +40,7 @@ impl Written {
     fn parse(text: &str) -> Self {
         let text = text.trim();
         let (scheme, rest) = text.split_once("://").map_or(("", text), |(scheme, rest)| (scheme, rest));
-        // `MeshExternalService/api`, or a URL with its path.
+        // A slash either follows a kind, as in `MeshExternalService/api`, or begins a URL's path.
         let (kind, rest) = match rest.split_once('/') {
             Some((word, name)) if scheme.is_empty() => match destination_kind(word) {
                 Some(kind) => (Some(kind), name),
@@ -215,7 +215,8 @@ fn generators(state: &MeshState<'_>) -> Vec<HostnameGenerator> {
         .collect()
 }
 
-/// A destination as the control plane of `zone` sees it: resources from elsewhere have the origin `global`. Hostnames depend on that.
+/// Returns a destination with the labels that it has in `zone`, where resources from elsewhere have the origin `global`. HostnameGenerators select by that
+/// label.
 fn seen_in(resource: &Resource, zone: &str) -> Resource {
     let mut labels = resource.labels.clone();
     if resource.zone() != Some(zone) {
@@ -290,7 +291,7 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &Written)
     let host = &written.host;
     let message = format!("There is no service {host:?} that {} could call", caller.resource.display_name());
     let all = || state.picture.destinations.iter();
-    // `backend.svc.mesh.local` is a service of the caller's own zone; another zone's has another name.
+    // A name such as `backend.svc.mesh.local` resolves only in the service's own zone. If another zone has the service, suggest its host name.
     let first = host.split('.').next().unwrap_or_default();
     let elsewhere = all().find(|d| d.resource().display_name() == first);
     if let Some(other) = elsewhere {

@@ -53,7 +53,7 @@ impl Decision {
 struct Call<'a> {
     id: &'a str,
     sni: &'a str,
-    /// Whether the called proxy sees single requests.
+    /// Whether the called inbound uses HTTP, so that the proxy can authorize individual requests.
     is_http: bool,
     /// The path of the request, if the user named one.
     path: Option<&'a str>,
@@ -209,7 +209,7 @@ fn decide(state: &MeshState<'_>, served: &Served, call: Call<'_>) -> Decision {
     }
 }
 
-/// Whether the permissions of a proxy let a caller into one of its inbounds or listeners, whatever the path and method. `matched`: the proxy's policies.
+/// Whether the permissions of a proxy let a caller into one of its inbounds or listeners, whatever the path and method. `matched` holds the proxy's policies.
 pub(crate) fn allows(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, matched: &Matched, section: &str, id: &str, sni: &str) -> bool {
     let names_it = |entry: &Access| !entry.names_requests() && is_about(entry, id, sni);
     let (mut is_allowed, mut is_denied) = (false, false);
@@ -230,7 +230,7 @@ fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<Item = (&'a S
     rules.filter_map(|rule| Some((&rule.origin.policy.name, rule.conf()?)))
 }
 
-/// Evaluates the permissions for a call. A caller without an ID needs no entry that allows it; only denials of requests apply to it.
+/// Evaluates the permissions for a call. A caller without a SPIFFE ID needs no allow entry. Only deny entries with a condition on the request apply to it.
 fn evaluate(matched: &Matched, section: &str, call: Call<'_>) -> Decision {
     let is_anonymous = call.id.is_empty();
     let mut allowing = is_anonymous.then_some(Decision::Everybody);

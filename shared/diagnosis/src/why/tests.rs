@@ -90,7 +90,7 @@ impl Mesh {
             key: key(kind, name),
             labels,
             spec,
-            // A zone says for which identity it made a MeshTrust.
+            // The status of a generated MeshTrust names the identity that it was created for.
             status: (kind == Kind::MeshTrust).then(|| json!({"origin": {"kri": "kri_mid_default___identity_"}})),
             owner: None,
             expect: Default::default(),

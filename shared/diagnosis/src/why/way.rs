@@ -35,7 +35,7 @@ pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, f
     }
 }
 
-/// Adds to the step [`Step::Outbound`] whether a caller with destinations on demand has the service, and why.
+/// Extends the finding of [`Step::Outbound`] for a caller with destinations on demand. It says whether the proxy has loaded the service, and why.
 pub fn add_loading(steps: &mut [Finding], ends: &Ends, loaded: &Loaded) {
     let service = ends.cluster.parse::<Kri>().map(|port| port.with_section("").to_string());
     let text = match loaded.items.iter().find(|item| Ok(&item.kri) == service.as_ref()) {
@@ -105,7 +105,7 @@ fn way_out(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found
     }
 }
 
-/// The ingress of another zone, or the egress for a server outside of the mesh. `None`: the call needs neither.
+/// Checks the ingress of the called zone, and the egress for a server outside the mesh. Returns `None` if the call needs neither.
 pub(super) fn gateway(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>) -> Option<Finding> {
     let zone = &target.zone;
     let ingress = target.is_other_zone.then(|| ingress(state, zone));
@@ -162,7 +162,7 @@ fn ingress(state: &MeshState<'_>, zone: &str) -> Finding {
     }
     let is_ingress = |proxy: &&Arc<Parsed<Dataplane>>| proxy.spec.zone_listeners().0 && state.zone(&proxy.resource) == zone;
     let ingresses: Vec<_> = state.proxies.iter().filter(is_ingress).cloned().collect();
-    // Some ingresses run without a Dataplane, behind an address that an administrator configured.
+    // An empty list is not a failure: an ingress can run without a Dataplane, behind an address that an administrator configured.
     if !ingresses.is_empty() && !online(state, &ingresses) {
         let names = listed(ingresses.iter().map(|proxy| proxy.resource.display_name()));
         return Finding::failed(
