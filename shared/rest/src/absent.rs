@@ -33,7 +33,7 @@ const WITH_HOSTNAMES: [&str; 3] = ["meshservices", "meshexternalservices", "mesh
 /// Title of the answer for the hostnames of any other kind, as in Kuma.
 const NO_HOSTNAMES: &str = r#"only "meshservices,meshexternalservices,meshmultizoneservices" are available for inspection"#;
 
-/// The answer to a path without a route.
+/// Builds the error for a path that has no route.
 pub(crate) fn explain(path: &str) -> Error {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let segment = match parts.as_slice() {

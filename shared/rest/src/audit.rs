@@ -26,14 +26,14 @@ impl fmt::Display for Address {
     }
 }
 
-/// A token was accepted.
+/// Logs that a token was accepted.
 pub(crate) fn token_used(caller: &Caller, method: &Method, path: &str) {
     if let Some(jti) = &caller.jti {
         info!(target: TARGET, event = "token_used", user = %caller.user.name, jti, peer = %Address(caller.peer), %method, path);
     }
 }
 
-/// A token was refused.
+/// Logs that a token was refused.
 pub(crate) fn token_refused(peer: Option<SocketAddr>, method: &Method, path: &str, reason: &dyn fmt::Display) {
     info!(target: TARGET, event = "token_refused", peer = %Address(peer), %method, path, %reason);
 }
@@ -46,7 +46,7 @@ pub(crate) fn denied(caller: &Caller, method: &Method, path: &str, what: &dyn fm
     events.record(Report::new(Reason::AccessDenied, Subject::user(&caller.user.name), message));
 }
 
-/// A write was proposed and has an outcome.
+/// Logs the result of a write.
 pub(crate) fn written(
     caller: &Caller,
     method: &Method,
@@ -61,7 +61,7 @@ pub(crate) fn written(
     );
 }
 
-/// A write was proposed, and the store refused it or its outcome is unknown.
+/// Logs that the store refused a write, or that the write's outcome is unknown.
 pub(crate) fn write_failed(caller: &Caller, method: &Method, subject: &str, reason: &dyn fmt::Display, request_id: &dyn fmt::Display) {
     info!(
         target: TARGET, event = "write_failed", user = %caller.user.name, jti = caller.jti.as_deref().unwrap_or_default(),

@@ -41,7 +41,7 @@ impl User {
 }
 
 impl fmt::Display for User {
-    /// `name/group,group`, as Kuma writes it in its reasons.
+    /// Formats the user as `name/group,group`, as in Kuma's error messages.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.name, self.groups.join(","))
     }
@@ -93,7 +93,7 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
 }
 
 impl Authenticator {
-    /// The user and the id of their token. Without a Bearer token: the anonymous user.
+    /// Returns the request's user and the id of the token. A request without a Bearer token gets the anonymous user.
     pub(crate) fn authenticate(
         &self,
         catalog: &Catalog,

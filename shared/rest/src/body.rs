@@ -23,7 +23,7 @@ pub(crate) enum Format {
     Yaml,
 }
 
-/// The format that the Content-Type names; 415 for any other, and for none.
+/// Returns the format that the Content-Type names. Fails with 415 if the header is missing or names another format.
 pub(crate) fn format(headers: &HeaderMap) -> Result<Format, Error> {
     let value = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let essence = value.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
@@ -34,7 +34,7 @@ pub(crate) fn format(headers: &HeaderMap) -> Result<Format, Error> {
     }
 }
 
-/// The bytes of a body.
+/// Reads a request body, within the limits on size and time.
 pub(crate) async fn read(headers: &HeaderMap, body: Body, limits: &Limits) -> Result<Vec<u8>, Error> {
     let announced = headers
         .get(header::CONTENT_LENGTH)
@@ -51,7 +51,7 @@ pub(crate) async fn read(headers: &HeaderMap, body: Body, limits: &Limits) -> Re
     }
 }
 
-/// Parses a body; the error is its reason.
+/// Parses a body. The error is a message for the client.
 pub(crate) async fn parse(format: Format, bytes: Vec<u8>) -> Result<Value, String> {
     parse_with(parse_now, format, bytes).await
 }
@@ -87,7 +87,7 @@ fn parse_now(format: Format, bytes: &[u8]) -> Result<Value, String> {
             true => "this looks like YAML: send it with the header `Content-Type: application/yaml`".to_owned(),
             false => reason,
         }),
-        // Files often end in `---`, with nothing or a comment behind it.
+        // Accept a file that ends in `---`, followed by nothing or only by comments.
         Format::Yaml => document::from_yaml(&text).or_else(|reason| {
             let all = document::all_from_yaml(&text).unwrap_or_default();
             <[Value; 1]>::try_from(all).map(|[only]| only).map_err(|_| reason)

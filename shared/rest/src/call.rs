@@ -37,40 +37,42 @@ use crate::{
 };
 use ursa_backend::Freshness;
 
-/// On every answer: revision of the store that a read was answered at, or that a write made.
+/// The response header with the store revision: the one that a read saw, or that a write created.
 pub const REVISION_HEADER: &str = "ursa-revision";
-/// On every answer: the history that the revision belongs to.
+/// The response header with the id of the history that the revision belongs to.
 pub const HISTORY_HEADER: &str = "ursa-history";
-/// On writes, 32 hexadecimal digits chosen by the client: a request that is sent again with the same id, method, path and body
-/// gets the answer of the first. The answer of every write carries the id.
+/// The header with a write's request id, which is 32 hexadecimal digits that the client chooses. A retry with the same id, method, path and body gets the
+/// result of the first request. The response to every write includes the id.
 pub const REQUEST_ID_HEADER: &str = "ursa-request-id";
-/// On writes, any text of 1 to 255 visible characters: another way to choose the request id, which is made from it. Source: IETF
+/// An alternative to the request id header. Its value is any text of 1 to 255 visible characters, from which the request id is derived. Source: IETF
 /// draft-ietf-httpapi-idempotency-key-header.
 pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
-/// On reads: `true` answers from this node's own view, without asking the leader. The query parameter `stale` says the same.
+/// The request header for stale reads. With `true`, the node answers from its own view, without asking the leader. The query parameter `stale` has the same
+/// effect.
 pub const STALE_HEADER: &str = "ursa-stale";
 
 /// Maximum length of an idempotency key. It is the largest in the draft's examples and in the APIs of large services.
 const MAX_IDEMPOTENCY_KEY: usize = 255;
 
-/// The results of the gate's checks, as an extension of the request.
+/// The caller and the view that the gate determined. The gate stores them in the request's extensions.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) catalog: Catalog,
-    /// Set if the view is provisional. It is valid only for a write that is committed in this term.
+    /// The leader's term, if the view is provisional. Such a view may be used only for a write that is committed in this term.
     pub(crate) term: Option<u64>,
     pub(crate) caller: Caller,
     pub(crate) https: bool,
 }
 
-/// A call whose view may be provisional. Use it for writes that are decided again if they are not committed in that view's term.
+/// A call whose view may be provisional, that is, not confirmed by a quorum. Use it only for writes that are planned again if they are not committed in that
+/// view's term.
 pub(crate) struct Early(pub(crate) Call);
 
 /// One request as the handlers see it.
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,
     pub(crate) catalog: Catalog,
-    /// As [`Context::term`]. Set only in a call that was an [`Early`] one.
+    /// The term of a provisional view, see [`Context::term`]. It is set only if the call was extracted as [`Early`].
     pub(crate) term: Option<u64>,
     pub(crate) caller: Caller,
     pub(crate) query: Query,
@@ -188,12 +190,12 @@ impl Call {
         places.clone().try_acquire_owned().ok()
     }
 
-    /// A part of the path; empty when the route has none of that name.
+    /// Returns a path parameter, or an empty string if the route has no parameter of that name.
     pub(crate) fn param(&self, name: &str) -> &str {
         self.params.get(name).map_or("", String::as_str)
     }
 
-    /// The mesh of the path, checked to exist; empty for a kind of global scope and for a list over all meshes.
+    /// Returns the mesh in the path, and fails with 404 if it does not exist. Returns an empty string if the path has no mesh.
     pub(crate) fn mesh(&self) -> Result<&str, Error> {
         let mesh = self.param("mesh");
         if mesh.is_empty() {
@@ -307,7 +309,7 @@ impl Call {
         self.link_with(&[("offset", &offset.to_string())])
     }
 
-    /// This request's URL with other values of some parameters, as [`Call::next_link`].
+    /// Returns this request's URL with new values for some query parameters. See [`Call::next_link`].
     pub(crate) fn link_with(&self, others: &[(&str, &str)]) -> String {
         let host = self
             .headers
@@ -364,7 +366,7 @@ fn id_of(key: &HeaderValue) -> Result<RequestId, Error> {
     ))
 }
 
-/// Completes "cannot access", in Kuma's words.
+/// Names a kind for the message "cannot access …", in Kuma's wording.
 fn of_kind(kind: Kind) -> String {
     format!("the resource of type \"{kind}\"")
 }
@@ -398,7 +400,7 @@ impl Api {
     }
 }
 
-/// One resource, in the format that was asked for.
+/// Responds with one resource, in the format that the request asks for.
 pub(crate) fn shown(call: &Call, resource: &Resource) -> Result<Response, Error> {
     let mut response = match query::format(&call.query)? {
         query::Format::Universal => json(StatusCode::OK, &Envelope(resource)),

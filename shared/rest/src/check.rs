@@ -1,4 +1,4 @@
-//! The checks that every write of a resource has to pass, whichever way it arrives. Pure. They run in the order of Kuma's
+//! The checks that every write of a resource has to pass, whichever way it arrives. They do no I/O, and run in the order of Kuma's
 //! `pkg/api-server/resource_crud_endpoints.go`; the rules themselves are in [`crate::rules`].
 
 use ursa_model::{Kind, Labels, Resource, ResourceKey, Violations, ZoneName, kind::zone_insight::ZoneInsight};
@@ -12,7 +12,7 @@ pub(crate) const CREATE: &str = "Failed to create a resource";
 pub(crate) const UPDATE: &str = "Failed to update a resource";
 const UPDATE_LABELS: &str = "Could not update a resource";
 
-/// All violations are reported at once, under the title of the first check that failed.
+/// A rejected write. It has all violations, and the title of the first check that failed.
 pub(crate) struct Refused {
     pub(crate) title: &'static str,
     pub(crate) found: Violations,
@@ -72,7 +72,7 @@ pub(crate) fn document(
     }
 }
 
-/// A Mesh with proxies and a Zone that is connected cannot be deleted.
+/// Checks that a resource may be deleted. A Mesh must have no proxies, and a Zone must not be connected.
 pub(crate) fn unused(catalog: &Catalog, unknown_zones: &[ZoneName], subject: &ResourceKey) -> Violations {
     let mut found = Violations::default();
     match subject.kind() {

@@ -24,7 +24,7 @@ pub(crate) struct Overview<'a> {
 }
 
 impl<'a> Overview<'a> {
-    /// Finds the insight of a Dataplane or Zone, and judges its health. `here` is the zone of this control plane.
+    /// Finds the insight of a Dataplane or Zone, and determines its health. `here` is the zone of this control plane.
     pub(crate) fn of(resource: &'a Resource, catalog: &'a Catalog, here: Option<&str>) -> Self {
         let key = insight_of(resource.kind()).and_then(|(kind, ..)| ResourceKey::new(kind, resource.mesh(), resource.name()).ok());
         let health = match resource.kind() {
@@ -36,7 +36,7 @@ impl<'a> Overview<'a> {
     }
 }
 
-/// Something that is computed when it is read, in the form of a flat resource of global scope.
+/// Serializes a value that is computed on read, such as a MeshInsight, as a flat resource of global scope.
 pub(crate) struct Computed<'a, T> {
     pub(crate) kind: &'static str,
     pub(crate) name: &'a str,
@@ -45,7 +45,7 @@ pub(crate) struct Computed<'a, T> {
     pub(crate) spec: T,
 }
 
-/// The insight kind of a kind, and the names of both in an overview.
+/// Returns a kind's insight kind, the type name of its overview, and the overview's field names for the resource and the insight.
 pub(crate) fn insight_of(kind: Kind) -> Option<(Kind, &'static str, &'static str, &'static str)> {
     match kind {
         Kind::Zone => Some((Kind::ZoneInsight, "ZoneOverview", "zone", "zoneInsight")),
@@ -151,7 +151,7 @@ struct Sni {
     sni: String,
 }
 
-/// One SNI per port of a destination, by port. A port whose SNI would be invalid has none.
+/// Returns the SNI of each port of a destination, sorted by port. Ports without a valid SNI are left out.
 fn snis(resource: &Resource) -> Vec<Sni> {
     if !resource.kind().descriptor().destination {
         return Vec::new();
@@ -190,7 +190,7 @@ fn whole(status: &Value) -> Cow<'_, Value> {
     Cow::Owned(status)
 }
 
-/// The status of a resource that has none yet: Go writes nested structs even if they are empty.
+/// Returns the status to show for a resource that has none yet. It has empty nested objects, because Kuma writes those too.
 fn empty_status(kind: Kind) -> Value {
     match kind {
         Kind::MeshService => json!({"tls": {}, "dataplaneProxies": {}}),

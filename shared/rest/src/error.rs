@@ -1,7 +1,7 @@
 //! Errors as HTTP answers, with one constructor for each kind of error that Kuma has. Handlers pass the title.
 //!
-//! The body is always Kuma's error JSON, and reveals nothing about the program's internals. Source: Kuma, `pkg/core/rest/errors`. Unlike there,
-//! errors of the router (404, 405, 406, 413, 415) have the JSON body too.
+//! The body is always Kuma's error JSON, and reveals nothing about the program's internals. Source: Kuma, `pkg/core/rest/errors`. Unlike in Kuma, errors of
+//! the router (404, 405, 406, 413, 415) have the JSON body too.
 
 use std::{borrow::Cow, fmt};
 
@@ -14,11 +14,11 @@ use ursa_state::question::NoAnswer;
 use crate::auth::User;
 use ursa_backend::Unavailable;
 
-/// Longest text that is quoted from a request.
+/// Maximum length of request text that an error quotes, in bytes.
 const MAX_TEXT: usize = 512;
 /// Maximum number of violations in one answer. If there are more, the client sees them after it has corrected these.
 pub(crate) const MAX_VIOLATIONS: usize = 100;
-/// Seconds after which a leader is likely to be elected.
+/// The `Retry-After` value, in seconds. A new leader is usually elected within this time.
 const RETRY_AFTER: u32 = 1;
 
 type Text = Cow<'static, str>;
@@ -109,12 +109,12 @@ impl Error {
         Self::unparsable(kind, violations.to_string()).with(violations)
     }
 
-    /// Fields are wrong.
+    /// 400: the resource has invalid fields.
     pub fn invalid(title: &'static str, violations: Violations) -> Self {
         Self::new(StatusCode::BAD_REQUEST, title, "Resource is not valid").with(violations)
     }
 
-    /// One field is wrong.
+    /// 400: one field or parameter is invalid.
     pub fn invalid_field(title: &'static str, field: impl Into<String>, reason: impl Into<String>) -> Self {
         Self::invalid(
             title,
@@ -134,7 +134,7 @@ impl Error {
         Self::new(StatusCode::BAD_REQUEST, title, "Mesh is not found").with(Violations(vec![violation]))
     }
 
-    /// A value the store refuses, such as an offset.
+    /// 400: a list parameter, such as the offset, is invalid.
     pub fn store_invalid(title: &'static str, reason: impl fmt::Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, title, format!("invalid: {reason}"))
     }
@@ -163,7 +163,7 @@ impl Error {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed", detail)
     }
 
-    /// The resource is not as `If-Match` or `If-None-Match` says.
+    /// 412: a precondition of the request, such as `If-Match` or `If-None-Match`, is not met.
     pub(crate) fn precondition_failed(detail: String) -> Self {
         Self::new(StatusCode::PRECONDITION_FAILED, "Precondition failed", detail)
     }
@@ -192,7 +192,7 @@ impl Error {
         Self::new(StatusCode::CONFLICT, "Conflict", detail.to_string())
     }
 
-    /// The caller may not do that.
+    /// 403: the user lacks permission. `what` completes the message "cannot access …".
     pub fn denied(user: &User, what: impl fmt::Display) -> Self {
         Self::new(
             StatusCode::FORBIDDEN,
@@ -269,7 +269,7 @@ impl Error {
         error
     }
 
-    /// The revision is below the floor of the history.
+    /// 410: the requested revision has been compacted.
     pub(crate) fn compacted(field: &str, detail: String) -> Self {
         let violation = Violation {
             field: field.into(),
@@ -278,7 +278,7 @@ impl Error {
         Self::new(StatusCode::GONE, "Revision is no longer kept", detail).with(Violations(vec![violation]))
     }
 
-    /// The change is larger than an entry of the log may be.
+    /// 413: the change exceeds the maximum size of a Raft log entry.
     pub(crate) fn change_too_large(bytes: usize, limit: usize) -> Self {
         Self::new(
             StatusCode::PAYLOAD_TOO_LARGE,
@@ -294,7 +294,7 @@ impl Error {
         error
     }
 
-    /// A write that may or may not have happened.
+    /// 504: it is unknown whether the write was committed.
     pub fn outcome_unknown(request_id: impl fmt::Display) -> Self {
         let mut error = Self::new(
             StatusCode::GATEWAY_TIMEOUT,
@@ -316,7 +316,7 @@ impl Error {
         )
     }
 
-    /// The body did not arrive.
+    /// 408: the request body did not arrive in time.
     pub fn body_timeout() -> Self {
         Self::new(
             StatusCode::REQUEST_TIMEOUT,
@@ -325,7 +325,7 @@ impl Error {
         )
     }
 
-    /// No such path.
+    /// 404: no route matches the path.
     pub fn no_route() -> Self {
         Self::new(StatusCode::NOT_FOUND, "Not Found", "there is nothing at this path")
     }
@@ -349,7 +349,7 @@ impl Error {
         )
     }
 
-    /// Only JSON is answered.
+    /// 406: the Accept header excludes JSON.
     pub fn not_acceptable() -> Self {
         Self::new(
             StatusCode::NOT_ACCEPTABLE,
@@ -358,7 +358,7 @@ impl Error {
         )
     }
 
-    /// Only JSON and YAML are read.
+    /// 415: the request body is neither JSON nor YAML.
     pub fn unsupported_media_type() -> Self {
         Self::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,

@@ -24,19 +24,19 @@ use crate::{Api, envelope::Envelope, position::Position};
 const MAX_BATCHES: usize = 4096;
 const MAX_BYTES: u64 = 32 << 20;
 
-/// How messages are written.
+/// The wire format of a watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     /// Server-sent events.
     Events,
-    /// One JSON text a line.
+    /// One JSON document per line.
     Lines,
 }
 
 impl Form {
     /// Formats a message. `id` is the position from which a client can resume after it.
     pub(crate) fn message(self, id: Option<&str>, body: &impl Serialize) -> Bytes {
-        // A JSON text has no line breaks.
+        // Compact JSON has no line breaks, so it fits on one `data:` line.
         let mut text = serde_json::to_string(body).unwrap_or_default();
         if self == Self::Events {
             let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
@@ -156,7 +156,7 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// The part of a revision that concerns a kind.
+    /// Builds a batch from a revision's changes to one kind. Returns `None` if there are none.
     fn of_revision(kind: Kind, history: HistoryId, revision: &RevisionChanges) -> Option<Arc<Self>> {
         let of_kind = || revision.changes.iter().filter(|change| change.key.kind() == kind);
         let count = of_kind().count();
@@ -230,7 +230,7 @@ impl Log {
         let history = view.history_id();
         let changes = view.changes_since(older.revision()).ok().filter(|_| history == older.history_id());
         let Some(changes) = changes else {
-            // Another history, or a node that was far behind: the changes in between are unknown.
+            // The changes since the previous view are unknown, because the history has changed or this node was far behind. Drop the buffer.
             self.floor = view.revision();
             self.batches.clear();
             self.bytes = 0;
@@ -262,8 +262,8 @@ impl Feed {
         self.tier
     }
 
-    /// The start position and the view to list for a new client that has read `read`. The observed tier has no history, so it uses the feed's own
-    /// view.
+    /// Returns the start position for a new client, and the view from which to list. For the durable tier that is `read`. The observed tier has no history, so
+    /// the feed's own view is used.
     pub(crate) fn begin(&self, read: &Catalog) -> (u64, Catalog) {
         match self.tier {
             Tier::Durable => (read.durable.revision(), read.clone()),
@@ -274,7 +274,7 @@ impl Feed {
         }
     }
 
-    /// Wakes up when there is something new.
+    /// Returns a receiver that is notified when the feed has new changes.
     pub(crate) fn subscribe(&self) -> watch::Receiver<u64> {
         self.newest.clone()
     }

@@ -92,9 +92,9 @@ pub(crate) type WhyEnded = Cow<'static, str>;
 
 /// Produces the messages of one client's stream.
 pub(crate) trait Source: Send + 'static {
-    /// Names the task.
+    /// The name of the stream's task.
     const NAME: &'static str;
-    /// Interval of keep-alives: proxies in between close a silent connection after a minute.
+    /// The interval of keep-alive messages. HTTP proxies often close a connection that is idle for a minute.
     const ALIVE: Duration = Duration::from_secs(15);
 
     /// The next message; `None` if there is nothing new. A returned message reaches the client, unless the connection breaks.
@@ -110,7 +110,7 @@ pub(crate) trait Source: Send + 'static {
     fn end(&self, reason: &str) -> Bytes;
 }
 
-/// The parts of a stream other than its source.
+/// Everything that a stream needs in addition to its [`Source`].
 pub(crate) struct Follower {
     pub(crate) permission: Permission,
     /// The concurrency permit, held until the stream ends.
@@ -195,14 +195,14 @@ async fn send<S: Source>(source: &mut S, permission: &Permission, messages: &mps
     }
 }
 
-/// Whether the headers ask for this media type by its name.
+/// Whether the Accept header names this media type explicitly. Wildcards do not count.
 pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
     let ranges = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut ranges = ranges.flat_map(|value| value.split(','));
     ranges.any(|range| range.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(media_type))
 }
 
-/// Whether the request is to watch a list, in a form that it accepts.
+/// Whether the request asks to watch a list, and accepts one of the streaming formats.
 pub(crate) fn is_watch(uri: &Uri, headers: &HeaderMap) -> bool {
     let asked = || Query::parse(uri).is_ok_and(|query| query.watch().unwrap_or(true));
     (accepts(headers, EVENT_STREAM) || accepts(headers, LINES)) && asked()

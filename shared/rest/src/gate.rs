@@ -39,7 +39,7 @@ pub(crate) async fn gate(State(shared): State<Arc<Shared>>, request: Request, ne
         && refused.is_none()
         && let Some(why) = shared.api.backend.refusing()
     {
-        // Refuse the write at once: a node with a full disk may be behind, and would wait in vain for the newest view.
+        // Refuse the write at once. A node with a full disk may be behind, so waiting for the newest view would only time out.
         let catalog = shared.api.backend.catalog(Freshness::Stale).await;
         return match catalog {
             Ok(catalog) => with_revision(refuse_write(&shared, &request, &catalog, why).into_response(), &catalog),
@@ -69,7 +69,7 @@ fn changes_one(request: &Request) -> bool {
     matches!(*request.method(), Method::PUT | Method::DELETE)
 }
 
-/// Refuses a write at a node whose disk accepts none. The caller is authenticated on the view that this node has.
+/// Refuses a write because this node's disk refuses writes. It first authenticates the caller against this node's own view.
 fn refuse_write(shared: &Shared, request: &Request, catalog: &Catalog, why: String) -> Error {
     match admit(shared, request, catalog) {
         Ok(context) => {
@@ -155,7 +155,7 @@ fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Con
         .map(|p| p.addr)
         .or_else(|| request.extensions().get::<ConnectInfo<SocketAddr>>().map(|c| c.0));
     let https = tls.is_some_and(|p| p.tls.is_some());
-    // kumactl requests the index to find out which program answers, before it knows whether its token is valid.
+    // Ignore the token for `/`. kumactl requests this path to identify the server, before it knows whether its token is valid.
     let (user, jti) = if path == "/" {
         (User::anonymous(), None)
     } else {
@@ -175,12 +175,12 @@ fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Con
     })
 }
 
-/// Paths that describe this node. They are needed when there is no leader, so they never wait for one.
+/// The paths that describe this node. They never wait for a leader, because operators need them when there is none.
 const OF_THIS_NODE: [&str; 4] = ["/", "/cluster", "/encryption", EVENTS];
 const EVENTS: &str = "/events";
 
-/// How new the view for a request must be. Reads may ask for an older one; writes are always decided on the newest view, or on one that
-/// their commit proves to be the newest.
+/// Returns how up to date the view for a request must be. A read may ask for a stale view. A write always uses the newest view, or a provisional one that its
+/// commit confirms.
 fn freshness(request: &Request) -> Result<Freshness, Error> {
     if OF_THIS_NODE.contains(&request.uri().path()) {
         return Ok(Freshness::Stale);

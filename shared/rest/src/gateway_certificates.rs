@@ -43,7 +43,7 @@ pub(crate) fn warnings(gateway: &Resource, catalog: &Catalog) -> Vec<String> {
     let mut found = Vec::new();
     for (i, listener) in listeners.iter().enumerate() {
         let secret = |name| catalog.get(&ResourceKey::new(Kind::Secret, gateway.mesh(), name).ok()?);
-        // A zone may have a Secret that this control plane lacks.
+        // Skip the listener if a Secret is missing here, because it may exist in the zone.
         let Some(secrets) = listener.secrets().map(secret).collect::<Option<Vec<_>>>() else {
             continue;
         };

@@ -78,7 +78,7 @@ struct Total {
     total: u32,
 }
 
-/// The statistics of one mesh.
+/// The statistics of one mesh, in the form of Kuma's MeshInsight.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct MeshInsight {
@@ -103,7 +103,7 @@ fn or_unknown(version: Option<&str>) -> String {
     version.filter(|v| !v.is_empty()).unwrap_or("unknown").to_owned()
 }
 
-/// Statistics of one mesh.
+/// Computes the statistics of one mesh.
 pub(crate) fn of_mesh(catalog: &Catalog, mesh: &str) -> MeshInsight {
     let mut found = MeshInsight::default();
     for kind in ALL
@@ -207,7 +207,7 @@ struct Dataplanes {
     gateway_delegated: FullStatus,
 }
 
-/// All meshes and zones.
+/// The statistics of all meshes and zones.
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct GlobalInsight {
@@ -220,7 +220,7 @@ pub(crate) struct GlobalInsight {
     resources: BTreeMap<&'static str, Total>,
 }
 
-/// Statistics of everything.
+/// Computes the statistics of all meshes and zones.
 pub(crate) fn of_all(catalog: &Catalog, site: &Site) -> GlobalInsight {
     let mut found = GlobalInsight {
         created_at: Timestamp::now().rfc3339(),

@@ -1,5 +1,5 @@
-//! Converts resources into Kubernetes objects (`format=k8s`), for `kumactl export --format kubernetes`, and says how to rewrite such an object when
-//! one is sent to this API. Pure. Status, versions and times are not written: the other cluster makes its own. Source: Kuma, `formatResource` in
+//! Converts resources into Kubernetes objects (`format=k8s`), for `kumactl export --format kubernetes`. The objects have no status, version or times, because
+//! the receiving cluster sets those. Also builds the error for a Kubernetes object that is sent to this API. Source: Kuma, `formatResource` in
 //! `pkg/api-server/resource_crud_endpoints.go`, and its CRDs.
 
 use serde_json::{Map, Value, json};
@@ -19,7 +19,7 @@ pub(crate) fn object(resource: &Resource, namespace: &str) -> Value {
     }
     let mut metadata = Map::new();
     metadata.insert("name".into(), resource.name().into());
-    // Meshes and zones belong to the whole cluster.
+    // These kinds are cluster-scoped, so they have no namespace.
     if !matches!(resource.kind(), Kind::Mesh | Kind::Zone | Kind::ZoneInsight) {
         metadata.insert("namespace".into(), namespace.into());
     }
@@ -46,8 +46,8 @@ pub(crate) fn object(resource: &Resource, namespace: &str) -> Value {
     object.into()
 }
 
-/// Explains how to write a Kubernetes object for this API; `None` if the document is not one. It is not converted, because the meaning of a policy
-/// there depends on its namespace.
+/// Returns an error that explains how to rewrite a Kubernetes object for this API, or `None` if the document is not such an object. The object is not
+/// converted automatically, because a policy's meaning in Kubernetes depends on its namespace.
 pub(crate) fn refusal(kind: Kind, document: &Map<String, Value>) -> Option<Violations> {
     let field = ["apiVersion", "metadata"].into_iter().find(|field| document.contains_key(*field))?;
     let metadata = document.get("metadata");

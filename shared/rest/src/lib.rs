@@ -73,7 +73,7 @@ pub use warnings::of_stored as warnings_of;
 #[derive(Clone, Debug)]
 pub struct Info {
     pub hostname: String,
-    /// kumactl prints a warning unless this is its own version or contains `preview`.
+    /// The version to report. kumactl prints a warning unless it equals kumactl's own version or contains `preview`.
     pub version: String,
     /// Names this process among the replicas of its control plane.
     pub instance_id: String,
@@ -89,9 +89,9 @@ impl Info {
 /// Bounds of one request. The number of connections, headers and streams is bounded by `ursa_runtime::serve::Limits`.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Bytes of a request's body. Default 2 MiB: a resource is some KiB, a secret at most 1 MiB of base64.
+    /// Maximum size of a request body, in bytes. Default 2 MiB. A resource has a few KiB, and a secret at most 1 MiB of base64.
     pub max_body: usize,
-    /// Time to receive a request's body. Default 10 s, as Kuma's.
+    /// Timeout for receiving a request body. Default 10 s, as in Kuma.
     pub body_timeout: Duration,
 }
 
@@ -111,12 +111,12 @@ pub struct Api {
     pub info: Info,
     /// The effective configuration for `GET /config`, its secrets masked already.
     pub config: Value,
-    /// The global records here when a write was received and committed. A zone records nothing, since its revisions are not those of the
-    /// global.
+    /// Records when each write was received and committed, for latency measurements. Only the global control plane records, because a zone's revisions have
+    /// other numbers.
     pub stages: Stages,
     pub access: Access,
     pub limits: Limits,
-    /// No kind may be written over REST (`apiServer.readOnly` of Kuma).
+    /// Whether all writes over REST are refused, like Kuma's `apiServer.readOnly`.
     pub read_only: bool,
     /// Connection details for enrolled machines. `None` disables enrolment.
     pub entrance: Option<Entrance>,
@@ -131,7 +131,7 @@ pub struct Api {
 /// How a machine that has enrolled reaches this control plane.
 #[derive(Clone, Debug)]
 pub struct Entrance {
-    /// The CA of its servers' certificates.
+    /// The CA of this control plane's server certificates, PEM.
     pub ca_pem: Arc<str>,
     /// The port for zones (at a global control plane) or for proxies (at a zone).
     pub port: u16,

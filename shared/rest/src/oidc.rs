@@ -44,7 +44,8 @@ pub struct Settings {
     pub issuer_url: String,
     /// The client for which tokens have to be issued.
     pub client_id: String,
-    /// The claim with the user's name. Default `sub`. An `email` that the provider does not call verified gets `unverified:` before it.
+    /// The claim with the user's name. Default `sub`. If the claim is `email` and the token does not say that it is verified, the name gets the prefix
+    /// `unverified:`.
     pub username_claim: String,
     /// The claim with the user's groups. Use dots for a nested claim, such as `realm_access.roles`. Default `groups`.
     pub groups_claim: String,
@@ -101,6 +102,8 @@ struct Next {
 }
 
 impl Provider {
+    /// Creates a provider. Its keys are fetched on first use.
+    ///
     /// # Errors
     /// `ca_file` cannot be read, or has no certificate.
     pub fn new(settings: Settings) -> Result<Self, tls::Error> {
@@ -251,7 +254,7 @@ fn user(settings: &Settings, claims: &Map<String, Value>) -> Result<User, token:
     let name = claim(claims, &settings.username_claim).and_then(Value::as_str);
     let name = name.filter(|name| !name.is_empty() && !is_own(name));
     let name = match (settings.username_claim.as_str(), claims.get("email_verified")) {
-        // Some providers write it as a text.
+        // Some providers send `email_verified` as a string.
         ("email", Some(verified)) => name.filter(|_| *verified == true || *verified == "true").map(str::to_owned),
         ("email", None) => name.map(|name| format!("{UNVERIFIED}{name}")),
         _ => name.map(str::to_owned),

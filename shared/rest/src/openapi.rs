@@ -1,6 +1,6 @@
-//! The description of this API in OpenAPI 3.1, made from the table of kinds, their schemas, and the table of all other operations ([`operations`]).
+//! Generates the OpenAPI 3.1 document for `GET /openapi.json`, from the table of kinds, their schemas, and the table of all other operations ([`operations`]).
 //!
-//! In: which control plane this is. Out: the document that `GET /openapi.json` answers with. A test compares it with the routes that there are.
+//! The document differs between a global and a zone control plane. A test compares it with the actual routes.
 
 use serde_json::{Map, Value, json};
 use ursa_model::{
@@ -15,7 +15,7 @@ mod operations;
 
 use operations::{Content, OPERATIONS, Operation, PARAMETERS};
 
-/// Parameters of a list, and of a single resource.
+/// The query parameters of a list. `OF_ONE` has those of a single resource.
 const OF_LISTS: [&str; 10] = [
     "size", "offset", "after", "name", "filter", "zone", "watch", "revision", "history", "stale",
 ];
@@ -101,7 +101,7 @@ fn parameter(name: &str) -> Value {
     json!({"name": name, "in": "query", "description": about, "schema": {"type": kind}})
 }
 
-/// Lists, reads and writes of one kind.
+/// Builds the operations that list, read and write one kind.
 fn of_kind(kind: Kind, is_read_only: bool) -> Vec<(String, &'static str, Value)> {
     let about = kind.descriptor();
     let (one, several) = (about.singular_display, about.plural_display);
@@ -163,7 +163,7 @@ fn of_kind(kind: Kind, is_read_only: bool) -> Vec<(String, &'static str, Value)>
     out
 }
 
-/// A resource as it is written and shown.
+/// Builds the schema of a whole resource of this kind.
 fn schema(kind: Kind) -> Value {
     let about = kind.descriptor();
     let text = |about: &str| json!({"type": "string", "description": about});
@@ -192,7 +192,7 @@ fn schema(kind: Kind) -> Value {
     json!({"type": "object", "required": ["type", "name"], "properties": properties})
 }
 
-/// Kuma's form of errors.
+/// Builds the schema of Kuma's error response.
 fn error() -> Value {
     let field = json!({"type": "object", "properties": {"field": {"type": "string"}, "reason": {"type": "string"}}});
     json!({"type": "object", "required": ["status", "title"], "properties": {

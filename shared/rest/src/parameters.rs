@@ -1,8 +1,8 @@
-//! Rejects query parameters that are probably misspelt. Ignoring them would mislead: a write with a misspelt `wait` would not wait, and a misspelt
-//! `subject` would return all events.
+//! Rejects query parameters that are probably misspelt. Ignoring them would mislead: a write with a misspelt `wait` would not wait, and a misspelt `subject`
+//! would return all events.
 //!
-//! Kuma ignores parameters that it does not know, and its clients may send some that are not known here. So on Kuma's routes a parameter is
-//! refused only if its name resembles a known one; on the routes that only Ursa has, every unknown one is.
+//! Kuma ignores parameters that it does not know, and its clients may send some that are not known here. So on Kuma's routes a parameter is refused only if
+//! its name resembles a known one; on the routes that only Ursa has, every unknown parameter is refused.
 
 use ursa_model::read::nearest;
 
@@ -90,7 +90,7 @@ pub(crate) fn check(route: &str, query: &Query) -> Result<(), Error> {
     let own = of_own_route(route);
     let known = own.unwrap_or(&OTHER_ROUTES);
     for name in query.names() {
-        // `filter[labels.team]` is a `filter`.
+        // Treat `filter[labels.team]` as the parameter `filter`.
         let name = name.split_once('[').map_or(name, |(name, _)| name);
         if known.contains(&name) {
             continue;

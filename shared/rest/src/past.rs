@@ -1,6 +1,6 @@
-//! Reads earlier revisions for the API: which revision a request means, and reading it without blocking other requests.
+//! Reads earlier revisions for the API, on blocking threads so that other requests are not delayed.
 //!
-//! A caller who may not read a kind now may not read its past either, and nothing internal is ever shown.
+//! Reading a kind's history needs the same permission as reading the kind. Internal kinds are never shown.
 
 use serde::Deserialize;
 use ursa_model::{
@@ -12,7 +12,7 @@ use ursa_state::{PastError, Revision, View};
 
 use crate::{call::Call, error::Error};
 
-/// Maximum number of concurrent requests that read history, for users and for administrators: each may keep a CPU busy for seconds.
+/// Maximum number of concurrent requests that read history. Each may use a CPU for seconds. Administrators have a separate limit of the same size.
 pub(crate) const MAX_HISTORY_READERS: usize = 2;
 const TITLE: &str = "Could not read the history";
 
@@ -89,7 +89,7 @@ pub(crate) fn failed(field: &str, error: PastError) -> Error {
     }
 }
 
-/// The parameter, if it is there.
+/// Parses the query parameter `field` as a revision or a time. Returns `None` if it is absent.
 pub(crate) fn parameter(call: &Call, field: &str) -> Result<Option<Point>, Error> {
     match call.query.first(field) {
         "" => Ok(None),
@@ -168,7 +168,7 @@ impl Selection {
     /// Builds the selection of a request; empty texts match everything. A mesh selects its content and the Mesh itself.
     ///
     /// # Errors
-    /// There is no such kind, it has no past, or the caller may not read it.
+    /// The kind is unknown or has no history, or the caller may not read it.
     pub(crate) fn of(call: &Call, kind: &str, mesh: &str, name: &str) -> Result<Self, Error> {
         let kind = match kind {
             "" => None,

@@ -1,7 +1,7 @@
 //! Plans: the effect that a change would have on the proxies of each zone. A write can pass the plan's hash to require exactly this effect.
 //!
-//! The hash covers the resources before and after the change, and each zone's differences. It is checked just before the write. The store guards
-//! the resources themselves; a zone may still change in between.
+//! The hash covers the resources before and after the change, and each zone's differences. It is checked just before the write. The store's preconditions
+//! catch later changes to the resources, but not later changes in a zone.
 
 use serde::Serialize;
 use serde_json::json;
@@ -29,7 +29,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Asks the zones. The caller needs the right to see the configuration of proxies.
+    /// Computes the plan by asking the zones. The caller needs permission to view the configuration of proxies.
     pub(crate) async fn of(call: &Call, changes: &[Change]) -> Result<Self, Error> {
         for change in changes {
             let view = Action::Resource {
@@ -47,7 +47,7 @@ impl Plan {
             spec: change.after.as_ref().map(|after| after.spec.to_value()),
         };
         let planned: Vec<Planned> = changes.iter().map(planned).collect();
-        // Leave out the content of secrets: a new mesh gets new keys each time, and a hash would let people test their guesses of a secret.
+        // Do not hash the content of secrets. A new mesh gets different keys in each run, and the hash would let users verify a guessed secret.
         let content = |change: &Planned| {
             json!([
                 change.key,

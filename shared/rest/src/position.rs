@@ -21,7 +21,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// The text names no position.
+/// The error for a text that is not a valid position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NoPosition;
 

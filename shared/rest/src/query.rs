@@ -35,12 +35,12 @@ impl Query {
         Ok(Self(all))
     }
 
-    /// The first value of a parameter; empty when it is absent, as in Go.
+    /// Returns the first value of a parameter, or an empty string if it is absent, as Go does.
     pub(crate) fn first(&self, name: &str) -> &str {
         self.0.iter().find(|(k, _)| k == name).map_or("", |(_, v)| v)
     }
 
-    /// A parameter that is `true` or `false`. Without it, `false`.
+    /// Reads a boolean parameter. An absent parameter is `false`.
     pub(crate) fn flag(&self, name: &str) -> Result<bool, Error> {
         match self.first(name) {
             "" | "false" => Ok(false),
@@ -99,7 +99,7 @@ impl Query {
         }
     }
 
-    /// The query with other values of some parameters, keys in alphabetical order as Go's `url.Values` writes them.
+    /// Returns the query string with new values for some parameters. Keys are sorted, as Go's `url.Values` sorts them.
     pub(crate) fn with(&self, others: &[(&str, &str)]) -> String {
         let mut all: Vec<(&str, &str)> = self
             .0
@@ -140,7 +140,7 @@ enum Gateway {
 }
 
 impl Filter {
-    /// `route` is the route's pattern, which the field names of violations begin with.
+    /// Parses a list's filter from the query. `route` is the route's pattern, which becomes the prefix of the field names in violations.
     pub(crate) fn parse(kind: Kind, query: &Query, route: &str) -> Result<Self, Error> {
         let mut found = Violations::default();
         let mut filter = Self {

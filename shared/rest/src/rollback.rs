@@ -1,8 +1,7 @@
 //! Plans a rollback: the changes that bring resources back to their state at an earlier revision, as one new changeset.
 //!
-//! Input: a catalog and the differences since that revision. Output: ops with preconditions, what is skipped and why, what is refused and why. Pure.
-//! Nothing is written that a PUT or DELETE would refuse today. Resources of other control planes, and keys and revocations of tokens, are skipped
-//! unless they are named.
+//! The plan lists the operations with their preconditions, and the resources that are skipped or refused, with reasons. A rollback writes nothing that a PUT
+//! or DELETE would refuse today. It always skips the resources of other control planes. It skips token keys and revocations unless the request names them.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +23,7 @@ pub(crate) struct Skipped {
 /// The plan of a rollback.
 #[derive(Default)]
 pub(crate) struct Plan {
-    /// Puts in the order of their keys, so that an owner comes before what it owns; then deletes in reverse order.
+    /// The operations. Puts come first, in key order, so that an owner is written before what it owns. Deletes follow in reverse key order.
     pub(crate) ops: Vec<Op>,
     /// The effect of the ops by key, from the present to the earlier state.
     pub(crate) changes: Vec<Change>,
@@ -33,8 +32,8 @@ pub(crate) struct Plan {
     pub(crate) found: Violations,
 }
 
-/// The plan for `differences`, which lead from the earlier state (`before`) to the present (`after`). `named`: the request names a single resource.
-/// Checks keys of tokens, which blocks: not for async threads.
+/// Plans a rollback. In `differences`, `before` is the earlier state and `after` the present one. `named` says that the request names a single resource. Do
+/// not call it on an async thread, because checking token keys blocks.
 pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], differences: Vec<Change>, named: bool) -> Plan {
     let mut plan = Plan::default();
     // A mesh that is restored needs its signing keys, which were deleted together with it.
@@ -43,7 +42,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
         .filter(|d| d.key.kind() == Kind::Mesh && d.after.is_none())
         .map(|d| d.key.name().to_owned())
         .collect();
-    // Meshes come before their resources.
+    // The meshes that the rollback deletes. A Mesh comes before its resources in `differences`, so this set is filled in time.
     let mut leaving = BTreeSet::new();
     let mut deletes = Vec::new();
     for Change {
@@ -147,7 +146,8 @@ fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Optio
     None
 }
 
-/// Keys and revocations of tokens. Rolling them back along with other resources could lock everybody out, or accept a revoked token again.
+/// Whether the resource holds a token key, a revocation list or the administrator's token. Rolling these back with other resources could lock everybody out,
+/// or make a revoked token valid again.
 fn is_credential(key: &ResourceKey) -> bool {
     rules::token_family(key.kind(), key.mesh(), key.name()).is_some() || (key.kind() == Kind::GlobalSecret && key.name() == ADMIN_TOKEN)
 }

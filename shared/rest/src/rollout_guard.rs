@@ -1,7 +1,7 @@
 //! Checks who may control a rollout, and protects the resources of a running rollout from conflicting writes.
 //!
-//! While a rollout runs, the store has the old resources and zones have the new ones. So a write that changes nothing in the store still contradicts
-//! the rollout. Every write path must keep an op for each resource of a rollout that the request names, even if that op changes nothing.
+//! While a rollout runs, the store has the old resources and zones have the new ones. So a write that changes nothing in the store still contradicts the
+//! rollout. If a request names a resource of a rollout, the write must include an op for it, even one that changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,7 @@ pub(crate) fn is_in_rollout(catalog: &Catalog, key: &ResourceKey) -> bool {
     Active::all(&catalog.durable).any(|rollout| rollout.changes(key))
 }
 
-/// An op that leaves a resource as it is stored, or leaves it absent.
+/// Builds an op that changes nothing: it writes the stored resource again, or deletes a resource that is absent.
 pub(crate) fn keep(catalog: &Catalog, key: ResourceKey) -> Op {
     match catalog.get(&key) {
         Some(stored) => Op::Put(Put {
@@ -85,7 +85,7 @@ impl Aborts {
         self.0.iter().map(warning).collect()
     }
 
-    /// The changes that zones get: `changes` of the store, and the stored version of every other resource of the rollouts.
+    /// Returns the changes as the zones see them. It adds the aborted rollouts' other resources to `changes`, because zones get their stored versions back.
     pub(crate) fn at_zones(&self, catalog: &Catalog, mut changes: Vec<Change>) -> Vec<Change> {
         let mut keys: BTreeSet<ResourceKey> = self.0.iter().flat_map(|(rollout, _)| rollout.keys()).collect();
         for change in &changes {
@@ -102,7 +102,7 @@ impl Aborts {
     /// Appends the ops that abort the rollouts.
     pub(crate) fn append_to(&self, ops: &mut Vec<Op>, catalog: &Catalog) {
         for (rollout, key) in &self.0 {
-            // The deletion of a mesh deletes its rollouts too, and an abort after it would fail.
+            // Skip the abort if the write deletes the rollout's mesh. That deletes the rollout too, so the abort would fail.
             let owner = rollout.resource.owner.as_ref();
             if !ops.iter().any(|op| matches!(op, Op::Delete { key, .. } if Some(key) == owner)) {
                 let step = Step::Abort(format!("{key} was changed with force"));

@@ -29,16 +29,16 @@ use ursa_model::ownership::SCOPE;
 
 /// Title of errors in the request itself.
 pub(crate) const PROCESS: &str = "Could not process a resource";
-/// Mesh of a spec kind whose document names none: the default in Kuma's schemas.
+/// The mesh of a document with a `spec` that names no mesh. It is the default in Kuma's schemas.
 const DEFAULT_MESH: &str = "default";
-/// A resource may be sent to the global as `<zone>.<name>`, which must fit as well.
+/// Maximum length of `<zone>.<name>`, under which a zone's resource may be synced to the global control plane.
 const MAX_GLOBAL_NAME: usize = 253;
-/// Fields that a spec kind may have besides its spec.
+/// The top-level fields of a document whose kind has a `spec`.
 const BESIDE_SPEC: [&str; 5] = ["type", "mesh", "name", "labels", "spec"];
 /// Fields that only answers have. They are accepted, so that a resource that was read can be written back.
 const SHOWN: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
 
-/// A document that was read. Identity and labels are as written; the spec is canonical, and valid if nothing was found.
+/// A parsed document from a request. Kind, mesh, name and labels are as the user wrote them. The spec is canonical, and is valid if `found` is empty.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Document {
     pub(crate) kind: String,
@@ -48,7 +48,7 @@ pub(crate) struct Document {
     pub(crate) spec: Value,
     /// Errors in the spec, and unknown fields beside it. The fields are paths within the document.
     pub(crate) found: Violations,
-    /// Fields without effect.
+    /// Warnings about fields that have no effect.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -186,7 +186,7 @@ fn label_field(key: &str) -> String {
     format!("labels[\"{key}\"]")
 }
 
-/// Checks the identity and labels of a document against the URL and the rules of this control plane (step 4 of a PUT).
+/// Checks the identity and labels of a document against the URL and the rules of this control plane (step 4 of a PUT in Kuma).
 pub(crate) fn check_request(site: &Site, kind: Kind, mesh: &str, name: &str, document: &Document) -> Violations {
     let descriptor = kind.descriptor();
     let mut found = Violations::default();
@@ -287,12 +287,12 @@ fn check_labels(site: &Site, kind: Kind, document: &Document, found: &mut Violat
     labels::validate(labels, found);
 }
 
-/// Kinds with a `spec` key; Kuma calls them plugin-originated.
+/// Whether the kind's documents have a `spec` key. Kuma calls these kinds plugin-originated.
 fn is_spec_kind(kind: Kind) -> bool {
     kind.descriptor().encoding == Encoding::Json
 }
 
-/// Whether this control plane owns a stored resource. Those of others cannot be updated or deleted here.
+/// Checks that this control plane owns a stored resource. Resources of other control planes cannot be updated or deleted here.
 pub(crate) fn check_owned(site: &Site, stored: &Resource) -> Violations {
     let mut found = Violations::default();
     match (site, stored.origin()) {
@@ -313,7 +313,7 @@ pub(crate) fn check_owned(site: &Site, stored: &Resource) -> Violations {
     found
 }
 
-/// The workload of a Dataplane becomes part of its identity, so it must be a DNS label (step 7).
+/// Checks that a Dataplane's workload is a DNS label, because it becomes part of the proxy's identity (step 7 of a PUT in Kuma).
 pub(crate) fn check_workload(kind: Kind, document: &Document) -> Violations {
     let mut found = Violations::default();
     if let Some(workload) = document.labels.get(labels::WORKLOAD)
@@ -347,9 +347,10 @@ pub(crate) fn holds_credentials(kind: Kind, mesh: &str, name: &str) -> bool {
     matches!(kind, Kind::MeshTrust | Kind::MeshIdentity) || token_family(kind, mesh, name).is_some()
 }
 
-/// Checks the keys and certificates in a resource. Otherwise an error would show only in the proxies: with a MeshTrust that has no
-/// self-signed certificate, Envoy accepts no peer, and the proxies of a CA that cannot issue certificates serve nothing. Takes a
-/// millisecond per key.
+/// Checks the keys and certificates in a resource. It takes about a millisecond per key.
+///
+/// Without this check, errors would show only in the proxies. Envoy accepts no peer if a MeshTrust has no self-signed certificate, and a proxy serves nothing
+/// if its CA cannot issue certificates.
 pub(crate) fn check_credentials(kind: Kind, mesh: &str, name: &str, spec: &Value) -> Violations {
     let mut found = check_token_secret(kind, mesh, name, spec);
     match kind {
@@ -382,7 +383,7 @@ pub(crate) fn token_family(kind: Kind, mesh: &str, name: &str) -> Option<Family>
     }
 }
 
-/// The labels to store (step 8).
+/// Computes the labels to store (step 8 of a PUT in Kuma).
 pub(crate) fn compute_labels(site: &Site, kind: Kind, mesh: &str, name: &str, labels: Labels, spec: &Value) -> Labels {
     let listeners = if kind == Kind::Dataplane {
         serde_json::from_value::<Dataplane>(spec.clone()).ok().map(|d| d.zone_listeners())
@@ -408,7 +409,7 @@ pub(crate) fn check_immutable(current: &Labels, new: &Labels) -> Violations {
     found
 }
 
-/// Names that end up in host names must be DNS labels (step 9).
+/// Checks that the name is a DNS label, for kinds whose names become part of host names (step 9 of a PUT in Kuma).
 pub(crate) fn check_label_name(kind: Kind, name: &str) -> Violations {
     let mut found = Violations::default();
     if kind.descriptor().label_name && !name::is_dns1035_label(name) {

@@ -36,7 +36,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The user who sends a request, and the id of the token if it is one of ours.
+    /// The user who sends a request, and the id of the token if this control plane issued it.
     pub(crate) fn authenticate(
         &self,
         catalog: &Catalog,

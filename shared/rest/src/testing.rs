@@ -16,7 +16,7 @@ use ursa_state::{
 
 use ursa_backend::{Backend, BoxFuture, Events, Freshness, ProposeError, Site, Unavailable};
 
-/// [`State`] behind a mutex; every proposal is applied at once. Clones share it.
+/// An in-memory backend: a [`State`] behind a mutex. Every proposal is applied at once. Clones share the state.
 #[derive(Clone)]
 pub struct Memory {
     role: Role,
@@ -74,7 +74,7 @@ struct Inner {
     state: State,
     index: u64,
     read_fault: Option<Unavailable>,
-    /// The error, and whether the proposal is applied nevertheless.
+    /// The error that proposals return, and whether they are applied despite it.
     write_fault: Option<(ProposeError, bool)>,
     unknown_zones: Vec<ZoneName>,
     proposals: usize,
@@ -112,7 +112,7 @@ impl Memory {
         memory
     }
 
-    /// A backend of its own with the same content and no faults.
+    /// Returns an independent copy of the backend, without injected faults.
     pub fn fork(&self) -> Self {
         let inner = self.inner.lock();
         let copy = Inner {
@@ -211,7 +211,7 @@ impl Memory {
     }
 }
 
-/// Answers each question with the question, except those about proxies that are called `offline`.
+/// A test respondent that returns each question as its answer. Questions about a proxy named `offline` fail.
 struct Echo;
 
 impl Respondent for Echo {

@@ -1,7 +1,6 @@
-//! The total that every page of a list reports. It is counted once and then updated from the store's changes, so a late page costs no more than the
-//! first.
+//! The total that every page of a list reports. It is counted once and then updated from the store's changes, so a late page costs no more than the first.
 //!
-//! Property test: whatever is written, the count is that of the resources (`tests/pages.rs`).
+//! A property test in `tests/pages.rs` checks that the count stays correct after any writes.
 
 use std::{collections::HashMap, sync::Arc};
 

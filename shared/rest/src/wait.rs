@@ -1,7 +1,7 @@
 //! Reports which revision each zone has stored, and waits until all connected zones have stored one.
 //!
-//! Only what a zone reported itself counts. A zone that is offline or does not report progress (a stock zone) is listed, but never waited for. Every
-//! node of a global can answer, from the ZoneInsights in the observed tier.
+//! Progress comes only from a zone's own reports. A zone that is offline or does not report progress (such as a Kuma zone) is listed, but never waited for.
+//! Every node of a global can answer, from the ZoneInsights in the observed tier.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,17 +18,17 @@ use ursa_state::{Catalog, GlobalRevision, ObservedView};
 
 use crate::{call::Call, error::Error};
 
-/// On writes at the global: wait at most that long (`5s`) until the zones have stored the change. The query parameter `wait` has the same
-/// effect.
+/// The request header that makes a write at the global control plane wait until the zones have stored the change. Its value is the timeout, such as `5s`. The
+/// query parameter `wait` has the same effect.
 pub const WAIT_HEADER: &str = "ursa-wait";
-/// On answers to writes that asked to wait: `true` if every zone that is connected and reports progress has stored the change.
+/// The response header of a write that waited. It is `true` if every connected zone that reports progress has stored the change.
 pub const APPLIED_HEADER: &str = "ursa-applied";
-/// Longest wait: proxies in between close a silent request after a minute.
+/// Maximum time to wait. HTTP proxies often close a request that is idle for a minute.
 const MAX_WAIT: Duration = Duration::from_secs(55);
-/// Maximum number of requests that may wait at the same time: each checks every zone whenever one reports.
+/// Maximum number of concurrent waiting requests. It is low because each of them checks all zones whenever any zone reports progress.
 pub(crate) const MAX_WAITERS: usize = 64;
 
-/// A wait that was admitted.
+/// A request's wait for the zones, with its timeout and its permit.
 #[derive(Clone)]
 pub(crate) struct Wait {
     time: Duration,
@@ -69,15 +69,15 @@ pub(crate) fn zones(catalog: &Catalog, observed: &ObservedView, wanted: GlobalRe
     all.map(|zone| {
         let insight: ZoneInsight = insight(observed, zone.name()).and_then(|i| i.spec().ok()).unwrap_or_default();
         let enabled = zone.spec::<Zone>().is_ok_and(|z| z.is_enabled());
-        // Revisions of another history say nothing about this one.
+        // Ignore progress from another history, whose revisions are not comparable.
         let progress = insight.ursa_progress.as_ref().filter(|p| p.history == wanted.history.to_string());
         let number = |text: &Option<String>| text.as_deref().and_then(|t| t.parse::<u64>().ok());
         let stored = progress.and_then(|p| number(&p.stored));
         ZoneState {
             name: zone.name().to_owned(),
             online: enabled && insight.is_online(),
-            // The progress is set as soon as a zone has negotiated reports, even before it has stored anything. The instance id would not do,
-            // because Kuma's zones send one too.
+            // A zone supports progress reports if this field is set, which happens before it has stored anything. The instance id does not show that, because
+            // Kuma's zones send one too.
             reports: insight.ursa_progress.is_some(),
             sent: progress.and_then(|p| number(&p.sent)),
             stored,
@@ -97,14 +97,14 @@ impl Wait {
         let applied = async {
             while zones.iter().any(ZoneState::is_pending) && observed.changed().await.is_ok() {
                 let now = observed.borrow_and_update().clone();
-                // The observed tier changes all the time, mostly because of proxies' reports.
+                // Recompute only if a ZoneInsight has changed. Most changes of the observed tier are about proxies.
                 let insights = insights(&call.catalog, &now);
                 if !is_same(&seen, &insights) {
                     (seen, zones) = (insights, look(&now));
                 }
             }
         };
-        // The answer shows what was reached, however the wait ended.
+        // Ignore a timeout or a shutdown, because the response shows each zone's progress anyway.
         let _ = call.ending.0.run_until_cancelled(within(self.time, applied)).await;
         zones
     }
@@ -120,7 +120,7 @@ fn insight<'a>(observed: &'a ObservedView, zone: &str) -> Option<&'a Arc<Resourc
     observed.get(&ResourceKey::new(Kind::ZoneInsight, "", zone).ok()?)
 }
 
-/// Compares by reference only.
+/// Whether both lists hold the same resources, compared by pointer.
 fn is_same(some: &[Option<Arc<Resource>>], others: &[Option<Arc<Resource>>]) -> bool {
     let same = |pair: (&Option<Arc<Resource>>, &Option<Arc<Resource>>)| match pair {
         (Some(one), Some(other)) => Arc::ptr_eq(one, other),

@@ -1,6 +1,7 @@
-//! Warnings in the answer to a PUT, for content that is accepted but probably a mistake or without effect: names of secrets that resemble signing
-//! keys, fields of a Dataplane that Ursa does not use, inbounds and outbounds without a listener, routes that lead nowhere, and what Kuma's
-//! `Deprecations` methods report (of the kinds here, only MeshService has one).
+//! Warnings for a PUT whose content is valid, but is probably a mistake or has no effect.
+//!
+//! Examples are secret names that resemble signing keys, unused Dataplane fields, inbounds and outbounds without a listener, and routes without a reachable
+//! backend. Kuma's `Deprecations` warnings are included too; among Ursa's kinds, only MeshService has any.
 
 use std::borrow::Cow;
 
@@ -44,7 +45,7 @@ pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     found
 }
 
-/// Names the zones that get a stricter form of a policy, because they cannot decide about single requests.
+/// Warns about the zones that get a stricter form of the policy, because they cannot authorize individual requests.
 fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
     let effect = match resource.kind() {
         _ if resource.zone().is_some() => return None,
@@ -64,7 +65,7 @@ fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
     ))
 }
 
-/// Names the zones in which a closed Mesh stays open.
+/// Warns about the zones that ignore that a Mesh is closed.
 fn about_mesh(mesh: &Resource, catalog: &Catalog) -> Option<String> {
     let zones = is_closed(&mesh.labels).then(|| older_zones(catalog))??;
     Some(format!(
@@ -138,7 +139,7 @@ pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) ->
     Cow::Owned(shown)
 }
 
-/// A secret whose name resembles that of a signing key.
+/// Warns if a secret's name resembles that of a signing key, but the secret is not used as one.
 fn about_secret(resource: &Resource) -> Option<String> {
     let (kind, mesh, name) = (resource.kind(), resource.mesh(), resource.name());
     let key = match kind {

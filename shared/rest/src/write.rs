@@ -43,8 +43,8 @@ pub(crate) struct Write {
     pub(crate) wait: Option<Wait>,
 }
 
-/// A version that no resource has. A retried request expects it if the first attempt may have changed the state that it read. The store then returns
-/// the first attempt's result, or rejects the write if there was no first attempt.
+/// A version that no resource has, so a precondition on it always fails. Use it when a request may be a retry whose first attempt changed the state. The store
+/// then returns the first attempt's result, or rejects the write if there was no first attempt.
 pub(crate) const NO_VERSION: u64 = u64::MAX;
 
 /// Nanoseconds since 1970.
@@ -63,8 +63,8 @@ pub(crate) struct WriteId {
 }
 
 impl WriteId {
-    /// The store's id is derived from the client's id and the request itself. Otherwise a client that uses one id for two different requests would be
-    /// told that the second one was done.
+    /// Determines a write's ids. The store's id is a hash of the client's id, the method, the path and the body. Otherwise a second, different request with
+    /// the same id would be mistaken for a retry.
     pub(crate) fn of(call: &Call, body: &[u8]) -> Result<Self, Error> {
         let chosen = call.request_id()?;
         let client = chosen.unwrap_or_else(|| RequestId(Uuid::new_v4().as_u128()));
@@ -93,20 +93,20 @@ pub(crate) struct Decision {
 
 /// A request to change one resource.
 pub(crate) trait Decide: Sync {
-    /// Decides what to do, based on the state in `call`. `repeat`: the same request may have been carried out before.
+    /// Plans the write from the state in `call`. `repeat` says that this may be a retry of a request that was already applied.
     fn decide(&self, call: &Call, repeat: bool) -> impl Future<Output = Result<Decision, Error>> + Send;
 }
 
-/// The decision was based on a state that may have been outdated, and has to be made again.
+/// The error that says that a write was planned on a possibly outdated view, and must be planned again.
 pub(crate) struct Again {
-    /// Whether the first decision may still be committed.
+    /// Whether the first proposal may still be committed.
     doubt: bool,
 }
 
-/// Decides, proposes and answers. If the decision was based on a provisional state and was not committed in its term, it is made again on the newest
-/// state.
+/// Plans a write, proposes it, and builds the response. If it was planned on a provisional view and not committed in that term, it is planned again on the
+/// newest view.
 pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl Decide) -> Result<Response, Error> {
-    // A proposal whose outcome is unknown.
+    // The subject of an earlier proposal whose outcome is unknown, if there was one.
     let mut doubtful: Option<String> = None;
     if call.term.is_some() {
         if let Ok(decision) = asked.decide(call, id.chosen).await {
@@ -165,7 +165,8 @@ pub(crate) async fn commit_with(
     done.unwrap_or_else(|_| Error::outcome_unknown(id).into_response())
 }
 
-/// `doubt` means that an earlier proposal of this write may still be committed. A failure of this proposal then says nothing about the earlier one.
+/// Proposes a write once. `doubt` says that an earlier proposal of this write may still be committed. If this proposal then fails, the outcome of the write is
+/// unknown.
 async fn try_commit(
     call: &Call,
     write: Write,
@@ -182,7 +183,7 @@ async fn try_commit(
     } = write;
     let (forced, aborts) = match ownership::check(call, &ops).and_then(|forced| Ok((forced, Aborts::of(call, &ops)?))) {
         Ok(checked) => checked,
-        // The rollout may have ended in a view that is newer than the provisional one.
+        // Try again on the newest view, in which the conflicting rollout may have ended.
         Err(_) if call.term.is_some() => return Err(Again { doubt: false }),
         Err(_) if doubt => return Ok(unknown(call, &subject, id).into_response()),
         Err(error) => return Ok(error.into_response()),

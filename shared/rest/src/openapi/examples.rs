@@ -1,9 +1,9 @@
-//! A resource of each kind that can be written: the one that the documentation has, where it has one.
+//! An example resource for each writable kind. It comes from the documentation, if that has one.
 
 use serde_json::{Value, json};
 use ursa_model::Kind;
 
-/// A copy of the documentation's examples. To include the pages themselves would compile the control planes after each change of a page.
+/// A copy of the documentation's examples. Including the pages directly would recompile the control planes whenever a page changes.
 const COPIED: &str = include_str!("examples.yaml");
 
 pub(super) fn of(kind: Kind) -> Option<Value> {

@@ -15,12 +15,12 @@ pub(super) struct Operation {
     pub(super) path: &'static str,
     pub(super) tag: &'static str,
     pub(super) about: &'static str,
-    /// Parameters of the query, besides those that [`crate::parameters`] knows of the route.
+    /// The query parameters, in addition to those that [`crate::parameters`] lists for the route.
     pub(super) query: &'static [&'static str],
     /// An example request body.
     pub(super) body: Option<fn() -> Value>,
     pub(super) answer: Content,
-    /// `Some(true)` if only a global control plane has it, `Some(false)` if only a zone does.
+    /// Where the operation exists: `Some(true)` only at the global control plane, `Some(false)` only at a zone, `None` at both.
     pub(super) site: Option<bool>,
     /// Whether the operation is deprecated.
     pub(super) is_old: bool,
@@ -429,7 +429,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     ),
 ];
 
-/// Parameters of queries: name, type, what they do.
+/// The name, type and description of each query parameter.
 pub(super) const PARAMETERS: &[(&str, &str, &str)] = &[
     ("size", "integer", "Items per page, 1 to 1000"),
     ("offset", "integer", "Number of items to skip"),

@@ -47,7 +47,7 @@ pub(super) async fn get(call: Call) -> Answer {
     let mut survey = survey(&call).await?;
     let shown = call.catalog.durable.list_in(Kind::CaRotation, call.mesh()?).filter_map(|stored| {
         let rotation: CaRotation = stored.spec().ok()?;
-        // A zone has no data about the other zones.
+        // Only the global control plane can say what a rotation waits for, because a zone has no data about the other zones.
         let is_decided_here = rotation.step.is_active() && call.api().site.is_global();
         let waits_for = ca::next(stored.name(), &rotation, &survey).err().filter(|_| is_decided_here);
         Some(Rotation {
@@ -92,7 +92,7 @@ struct Request {
     dry_run: bool,
 }
 
-/// The key of the identity's rotation, the identity, and the rotation if one is active. Refuses a caller who may not change the identity.
+/// Returns the key of the identity's CaRotation, the identity, and its active rotation if there is one. Fails if the caller may not change the identity.
 fn subject(call: &Call) -> Result<(ResourceKey, MeshIdentity, Option<CaRotation>), Error> {
     if !call.api().site.is_global() || call.api().read_only {
         return Err(Error::bad_request(

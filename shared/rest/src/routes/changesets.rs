@@ -39,7 +39,7 @@ use crate::{
 
 const TITLE: &str = "Could not change the resources";
 const MAX_RESOURCES: usize = 5_000;
-/// Each new Mesh gets a signing key, which takes 0.2 s.
+/// Maximum number of new Meshes in one changeset. Each needs a signing key, which takes 0.2 s to generate.
 const MAX_MESHES: usize = 20;
 const DEFAULT_MESH: &str = "default";
 
@@ -67,7 +67,7 @@ pub(super) struct Reference {
 #[serde(rename_all = "camelCase")]
 struct Done<T> {
     history: String,
-    /// The new revision. In a dry run, and if nothing had to be done, the newest one.
+    /// The new revision. After a dry run, or if nothing changed, it is the newest existing revision.
     revision: u64,
     dry_run: bool,
     changes: Vec<T>,
@@ -142,7 +142,7 @@ impl Plan {
                 }
             }
         }
-        // In the order of the table of kinds, and a policy after the destinations that it may name.
+        // Sort by the table of kinds, but put policies with `to` last, after the destinations that they may refer to.
         all.sort_by_key(|(kind, _)| (kind.descriptor().policy.is_some_and(|policy| policy.to), *kind));
         let (mut catalog, mut seen, mut meshes) = (call.catalog.clone(), BTreeSet::new(), 0);
         for (kind, document) in all {
@@ -235,7 +235,7 @@ impl Plan {
     }
 }
 
-/// A resource that has changed after the revision that the request names; `None` if there is none, or no revision is named.
+/// Returns a resource of `ops` that has changed since the revision `unchangedSince`. Returns `None` if none has, or if the parameter is absent.
 fn changed_since(call: &Call, ops: &[Op]) -> Result<Option<ResourceKey>, Error> {
     let asked = call.query.first("unchangedSince");
     if asked.is_empty() {
@@ -254,7 +254,7 @@ fn changed_since(call: &Call, ops: &[Op]) -> Result<Option<ResourceKey>, Error> 
     Ok(ops.iter().map(Op::key).find(|key| changed.contains(key)).cloned())
 }
 
-/// A kind that can be written here.
+/// Parses a kind's name. Fails if the kind is unknown or cannot be written at this control plane.
 fn writable(call: &Call, name: &str) -> Result<Kind, Error> {
     let kind = name.parse::<Kind>().ok().filter(|kind| !kind.descriptor().internal);
     let kind = kind.ok_or_else(|| match name {
@@ -267,7 +267,7 @@ fn writable(call: &Call, name: &str) -> Result<Kind, Error> {
     Ok(kind)
 }
 
-/// Reads one resource. The error has its name, if it has one.
+/// Parses one resource. An error comes with the resource's name, if the document has one.
 fn read(call: &Call, document: Value, default_mesh: &str) -> Result<(Kind, Document), (String, Error)> {
     let text = |key: &str| document.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     // A Kubernetes object has `kind` instead of `type`. Accept it here, so that `Document::read` can explain the right format.
@@ -309,7 +309,8 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         outdated = plan::Plan::differs(&call, &changes, planned).await?;
     }
     if let Some(why) = &outdated {
-        // An earlier try of this same request may have made the change. Only the store knows that.
+        // This may be a retry of a request that already made the change, and only the store can tell. Send it an op that fails unless it recognizes the
+        // request id.
         let Some(op) = ops.first().filter(|_| id.chosen && !dry_run) else {
             return Err(Error::precondition_failed(why.clone()));
         };

@@ -1,5 +1,5 @@
-//! Single resources: GET, PUT, DELETE, with checks in the order of Kuma's `pkg/api-server/resource_crud_endpoints.go`. Unlike there, the caller's
-//! permission to write is checked first, before the body is read.
+//! Single resources: GET, PUT, DELETE, with checks in the order of Kuma's `pkg/api-server/resource_crud_endpoints.go`. Unlike in Kuma, the caller's permission
+//! to write is checked first, before the body is read.
 
 use axum::body::Body;
 use http::{HeaderName, StatusCode, header};
@@ -30,7 +30,7 @@ use ursa_diagnosis::connected::Connections;
 const RETRIEVE: &str = "Could not retrieve a resource";
 const DELETE: &str = "Could not delete a resource";
 
-/// A resource or its overview; at an earlier revision if one is given.
+/// Responds with a resource or its overview. If the request names a revision, it reads the resource at that revision.
 pub(super) async fn get(kind: Kind, overview: bool, call: Call) -> Answer {
     watch::refuse(&call.query, "goes with lists: watch the list, with name=... for this resource")?;
     match past::asked(&call, kind, overview)? {
@@ -82,7 +82,7 @@ pub(super) fn alone(call: &Call, resource: &Resource) -> Answer {
     shown(call, &warnings::with_condition(resource, &call.catalog))
 }
 
-/// The key of the resource. A name that is not valid matches nothing.
+/// Builds the resource's key. Returns `None` for an invalid name, which no resource can have.
 fn key(kind: Kind, mesh: &str, name: &str) -> Option<ResourceKey> {
     ResourceKey::new(kind, mesh, name).ok()
 }
@@ -109,12 +109,12 @@ pub(super) async fn put(kind: Kind, Early(mut call): Early, body: Body) -> Answe
     decide_and_commit(&mut call, id, &Replacement { request, document }).await
 }
 
-/// The parts of a write that stay the same when it is decided again.
+/// The parts of a write that stay the same if it must be planned again on a newer view.
 struct Request {
     kind: Kind,
     wait: Option<Wait>,
     id: WriteId,
-    /// As [`Write::received_ns`].
+    /// When the request was received. See [`Write::received_ns`].
     received_ns: u64,
 }
 
@@ -169,8 +169,8 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
     })
 }
 
-/// Checks `If-Match` and `If-None-Match`. Returns `None` if they are absent or met, and a failing precondition for a retry. Source: RFC 9110, section
-/// 13.1.
+/// Checks `If-Match` and `If-None-Match`. Returns `None` if they are absent or met. If they are not met and the request may be a retry, returns a precondition
+/// that fails unless the store recognizes the request id. Source: RFC 9110, section 13.1.
 fn asked_for(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
     let present = call.catalog.get(subject).map(|resource| tag(resource));
     let names = |header: HeaderName| {
@@ -336,9 +336,9 @@ fn decide_delete(call: &Call, request: &Request, repeat: bool) -> Result<Decisio
     call.require_change(&subject, None)?;
     let expect = match call.catalog.get(&subject) {
         Some(existing) => may_delete(call.api(), &call.catalog, existing).map(|()| Expect::Present)?,
-        // A rollout creates it: zones have it, although it is not stored.
+        // An active rollout creates this resource. Zones have it, although it is not stored.
         None if is_in_rollout(&call.catalog, &subject) => Expect::Absent,
-        // When a delete is retried, the resource is gone already. Only the store knows the answer to the first request.
+        // A retried delete finds the resource already gone. Propose it anyway, so that the store returns the first request's result.
         None if repeat => Expect::Present,
         None => return Err(Error::not_found(DELETE)),
     };

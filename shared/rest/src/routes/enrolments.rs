@@ -91,7 +91,7 @@ fn entrance(call: &Call) -> Result<&Entrance, Error> {
 struct EnrolmentRequest {
     purpose: Purpose,
     name: String,
-    /// `None` for a zone.
+    /// The workload's mesh. `None` if the enrolment is for a zone.
     mesh: Option<String>,
     life: Duration,
     /// URLs of this control plane.
@@ -177,7 +177,7 @@ fn mesh_of(call: &Call, purpose: Purpose, given: &str, found: &mut Violations) -
     Some(mesh.to_owned())
 }
 
-/// URLs at which the machine reaches this control plane. Unless some are given, it is the one at which the administrator reaches it.
+/// Validates the URLs at which the machine will reach this control plane. If none are given, it uses the host of this request.
 fn addresses_of(call: &Call, mut addresses: Vec<String>, found: &mut Violations) -> Vec<String> {
     if addresses.is_empty() {
         let host = call.headers.get(header::HOST).and_then(|host| host.to_str().ok());
@@ -228,7 +228,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         replace,
         machines,
     } = EnrolmentRequest::read(&call, body).await?;
-    // 244 random bits.
+    // Two random UUIDs give a secret with 244 random bits.
     let secret = format!("{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple());
     let id = Uuid::new_v4().simple().to_string();
     let now = Timestamp::now();

@@ -237,14 +237,14 @@ impl Source for Recorded {
             // Sent at once, so that the client sees that it is connected.
             return Ok(Some(self.alive()));
         }
-        // Mark the receiver before the read, so that events that are recorded during the read cause another one.
+        // Mark the receiver as seen before reading, so that an event recorded during the read triggers another read.
         self.newest.mark_unchanged();
         let read = self.events.newer(self.filter.clone(), self.after, AT_ONCE).await;
         let (found, reached) = read.map_err(|_| "the events cannot be read at the moment: ask again")?;
         self.after = reached;
         let mut message = String::new();
         for event in &found {
-            // The JSON of an event has no line breaks.
+            // Compact JSON has no line breaks, so it fits on one `data:` line.
             let shown = serde_json::to_string(&EventBody::from(event)).unwrap_or_default();
             message += &format!("id: {}\ndata: {shown}\n\n", event.id);
         }

@@ -1,5 +1,5 @@
-//! `GET /_health`: the checks of zones, proxies, calls and rollouts. `GET /_health/services`: the state of each service. Both take `mesh`.
-//! This module gathers the evidence, and [`ursa_diagnosis`] judges it.
+//! `GET /_health`: the checks of zones, proxies, calls and rollouts. `GET /_health/services`: the state of each service. Both take `mesh`. This module gathers
+//! the evidence, and [`ursa_diagnosis`] evaluates it.
 
 use futures::future::join;
 use http::StatusCode;
@@ -14,7 +14,7 @@ use crate::{
     error::Error,
 };
 
-/// A zone repeats the event `ClockDiffers` within this many milliseconds while the clock is wrong.
+/// The maximum age of a relevant `ClockDiffers` event, in milliseconds. While a clock is wrong, its zone repeats the event within this time.
 const CLOCK_EVENTS: u64 = 5 * 60 * 1000;
 /// Maximum number of `ClockDiffers` events that are read.
 const MAX_CLOCK_EVENTS: usize = 100;

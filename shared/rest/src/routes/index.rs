@@ -21,7 +21,7 @@ use ursa_backend::bootstrap::cluster_id;
 #[serde(rename_all = "camelCase")]
 struct Index<'a> {
     hostname: &'a str,
-    /// The product's name. kumactl works only with this one.
+    /// The product's name. It must be `Kuma`, or kumactl refuses to work.
     product: &'static str,
     version: &'a str,
     instance_id: &'a str,
@@ -55,7 +55,7 @@ pub(super) async fn index(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &index))
 }
 
-/// `GET /config`. Not for everybody, since it contains paths and addresses.
+/// Serves `GET /config`. It needs a permission, because the configuration contains paths and addresses.
 pub(super) async fn config(call: Call) -> Answer {
     call.require(&[Action::Other(Access::ViewControlPlaneMetadata)], "control-plane metadata")?;
     Ok(json(StatusCode::OK, &call.api().config))

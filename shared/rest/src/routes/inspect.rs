@@ -1,5 +1,5 @@
-//! The inspect endpoints of kumactl and Kuma's GUI: which policies apply to which proxy, and which proxies a policy selects. Lists of policies are
-//! ordered from the weakest to the strongest.
+//! The inspect endpoints of kumactl and Kuma's GUI: which policies apply to which proxy, and which proxies a policy selects. Lists of policies are ordered in
+//! rising precedence.
 //!
 //! Source: Kuma, `pkg/api-server/{inspect_endpoints,inspect_mesh_service,resource_inspect_endpoints,dataplane_layout_endpoint}.go`; the answers:
 //! `api/openapi/specs/api.yaml`.
@@ -43,7 +43,7 @@ pub(super) fn routes(mut router: Routes) -> Routes {
     for kind in ALL.iter().copied().filter(|k| k.descriptor().policy.is_some()) {
         let item = format!("/meshes/{{mesh}}/{}/{{name}}", kind.descriptor().path);
         router = router.route(&format!("{item}/dataplanes"), get(async move |call: Call| attachments(kind, &call)));
-        // kumactl asks with a hyphen.
+        // kumactl uses the spelling with a hyphen.
         for resources in ["_resources", "-resources"] {
             router = router.route(
                 &format!("{item}/{resources}/dataplanes"),
@@ -95,7 +95,7 @@ impl<'a> Meta<'a> {
     }
 }
 
-/// The resource of the path.
+/// Looks up the resource that the request's path names. Fails with 404 if it does not exist.
 fn resource(call: &Call, kind: Kind, title: &'static str) -> Result<Arc<Resource>, Error> {
     let key = ResourceKey::new(kind, call.mesh()?, call.param("name")).ok();
     key.and_then(|k| call.catalog.get(&k).cloned()).ok_or(Error::not_found(title))
@@ -122,13 +122,13 @@ fn page_of(call: &Call, wanted: impl Fn(&Parsed<Dataplane>) -> bool) -> Answer {
     Ok(answer(StatusCode::OK, &page.borrowed(|d| Meta::of(&d.resource))))
 }
 
-/// `<policy>/_resources/dataplanes`.
+/// Serves `<policy>/_resources/dataplanes`: the proxies that a policy selects.
 fn of_policy(kind: Kind, call: &Call) -> Answer {
     let policy = resource(call, kind, NO_POLICY)?;
     page_of(call, |dataplane| !inspect::selected(&policy, dataplane).is_empty())
 }
 
-/// `<policy>/dataplanes`, for kumactl up to 2.14.
+/// Serves `<policy>/dataplanes`: the proxies that a policy selects, in the form that kumactl up to 2.14 reads.
 fn attachments(kind: Kind, call: &Call) -> Answer {
     let policy = resource(call, kind, NO_POLICY)?;
     let items: Vec<Value> = inspect::dataplanes(&call.catalog, call.mesh()?)
@@ -145,14 +145,14 @@ fn attachments(kind: Kind, call: &Call) -> Answer {
     Ok(answer(StatusCode::OK, &json!({"total": items.len(), "items": items})))
 }
 
-/// `meshservices/{name}/_dataplanes`.
+/// Serves `meshservices/{name}/_dataplanes`: the proxies behind a service.
 async fn of_service(call: Call) -> Answer {
     let service = resource(&call, Kind::MeshService, NO_SERVICE)?;
     let spec: MeshService = service.spec().map_err(|_| Error::internal(INSPECT))?;
     page_of(&call, |dataplane| is_behind(&service, &spec.selector, &dataplane.resource))
 }
 
-/// `dataplanes/{name}/policies`, for kumactl up to 2.14 and Kuma's GUI.
+/// Serves `dataplanes/{name}/policies`: the policies that select a proxy, for kumactl up to 2.14 and Kuma's GUI.
 async fn matched_policies(call: Call) -> Answer {
     let dataplane = dataplane(&call)?;
     let mut by_kind: BTreeMap<&str, Vec<Value>> = BTreeMap::new();

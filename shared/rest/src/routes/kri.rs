@@ -25,8 +25,8 @@ pub(super) async fn by_kri(call: Call) -> Answer {
     alone(&call, &resource)
 }
 
-/// The name under which a resource is stored: its own name if it was made here; the hashed one if it was synced, unless names of its kind
-/// are never hashed.
+/// Returns the name under which a resource is stored. A resource that was created here keeps its own name. A synced resource has a hash suffix, if its kind
+/// uses one.
 fn stored_name(site: &Site, is_hashed: bool, kri: &Kri) -> String {
     let local = kri.zone == site.zone().map_or("", |z| z.as_str());
     if local || !is_hashed {

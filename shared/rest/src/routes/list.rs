@@ -1,5 +1,5 @@
-//! Lists: of a kind in a mesh, over all meshes, and overviews. Sorted by mesh and name, filtered, then cut into pages. `next` leads to the page after a
-//! resource, so that a page deep in a long list is found as quickly as the first one.
+//! Serves lists of resources and overviews, in one mesh or in all meshes. A list is sorted by mesh and name, filtered, and split into pages. The `next` link
+//! names the last resource of the page, so a late page is found as quickly as the first.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use ursa_diagnosis::connected::Connections;
 
 const TITLE: &str = "Could not retrieve resources";
 
-/// One page. `next` is always there, `items` is never null.
+/// One page of a list. Its JSON always has the field `next`, and `items` is never null.
 #[derive(Serialize)]
 pub(super) struct Page<T> {
     /// The number of matching items, over all pages.
@@ -132,7 +132,8 @@ fn list(kind: Kind, overview: bool, call: &Call) -> Answer {
     Ok(json(StatusCode::OK, &with_insight))
 }
 
-/// The resource that a page begins after: `MESH/NAME`, or `NAME` of a kind that is in no mesh. It need not be there any more.
+/// Parses the `after` parameter, the resource after which a page begins. It is `MESH/NAME`, or `NAME` for a kind of global scope. The resource may have been
+/// deleted since.
 fn after(listed: &Listed, text: &str) -> Result<ResourceKey, Error> {
     let (mesh, name) = text.split_once('/').unwrap_or(("", text));
     let key = ResourceKey::new(listed.kind, mesh, name).ok();

@@ -68,12 +68,12 @@ fn why_read_only(api: &Api, kind: Kind) -> &'static str {
     }
 }
 
-/// The API.
+/// Builds the router of the REST API.
 pub fn router(api: Api) -> Router {
     router_with(api, Router::new())
 }
 
-/// The API with further routes. They pass the same gate, and find the caller as the extension [`crate::Caller`].
+/// Builds the router of the REST API with additional routes. These are authenticated like the others, and get the caller from the extension [`crate::Caller`].
 pub fn router_with(api: Api, more: Router) -> Router {
     let shared = Arc::new(Shared {
         api,
@@ -146,7 +146,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
     }
     let no_method = async || Error::no_method();
     let gui = gui::router(shared.api.gui);
-    // The handlers of the further routes cannot work with provisional views.
+    // Use the ordinary gate for the additional routes, because their handlers cannot work with provisional views.
     let more = more
         .method_not_allowed_fallback(no_method)
         .layer(middleware::from_fn_with_state(shared.clone(), gate::gate));

@@ -1,8 +1,8 @@
 //! `POST /_rollback`: restores resources to their state at a revision, in one new changeset. For administrators.
 //!
-//! Body: `{"to": revision or time, "type", "mesh", "name", "history", "dryRun"}`. Only `to` is required; `type`, `mesh` and `name` narrow the
-//! rollback. The answer lists what was changed and what was skipped. A rollback passes everything that other writes pass ([`crate::write`]): request
-//! ids, preconditions, the audit log, latency stages, the wait for zones.
+//! Body: `{"to": revision or time, "type", "mesh", "name", "history", "dryRun"}`. Only `to` is required; `type`, `mesh` and `name` narrow the rollback. The
+//! answer lists what was changed and what was skipped. A rollback takes the same path as other writes ([`crate::write`]): request ids, preconditions, the
+//! audit log, latency stages, the wait for zones.
 
 use axum::{
     body::Body,
@@ -29,7 +29,7 @@ use crate::{
 
 const TITLE: &str = "Could not roll back";
 
-/// Unknown fields are refused: a misspelt `dryRun` must not carry out the rollback.
+/// The body of a rollback request. Unknown fields are rejected, so that a misspelt `dryRun` cannot cause a real rollback.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Request {
@@ -113,13 +113,14 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     Ok(commit_with(&call, write, answer).await)
 }
 
-/// Adds an op for the selected resources of each rollout that began after `to`. They differ from that revision in zones, even if not in the store.
+/// Adds an op for each rollout that began after `to` and changes a selected resource. The zones' version of that resource differs from the revision, even if
+/// the stored version does not.
 fn undo_rollouts(plan: &mut Plan, catalog: &Catalog, selection: &Selection, to: u64) {
     for rollout in Active::all(&catalog.durable).filter(|rollout| rollout.resource.create_revision > to) {
         let Some(key) = rollout.keys().find(|key| selection.has(key)) else {
             continue;
         };
-        // The rollback aborts the rollout or is refused, so the rollout is not skipped.
+        // Do not list the rollout as skipped: the rollback either aborts it or is refused.
         plan.skipped.retain(|skipped| skipped.key != rollout.resource.key);
         if !plan.ops.iter().map(Op::key).any(|key| rollout.changes(key)) {
             plan.ops.insert(0, keep(catalog, key));

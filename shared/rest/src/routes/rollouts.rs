@@ -42,7 +42,7 @@ use ursa_backend::Freshness;
 
 const START: &str = "Could not start the rollout";
 const FIND: &str = "Could not find the rollout";
-/// How often a pause or an abort is tried, if the leader takes a step at the same moment.
+/// Maximum number of attempts for a user's action on a rollout. An attempt fails if the leader advances the rollout at the same moment.
 const ATTEMPTS: u128 = 3;
 
 pub(super) fn routes(router: Routes) -> Routes {
@@ -116,7 +116,7 @@ async fn create(call: Call, body: Body) -> Answer {
         Err(start::Error::Invalid(found)) => return Err(Error::invalid(START, found)),
         Err(start::Error::Conflict(why)) => (ResourceKey::mesh_itself(mesh).map_err(Error::bad_request)?, Err(why)),
     };
-    // A new rollout replaces an ended one of the same name, and so deletes the record of that rollout.
+    // A new rollout replaces an ended one of the same name. That deletes the old record, so the caller needs permission for the old rollout too.
     if let Some(ended) = call.catalog.get(&key).filter(|_| ops.is_ok())
         && require_all(&call, ended).is_err()
     {
@@ -157,7 +157,7 @@ enum Action {
 async fn steer(mut call: Call, action: Action) -> Answer {
     call.require_role("rollouts")?;
     let mut id = WriteId::of(&call, call.uri.query().unwrap_or_default().as_bytes())?;
-    // A promotion is not tried again: it would skip the wave that has just begun.
+    // Do not retry a promotion, because that would skip the wave that has just begun.
     let mut attempts = if action == Action::Promote { 1 } else { ATTEMPTS };
     loop {
         let stored = stored(&call)?;
@@ -175,7 +175,7 @@ async fn steer(mut call: Call, action: Action) -> Answer {
     }
 }
 
-/// The step of an action, or why the rollout cannot take it now.
+/// Returns the step that performs an action, or the reason why the rollout cannot take that step now.
 fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(Active, Step), String>, Error> {
     let all = call.query.flag("all")?;
     let Some(rollout) = Active::of(stored) else {
@@ -199,8 +199,8 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
     Ok(step.map(|step| (rollout, step)))
 }
 
-/// Commits `ops`, and responds with the rollout's name and status. An `Err` in `ops` is a conflict that an earlier attempt of this request may have
-/// caused. Only the store knows, so it gets an op that fails unless it recognizes the request id.
+/// Commits `ops`, and responds with the rollout's name and status. An `Err` in `ops` is a conflict, which an earlier attempt of the same request may have
+/// caused. In that case it proposes an op that fails unless the store recognizes the request id.
 async fn commit(
     call: &Call,
     id: WriteId,

@@ -1,7 +1,7 @@
 //! Issues and renews tokens for proxies, zones and users, with the newest signing key in the store.
 //!
-//! Source: Kuma, `pkg/tokens/builtin/server/webservice.go` and `pkg/plugins/authn/api-server/tokens/ws/server`. Unlike there, the caller's permission
-//! is checked first, and a body that is not JSON gets an error that says so.
+//! Source: Kuma, `pkg/tokens/builtin/server/webservice.go` and `pkg/plugins/authn/api-server/tokens/ws/server`. Unlike in Kuma, the caller's permission is
+//! checked first, and a body that is not JSON gets an error that says so.
 
 use std::time::Duration;
 
@@ -68,7 +68,7 @@ pub(super) async fn dataplane(call: Call, body: Body) -> Answer {
     issue(&call, family, mesh, claims, life, subject).await
 }
 
-/// Returns the advice for a request for a token of this type. Kuma had types for zone proxies until 2.14; since 3.0 every proxy is a Dataplane.
+/// Returns the advice for a token request with an unsupported proxy type. Kuma had types for zone proxies until 2.14; since 3.0 every proxy is a Dataplane.
 /// Source: Kuma, `pkg/tokens/builtin/server/webservice.go`, `DataplaneProxyType` in `api/mesh/v1alpha1/dataplane_helpers.go`.
 fn without_type(proxy_type: &str) -> &'static str {
     match proxy_type {
@@ -217,7 +217,7 @@ async fn issue<C: Claims + Send + 'static>(
     Ok(text(sign(call, family, mesh, claims, life, subject).await?.token))
 }
 
-/// A token, signed with the newest key of its family.
+/// Issues a token, signed with the newest key of its family.
 pub(super) async fn sign<C: Claims + Send + 'static>(
     call: &Call,
     family: Family,
@@ -262,7 +262,7 @@ pub(super) async fn sign<C: Claims + Send + 'static>(
     }
 }
 
-/// Explains what the operator can do. Both errors come from the stored secrets, not from this program.
+/// Builds the error for a missing or invalid signing key. It tells the operator how to fix the stored secrets.
 fn no_key(call: &Call, tokens: token::Kind, why: &NoKey, mesh: &str) -> Error {
     let (kind, place) = if mesh.is_empty() {
         (Kind::GlobalSecret, String::new())

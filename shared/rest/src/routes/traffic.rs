@@ -1,8 +1,7 @@
 //! `GET /traffic`: call rates, results and latency between workloads and services. The window is the last minute by default, and at most a week.
 //!
-//! Filters: `mesh`, `zone`, `service`, each of either side; `from`, a workload; `to`, the name or KRI of a service.
-//! `sort`: `worst`, `calls`, `slowest`. `size`: most edges and services. A global control plane asks
-//! its zones; those that do not answer are named in `missing`.
+//! The filters `mesh`, `zone` and `service` match either side of a call. `from` is a workload, and `to` is a service's name or KRI. `sort` is `worst`, `calls`
+//! or `slowest`. `size` limits the number of edges and services. A global control plane asks its zones; those that do not answer are named in `missing`.
 //!
 //! `GET /traffic/history`: the sum of the matching edges for each `step` of the window.
 //!
@@ -52,7 +51,7 @@ pub(super) async fn history(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &History { step, steps, missing }))
 }
 
-/// The step of a history, in seconds. Without one, a step that gives at most 170 of them.
+/// Parses the `step` of a history, in seconds. The default depends on the window, and gives at most 170 steps.
 fn step(text: &str, window: u64) -> Result<u64, Error> {
     let (minute, hour) = (Tier::Minutes.length(), Tier::Hours.length());
     let step = match text {
@@ -71,7 +70,7 @@ fn step(text: &str, window: u64) -> Result<u64, Error> {
     Err(Error::invalid_field(TITLE, "step", wrong))
 }
 
-/// A time such as `90s`, `24h` or `7d`.
+/// Parses a duration such as `90s`, `24h` or `7d` into seconds.
 fn seconds(text: &str) -> Option<u64> {
     match text.strip_suffix('d') {
         Some(days) => days.parse::<u64>().ok()?.checked_mul(24 * 3600),
@@ -125,7 +124,7 @@ pub(super) fn query(call: &Call, window: u64) -> Result<Query, Error> {
     })
 }
 
-/// A service by its KRI, or by its name alone.
+/// Parses the `to` filter, which is a service's KRI or only its name.
 fn callee(text: String) -> Callee {
     match text.parse::<Kri>().ok().and_then(|kri| Some((kri.kind()?, kri))) {
         Some((kind, kri)) => Callee {

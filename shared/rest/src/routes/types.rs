@@ -120,7 +120,7 @@ pub(super) async fn resources(shared: SharedState, headers: HeaderMap) -> Answer
     Ok(json(StatusCode::OK, &Types { resources }))
 }
 
-/// A kind that is computed on reading.
+/// Describes a kind that is not stored, but computed on read.
 fn computed(name: &'static str, scope: &'static str, path: &'static str, singular: &'static str, plural: &'static str) -> Type {
     Type {
         name,

@@ -1,7 +1,8 @@
-//! Lists with `?watch`: the existing resources, a mark, and then every change, as server-sent events or JSON lines.
+//! Serves lists with `?watch`, as server-sent events or JSON lines. A client gets the existing resources, a message that the list is complete, and then every
+//! change.
 //!
-//! What a client sees, and may see, is what the same list without `watch` shows. The changes are those of a [`Feed`], which all clients of a kind share;
-//! for each client only its position is kept.
+//! Filters and permissions are the same as without `watch`. The changes come from a [`Feed`] that all clients of a kind share. Only a position is kept for
+//! each client.
 
 use std::sync::Arc;
 
@@ -32,7 +33,7 @@ const PIECE: usize = 32 * 1024;
 /// Maximum number of resources examined before yielding to other tasks.
 const AT_ONCE: usize = 1000;
 
-/// Refuses `watch` where there is no list that could be watched.
+/// Rejects the `watch` parameter on a route that cannot be watched. `instead` tells the user what to do.
 pub(super) fn refuse(query: &Query, instead: &str) -> Result<(), Error> {
     match query.watch()? {
         true => Err(Error::invalid_field(TITLE, "watch", instead)),
@@ -82,7 +83,7 @@ fn resumed(call: &Call, kind: Kind) -> Result<Option<Position>, Error> {
     }))
 }
 
-/// The newest revision of which the client has everything.
+/// Returns the newest revision that the client has received completely.
 fn before(position: Position) -> Revision {
     position.revision.saturating_sub(u64::from(position.part.is_some()))
 }
@@ -181,7 +182,7 @@ struct Watcher {
     /// A partly sent batch, and how many of its changes are done.
     batch: Option<Arc<Batch>>,
     done: usize,
-    /// Whether the next changes are not available any more.
+    /// Whether the client has fallen so far behind that its next changes are no longer available.
     is_lost: bool,
     stage: Stage,
     feed: Arc<Feed>,
@@ -196,7 +197,7 @@ struct Mark<'a> {
     id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     revision: Option<Revision>,
-    /// After a list: how many resources it had.
+    /// The number of resources in the initial list. It is set only in the message that ends that list.
     #[serde(skip_serializing_if = "Option::is_none")]
     total: Option<usize>,
 }
@@ -317,7 +318,7 @@ impl Source for Watcher {
 
     async fn next(&mut self) -> Result<Option<Bytes>, WhyEnded> {
         const LATE: &str = "the next changes are not available any more";
-        // Mark the receiver before the read, so that changes during the read cause another one.
+        // Mark the receiver as seen before reading, so that a change during the read triggers another read.
         self.newest.mark_unchanged();
         while let Stage::Listing(listing) = &self.stage {
             let total = listing.total;

@@ -37,7 +37,7 @@ pub(super) async fn get(call: Call) -> Answer {
             why::add_loading(&mut explanation.steps, &ends, &loaded);
         }
         let evidence = health::gather(&call, Some(&ends.edge.mesh), Some(calls)).await?;
-        // Envoy's counters are sums since its start. If the last minute was good, they would only show old trouble.
+        // Skip Envoy's counters if the last minute's calls all succeeded. The counters are totals since Envoy started, so they would show only old failures.
         if calls::last_minute(&ends, &evidence).is_none_or(|minute| minute.failed + minute.refused > 0) {
             explanation.steps.extend(counted(&call, &ends).await);
         }

@@ -150,8 +150,8 @@ async fn the_audit_log_names_who_and_what_and_no_token() {
         .with_ansi(false)
         .with_writer(move || writer.clone())
         .finish();
-    // With a single subscriber, tracing caches for all threads whether the first thread that reaches an event has a listener. A second
-    // subscriber prevents that.
+    // Register a second subscriber. With only one, tracing caches whether an event is enabled from the first thread that reaches it, and uses that for all
+    // threads.
     let _another = tracing::Dispatch::new(tracing_subscriber::registry());
     let issued = {
         let _guard = tracing::subscriber::set_default(subscriber);

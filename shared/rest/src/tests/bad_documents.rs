@@ -177,7 +177,7 @@ async fn secrets_of_tokens() {
         .is(201);
 }
 
-/// An invalid key that did not pass this check, because an older version or a stock peer stored it.
+/// The store may hold an invalid key that was never checked, because an older version or a Kuma peer wrote it.
 #[tokio::test]
 async fn a_broken_key_in_the_store_is_named() {
     let server = Server::global().await;

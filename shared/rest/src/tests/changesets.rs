@@ -1,4 +1,4 @@
-//! Several resources in one step, and writes on condition.
+//! Tests changesets of several resources, and conditional writes.
 
 use super::*;
 

@@ -13,14 +13,14 @@ const PATH: &str = "/meshes/default/meshtrafficpermissions/p";
 enum Outcome {
     Committed,
     Deposed,
-    /// Unknown to the caller. The value tells whether it is committed.
+    /// The caller does not learn the outcome. The value says whether the proposal was committed.
     Doubt(bool),
 }
 
 /// A node that believes it is the leader.
 struct Leader {
     memory: Memory,
-    /// Its view, if that is not the newest.
+    /// The node's outdated view, if it has one.
     old: Option<Catalog>,
     outcome: Outcome,
     /// The error for proposals after a read barrier, if they should fail.
@@ -108,7 +108,7 @@ async fn a_leader_that_commits_asks_nobody_first() {
     server.put(PATH, a_permission("default", "p")).await.is(200);
     server.delete(PATH).await.is(200);
     assert_eq!(seen(&leader), ["early", "early", "early"]);
-    // Every request except the write of a single resource needs a read barrier.
+    // Only the write of a single resource may skip the read barrier.
     server.get(PATH).await.is(404);
     assert_eq!(seen(&leader), ["barrier"]);
 }
@@ -194,7 +194,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
         assert_eq!(seen(&leader), ["early", "barrier", "propose"]);
         assert!(late.memory.now().get(&key()).is_none());
     }
-    // The first proposal was committed; that the second one fails, or that the nodes cannot be reached, does not change that.
+    // The first proposal was committed, so the write succeeds even if the second proposal fails or the nodes are unreachable.
     let away = Unavailable {
         reason: "away",
         leader: None,
@@ -212,7 +212,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
         let (never, _) = led_until(&server, None, Outcome::Deposed, Some(later));
         never.put(PATH, a_permission("default", "p")).await.is(status);
     }
-    // It may have been committed, and its mesh was deleted since: the only correct answer is that the outcome is unknown.
+    // The write may have been committed before its mesh was deleted. So the only correct answer is that the outcome is unknown.
     let server = Server::global().await;
     server.put("/meshes/m", json!({"type": "Mesh", "name": "m"})).await.is(201);
     let old = server.memory.now();

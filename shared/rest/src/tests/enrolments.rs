@@ -5,14 +5,14 @@ use ursa_state::observed::Observation;
 
 use super::*;
 
-/// A machine's token, as it reads it.
+/// Creates an enrolment, and decodes its token as a machine would.
 async fn token(server: &Server, asked: Value) -> Value {
     let made = server.post("/enrolments", asked).await.is(201).json();
     let text = made["token"].as_str().unwrap().strip_prefix("ursa1.").unwrap().to_owned();
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).unwrap()).unwrap()
 }
 
-/// A machine that has no other token.
+/// Redeems an enrolment token, without any other credentials.
 async fn redeem(server: &Server, token: &Value, installation: &str) -> Got {
     let body = json!({"secret": token["secret"], "installation": installation});
     let path = format!("/enrolments/{}/redeem", token["id"].as_str().unwrap());

@@ -113,7 +113,7 @@ async fn events_come_newest_first_in_pages_and_by_filter() {
     }
 }
 
-/// A synced resource has another stored name than at its origin: the proxies of zones at the global, and the global's identities in a zone.
+/// Syncing adds a suffix to a resource's name. This affects zones' proxies at the global control plane, and global identities in a zone.
 #[tokio::test]
 async fn a_subject_is_found_by_the_name_that_it_has_where_it_was_made() {
     let server = Server::global().await;

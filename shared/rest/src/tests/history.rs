@@ -1,4 +1,4 @@
-//! Reading history: at a revision or a time, between two revisions, and as a log. Nobody sees more of the past than of the present.
+//! Reading history: at a revision or a time, between two revisions, and as a log. Reading history needs the same permissions as reading the present state.
 
 use super::*;
 
@@ -51,7 +51,7 @@ async fn a_resource_and_a_list_as_they_were() {
     let kubernetes = server.get(&format!("{P}?revision={one}&format=k8s")).await.is(200).json();
     assert_eq!(kubernetes["metadata"]["name"], "p");
 
-    // In a mesh that was deleted since.
+    // The history of a resource can be read even after its mesh was deleted.
     let mesh = server
         .put(
             "/meshes/m",

@@ -240,7 +240,7 @@ async fn inspecting_what_is_not_there() {
         let got = server.get(&format!("/meshes/default/{of}/_hostnames")).await.is(status).json();
         assert_eq!(got["title"], title, "{of}");
     }
-    // A resource that another version stored and that cannot be read does not hide the others.
+    // An unreadable resource, such as one that another version stored, does not hide the other resources.
     server.store(Kind::Dataplane, "default", "odd", &[], json!({"networking": 7}));
     server.store(Kind::MeshTimeout, "default", "odd", &[], json!({"targetRef": 7, "to": 7}));
     server.get(&format!("{FRONTEND}/_rules")).await.is(200);

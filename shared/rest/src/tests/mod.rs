@@ -56,7 +56,7 @@ struct Server {
     admin: String,
 }
 
-/// An answer.
+/// The response to a test request.
 #[derive(Debug)]
 struct Got {
     status: StatusCode,
@@ -257,7 +257,7 @@ impl Server {
         self.sign(&Family::user(), &claims, OffsetDateTime::now_utc())
     }
 
-    /// A token that is valid for an hour from `at`; of data planes, in the mesh `default`.
+    /// Signs a token that is valid for one hour from `at`. Dataplane tokens use the key of the mesh `default`.
     fn sign<C: Claims>(&self, family: &Family, claims: &C, at: OffsetDateTime) -> String {
         let (id, key) = self.key(family);
         token::issue(&key, &id, claims, Duration::from_secs(3600), at).unwrap().token

@@ -1,4 +1,4 @@
-//! The description of the API: it has every route that there is, each of them answers, and its examples can be written.
+//! Tests the OpenAPI document: it lists every route, each listed route responds, and its examples can be written.
 
 use std::collections::BTreeSet;
 
@@ -80,7 +80,7 @@ async fn every_route_is_described() {
 async fn what_is_described_is_there() {
     for server in [Server::global().await, Server::zone().await] {
         let document = description(&server).await;
-        // The nodes of a control plane are not part of these tests.
+        // Skip the cluster routes, because this test server does not have them.
         let elsewhere = ["/cluster", "/encryption", "/held-removals"];
         for (path, method, _) in operations(&document).filter(|(path, ..)| !elsewhere.iter().any(|part| path.starts_with(part))) {
             let real = path.replace("{mesh}", "default").replace("{question}", "stats");

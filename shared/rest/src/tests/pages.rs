@@ -1,4 +1,4 @@
-//! Pages of lists: `next` leads through all of a list, also while it changes; `total` is always right.
+//! Tests paging: `next` visits the whole list, even while the list changes, and `total` is always correct.
 
 use proptest::{prelude::*, test_runner::TestRunner};
 
@@ -24,7 +24,7 @@ fn remove(server: &Server, name: &str) {
     server.memory.apply(&Command::Change(set));
 }
 
-/// All pages from a path on: the names, and the `total` of the last page.
+/// Reads all pages, starting at `path`. Returns the names, and the `total` of the last page.
 async fn read(server: &Server, path: &str) -> (Vec<String>, u64) {
     let (mut names, mut next) = (Vec::new(), Some(path.to_owned()));
     let mut total = 0;
@@ -42,7 +42,7 @@ async fn read(server: &Server, path: &str) -> (Vec<String>, u64) {
 fn every_page_has_its_resources_and_the_total_whatever_was_written() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let server = runtime.block_on(Server::global());
-    // The names that may come and go, the zone of each, and whether it is written or removed.
+    // Each random operation has a name, a zone, and a flag that says whether it writes or deletes.
     let writes = prop::collection::vec((0..12_u8, 0..3_u8, any::<bool>()), 0..12);
     let mut runner = TestRunner::new(ProptestConfig::with_cases(64));
     let ran = runner.run(&(writes, 1..5_usize), |(writes, size)| {

@@ -1,4 +1,4 @@
-//! Misspelt query parameters are refused by name. Those that only a client of Kuma knows are ignored.
+//! Tests that a misspelt query parameter is rejected, and that parameters known only to Kuma's clients are ignored.
 
 use super::{
     table::{As, BAD, MTP, Table, gets, rows},

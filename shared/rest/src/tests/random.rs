@@ -193,7 +193,7 @@ proptest! {
         });
     }
 
-    /// Random headers of a write: the write is done once, or refused.
+    /// With any idempotency key and wait header, a write is either applied once or rejected.
     #[test]
     fn any_identity_of_a_write(key in prop::collection::vec(1_u8..=255, 0..300), wait in "[ -~]{0,8}", both in any::<bool>()) {
         let Ok(key) = http::HeaderValue::from_bytes(&key) else { return Ok(()) };

@@ -219,7 +219,7 @@ async fn what_would_be_refused_today_is_refused_by_name() {
     }
     assert_eq!(server.memory.fingerprint(), stored, "nothing of it was done");
 
-    // A mesh with proxies, and a zone that is connected.
+    // A rollback cannot delete a mesh with proxies, or a zone that is connected.
     server.put("/meshes/busy", json!({"type": "Mesh", "name": "busy"})).await.is(201);
     server.memory.observe([Observation::Put {
         key: ResourceKey::new(Kind::Dataplane, "busy", "d").unwrap(),
@@ -233,7 +233,7 @@ async fn what_would_be_refused_today_is_refused_by_name() {
     assert_eq!(first["field"], "Mesh/busy: mesh");
     assert!(first["reason"].as_str().unwrap().contains("still some dataplanes attached"));
 
-    // A resource whose mesh was deleted.
+    // A resource cannot be restored alone if its mesh was deleted.
     server
         .put(
             "/meshes/m",
@@ -398,7 +398,7 @@ proptest! {
     fn everything_is_as_it_was(script in prop::collection::vec(arb_step(), 1..25)) {
         RUNTIME.block_on(async {
             let server = Server::global().await;
-            // The keys exist from the beginning and stay, because making them is slow.
+            // Create the signing keys once in advance, because generating them is slow.
             let (key, of) = (server.key_of_default(), |n| format!("dataplane-token-signing-key-m{n}-1"));
             (0..2).for_each(|n| server.store(Kind::Secret, &format!("m{n}"), &of(n), &[("kuma.io/origin", "global")], key.clone()));
             let mut states = vec![(server.get("/meshes").await.revision(), content(&server))];

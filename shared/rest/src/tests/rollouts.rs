@@ -37,7 +37,7 @@ impl Server {
         self.admin_get(SLOW).await.json()["spec"]["targetRef"]["labels"]["app"].clone()
     }
 
-    /// With a request id, as `ursactl` sends it.
+    /// Sends a POST with a request id, as `ursactl` does.
     async fn post_once(&self, path: &str, body: &Value, id: &str) -> Got {
         let request = Request::post(path).header(header::AUTHORIZATION, format!("Bearer {}", self.admin));
         let request = request
@@ -127,7 +127,7 @@ async fn other_writes_of_its_resources_need_force() {
 
 const FRESH: &str = "/meshes/default/meshtimeouts/fresh";
 
-/// A global whose rollout `slow` changes the policy `slow` and creates `fresh`, and the revision before that rollout.
+/// Returns a global control plane with a running rollout, and the revision before it. The rollout `slow` changes the policy `slow` and creates `fresh`.
 async fn rolling_out() -> (Server, u64) {
     let server = prepared(Server::global().await).await;
     let request = json!({"name": "slow", "waves": "east", "put": [slow("new"), timeout("default", "fresh", "new")]});
@@ -135,7 +135,7 @@ async fn rolling_out() -> (Server, u64) {
     (server, revision - 1)
 }
 
-/// Writes that ask for the stored state of a resource of [`rolling_out`]. Each path ends where a query parameter can follow.
+/// Returns requests that write the stored version of a resource that [`rolling_out`] changes. A query parameter can be appended to each path.
 fn reverts(before: u64) -> Vec<(Method, String, Value)> {
     let post = |path: &str, body| (Method::POST, format!("{path}?"), body);
     vec![
@@ -270,7 +270,7 @@ async fn a_rollout_needs_the_right_to_change_all_its_resources() {
     by_jane("/changesets?force=true", slow("other")).await.is(403);
     server.steer("_abort").await.is(200);
     by_jane("/changesets?plan=true", slow("new")).await.is(403);
-    // The ended rollout `slow` is the record of a change that she may not make.
+    // She cannot reuse the name `slow`: that would replace the ended rollout, which records a change that she may not make.
     by_jane(ROLLOUTS, request()).await.is(409);
     let mut renamed = request();
     renamed["name"] = json!("mine");

@@ -306,7 +306,7 @@ async fn defaults_fail_in_a_way_that_tells_whether_to_retry() {
     let error = ensure_defaults(&memory, &site, &Default::default()).await.err().unwrap();
     assert!(error.is_retryable());
     memory.fail_writes(None);
-    // The first attempt took effect although it reported an error, and its result is found.
+    // The first attempt took effect although it reported an error, so the second attempt creates nothing.
     assert_eq!(ensure_defaults(&memory, &site, &Default::default()).await.unwrap().created, 0);
 }
 

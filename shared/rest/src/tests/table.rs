@@ -14,7 +14,7 @@ pub(super) struct Row {
     pub(super) request: Request<Body>,
     pub(super) status: u16,
     pub(super) title: &'static str,
-    /// Part of the answer.
+    /// A text that the response must contain.
     pub(super) says: &'static str,
 }
 

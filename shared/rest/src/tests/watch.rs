@@ -68,7 +68,7 @@ impl Stream {
         self.messages.pop_front()
     }
 
-    /// The next messages up to the mark, as `event name`.
+    /// Reads messages until the one that says the client is up to date. Returns each as `event name`.
     async fn until_mark(&mut self) -> Vec<String> {
         let mut found = Vec::new();
         loop {
@@ -180,7 +180,7 @@ async fn filters_are_those_of_the_list_and_what_leaves_them_is_gone() {
     assert_eq!(short(&other.next().await.unwrap()), "put e");
 }
 
-/// Clients that are cut off after every message and go on with its id miss nothing, and get nothing twice; also in the middle of a revision.
+/// A client that reconnects after every message, with that message's id, gets each change exactly once. This also holds in the middle of a revision.
 #[tokio::test]
 async fn a_broken_connection_is_gone_on_with() {
     let server = Server::global().await;
@@ -198,7 +198,7 @@ async fn a_broken_connection_is_gone_on_with() {
     let mut whole = Stream::of(&server, &format!("{LIST}?watch&revision={begin}")).await;
     let (mut last, mut query, mut found) = (String::new(), format!("&revision={begin}"), Vec::new());
     for round in 0..wanted.len() {
-        // Once as browsers do, with the URL unchanged, and once with the id in the URL.
+        // Resume in two ways: with the header and an unchanged URL, as browsers do, and with the id in the URL.
         let mut stream = Stream::open(&server, &format!("{LIST}?watch{query}"), SSE, &last, "").await;
         let message = stream.next().await.unwrap();
         assert_eq!(message, whole.next().await.unwrap());

@@ -178,7 +178,7 @@ async fn a_write_at_a_node_whose_disk_takes_nothing_is_refused_at_once() {
     let got = full.put(PATH, a_permission("default", "p")).await.is(507);
     assert!(got.text().contains("make room in /data") && got.revision() > 0);
     full.delete(PATH).await.is(507);
-    // Reads fail because it is behind; with `stale=true` its old view is returned.
+    // Reads fail because the node is behind. With `stale=true` it answers from its old view.
     full.get(PATH).await.is(503);
     full.get(&format!("{PATH}?stale=true")).await.is(404);
     // The path of the data folder is not shown to callers without a token.
@@ -305,14 +305,14 @@ async fn a_write_can_wait_for_the_zones() {
     progress(&server, "west", Some(0), "i-2");
     progress(&server, "stock", None, "i-3");
 
-    // West reports its progress and has not stored it yet: the answer says so, and the write is committed nevertheless.
+    // Zone west reports progress, but has not stored the revision yet. The write is committed anyway, and the response says that west is behind.
     let got = put_waiting(&server, "1ms", "late").await.is(201);
     assert_eq!(got.header("ursa-applied"), "false");
     let warnings = got.json()["warnings"].clone();
     assert_eq!(warnings.as_array().unwrap().len(), 2, "{warnings}");
     assert!(warnings[1].as_str().unwrap().starts_with("zone west has not stored revision"));
 
-    // The answer comes as soon as both zones have stored it.
+    // The response arrives as soon as both zones have stored the revision.
     let waiting = put_waiting(&server, "50s", "soon");
     let zones = async {
         let deadline = ursa_runtime::lease::Deadline::after(Duration::from_secs(20));
@@ -453,7 +453,7 @@ async fn without_a_quorum_an_answer_says_how_far_this_node_is() {
     server.get("/meshes?stale=true").await.is(200);
 }
 
-/// Otherwise `kumactl apply` of an export would end in the middle of the file.
+/// An error here would stop `kumactl apply` in the middle of an exported file.
 #[tokio::test]
 async fn what_a_zone_made_is_left_as_it_is_when_its_export_is_applied() {
     let server = Server::global().await;

@@ -136,7 +136,7 @@ async fn fields_without_effect_are_named_in_the_answer() {
     assert_eq!(warnings.as_array().unwrap().len(), 2, "{warnings}");
 }
 
-/// With line breaks, as `base64 FILE` prints it.
+/// Base64 data may contain line breaks, as in the output of `base64 FILE`.
 #[tokio::test]
 async fn a_secret_may_be_wrapped() {
     let server = Server::global().await;
@@ -358,7 +358,7 @@ async fn write_back(server: &Server, path: &str) {
 #[tokio::test]
 async fn what_was_read_can_be_written_back() {
     let servers = [(true, Server::global().await), (false, Server::zone().await)];
-    // A name that is longer than a label's value may be.
+    // Use a name that exceeds the maximum length of a label value.
     let long = "a.".repeat(40) + "a";
     let mut seen = std::collections::BTreeSet::new();
     for (is_global, server) in &servers {
@@ -384,7 +384,7 @@ async fn what_was_read_can_be_written_back() {
             write_back(server, &path).await;
             seen.insert(kind);
         }
-        // This also applies to resources that the control plane created itself.
+        // Resources that the control plane created itself can be written back too.
         for kind in ALL.iter().filter(|kind| !kind.descriptor().internal && !site.is_read_only(**kind)) {
             let all = server.memory.now().list(*kind);
             for path in all.iter().map(|r| url(*kind, r.mesh(), r.name())) {

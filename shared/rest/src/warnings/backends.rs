@@ -1,5 +1,5 @@
-//! Warnings about backends that no request can reach: those of a MeshHTTPRoute, and services for external authorization. The policy is accepted.
-//! A backend is found as in a zone's configuration of proxies ([`resolve_backend`]).
+//! Warnings about unreachable backends in a MeshHTTPRoute or in external authorization. The policy is still accepted. Backends are resolved by the same code
+//! that zones use ([`resolve_backend`]).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -21,7 +21,7 @@ use ursa_state::Catalog;
 
 use crate::error::MAX_VIOLATIONS;
 
-/// Warnings about a route, of which each names the field.
+/// Returns the warnings about a route's backends. Each warning names its field.
 pub(super) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     let Ok(route) = resource.spec::<MeshHTTPRoute>() else {
         return Vec::new();
@@ -59,7 +59,7 @@ pub(super) fn about_permission(resource: &Resource, catalog: &Catalog) -> Vec<St
     found.take(MAX_VIOLATIONS).collect()
 }
 
-/// All backends of a rule, with those that get copies of requests or authorize them.
+/// Returns all backends of a rule, including mirror targets and authorization services.
 fn backends_of(conf: &RuleConf) -> impl Iterator<Item = &BackendRef> {
     let mirrors = conf.filters.iter().flatten().filter_map(|filter| filter.request_mirror.as_ref());
     let others = mirrors
@@ -80,14 +80,14 @@ struct Services<'a> {
     destinations: Destinations,
     /// The route's namespace.
     namespace: &'a str,
-    /// The proxy speaks HTTP to a port of any protocol, as a gateway does.
+    /// Whether the caller uses HTTP regardless of the port's protocol, as a gateway does.
     takes_any_protocol: bool,
 }
 
 impl<'a> Services<'a> {
     /// Collects the services that these backends of a policy may mean.
     fn of<'b>(policy: &'a Resource, backends: impl Iterator<Item = &'b BackendRef>, catalog: &Catalog) -> Self {
-        // A backend that is selected by other labels than the display name may be any service.
+        // If a backend has no display name label, it may select any service. `names` is then `None`, and all services are read.
         let name = |backend: &BackendRef| backend.labels.as_ref()?.get(labels::DISPLAY_NAME).cloned();
         let names: Option<BTreeSet<String>> = backends.map(name).collect();
         let (mesh, names) = (policy.mesh(), names.as_ref());
@@ -151,7 +151,7 @@ impl<'a> Services<'a> {
         Some(format!("{at}{field} leads nowhere: {reason}; {effect} until such a service exists"))
     }
 
-    /// Why no request reaches a backend; `None` if it does.
+    /// Returns why requests cannot reach a backend, or `None` if they can.
     fn unreachable(&self, backend: &BackendRef) -> Option<Unreachable> {
         // The gateway's proxies warn about a missing GatewayBackend.
         if backend.kind == TargetKind::GatewayBackend {

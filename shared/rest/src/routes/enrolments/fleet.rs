@@ -1,7 +1,7 @@
-//! Admits the machines of a fleet: many that join with one token.
+//! Admits the machines of a fleet, which all join with the same token.
 //!
-//! A token for N machines has N places. A machine takes one by creating the Enrolment `ID-PLACE`, which must not exist. So the limit holds when
-//! machines join at the same time, and they do not wait for each other.
+//! A token for N machines has N slots, called places. A machine takes one by creating the Enrolment `ID-PLACE`, which fails if that already exists. So
+//! machines can join concurrently, without exceeding the limit and without waiting for each other.
 
 use std::collections::BTreeSet;
 
@@ -19,13 +19,13 @@ use crate::{
     write::{WriteId, commit_with},
 };
 
-/// The number of places that a machine tries. Each may be taken by another machine at the same moment.
+/// Maximum number of slots that a machine tries. It needs several, because another machine may take a slot at the same moment.
 const TRIES: usize = 64;
 
-/// Returns some places of a fleet's token that are free, in random order. The list is empty if the machine has a place already, or the token is for one machine.
+/// Returns some free slots of a fleet's token, in random order. The list is empty if the machine already has a slot, or if the token is for a single machine.
 ///
 /// # Errors
-/// All places are taken.
+/// All slots are taken.
 pub(super) fn free_places(call: &Call, stored: &Resource, enrolment: &Enrolment, installation: &str) -> Result<Vec<String>, Error> {
     let Some(limit) = enrolment.machines else { return Ok(Vec::new()) };
     let all = call.catalog.list(Kind::Enrolment);
@@ -46,10 +46,10 @@ pub(super) fn free_places(call: &Call, stored: &Resource, enrolment: &Enrolment,
     Ok(free)
 }
 
-/// The label by which a machine finds its place again if the answer was lost.
+/// The label that identifies the machine in a slot. A machine that repeats its request, after a lost response, finds its slot by this label.
 const INSTALLATION: &str = "ursa.io/installation";
 
-/// The value of [`INSTALLATION`]. A machine's own id may be too long for a label.
+/// Returns the value of [`INSTALLATION`] for a machine's id. It is a hash, because the id may be too long for a label.
 fn label(installation: &str) -> String {
     super::digest(installation).chars().take(32).collect()
 }
@@ -58,7 +58,7 @@ fn label(installation: &str) -> String {
 pub(super) async fn admit(call: &Call, fleet: &ResourceKey, places: &[String], used: Enrolment, answer: &Value) -> Answer {
     let installation = used.used.as_ref().map(|used| label(&used.installation)).unwrap_or_default();
     let record = Enrolment {
-        // No secret has this digest, so the record is no token.
+        // Use a digest that no secret has, so that nobody can redeem this record as a token.
         digest: "0".repeat(used.digest.len()),
         machines: None,
         ..used

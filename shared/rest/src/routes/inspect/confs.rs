@@ -1,8 +1,8 @@
-//! The policies for one inbound, one destination or one route: `dataplanes/{name}/…/_policies` and `…/_routes`. `origins` names each policy once, the
-//! strongest last.
+//! The policies for one inbound, one destination or one route: `dataplanes/{name}/…/_policies` and `…/_routes`. `origins` names each policy once, in rising
+//! precedence.
 //!
-//! Source: Kuma, the functions `matchedPoliciesTo…` in `pkg/api-server/resource_inspect_endpoints.go`. Unlike there, the `kri` of a rule contains the
-//! rule's index in its policy, as section `rule-<index>`.
+//! Source: Kuma, the functions `matchedPoliciesTo…` in `pkg/api-server/resource_inspect_endpoints.go`. Unlike in Kuma, the `kri` of a rule contains the rule's
+//! index in its policy, as section `rule-<index>`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,7 +63,7 @@ pub(super) async fn of_inbound(call: Call) -> Answer {
     Ok(answer(StatusCode::OK, &json!({"policies": policies})))
 }
 
-/// The policies of these origins in rising precedence. A policy with several rules is listed once, at its strongest.
+/// The policies of these origins in rising precedence. A policy with several rules is listed once, at the position of its highest-precedence rule.
 fn policies_of(origins: &[RuleOrigin]) -> Vec<Value> {
     let mut seen = BTreeSet::new();
     let from_the_strongest = origins.iter().rev().filter(|o| seen.insert(&o.policy));
@@ -72,7 +72,7 @@ fn policies_of(origins: &[RuleOrigin]) -> Vec<Value> {
     shown
 }
 
-/// The destination of the path, which the proxy must be able to reach.
+/// Resolves the destination in the request's path. Fails with 404 if the proxy cannot reach it.
 fn destination(call: &Call, dataplane: &Parsed<Dataplane>, picture: &MeshPicture) -> Result<Kri, Error> {
     let asked = kri_of(call, "kri")?;
     // A port can also be given by its number.
@@ -110,7 +110,7 @@ fn conf(kind: Kind, rules: &ResourceRules, destination: &Kri, route: Option<&Kri
     Some(json!({"kind": kind.name(), "conf": [rule.conf], "origins": policies_of(&rule.origins)}))
 }
 
-/// `_outbounds/{kri}/_routes`.
+/// Serves `_outbounds/{kri}/_routes`: the routes that apply to a destination.
 pub(super) async fn routes(call: Call) -> Answer {
     let dataplane = dataplane(&call)?;
     let picture = MeshPicture::of(&call.catalog, call.mesh()?);

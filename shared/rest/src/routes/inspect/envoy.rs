@@ -1,8 +1,8 @@
-//! Endpoints that query a proxy's Envoy or its zone: Kuma's `dataplanes/{name}/{xds,stats,clusters}` and `_config`, and Ursa's `certs`, `logging` and `_destinations`.
-//! They require a permission. A global control plane forwards the query to the zone.
+//! Endpoints that query a proxy's Envoy or its zone: Kuma's `dataplanes/{name}/{xds,stats,clusters}` and `_config`, and Ursa's `certs`, `logging` and
+//! `_destinations`. They require a permission. A global control plane forwards the query to the zone.
 //!
-//! Source: Kuma, `pkg/api-server/{inspect_envoy_admin_endpoints,resource_inspect_endpoints}.go`. Unlike there, a global control plane answers `_config`
-//! too, and a value that is neither true nor false is refused everywhere.
+//! Source: Kuma, `pkg/api-server/{inspect_envoy_admin_endpoints,resource_inspect_endpoints}.go`. Unlike in Kuma, a global control plane answers `_config` too,
+//! and every endpoint rejects an invalid boolean parameter.
 
 use axum::{body::Body, response::IntoResponse};
 use http::{StatusCode, header};
@@ -42,7 +42,7 @@ pub(super) async fn log_levels(call: Call) -> Answer {
     ask(&call, Question::LogLevels).await
 }
 
-/// `PUT dataplanes/{name}/logging`, with `{"level": "debug", "logger": "http"}`; without `logger` it is for all.
+/// `PUT dataplanes/{name}/logging`, with `{"level": "debug", "logger": "http"}`; without `logger`, it sets the level of all loggers.
 pub(super) async fn set_log_level(call: Call, body: Body) -> Answer {
     call.require(&[call.on_path(Access::ViewConfigDump, Kind::Dataplane)], ACCESS)?;
     let mut fields = Fields::read(&call, body).await?;

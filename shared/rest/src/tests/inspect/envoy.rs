@@ -1,4 +1,4 @@
-//! Questions about a proxy's Envoy. The control plane behind these tests answers each with the question.
+//! Tests the endpoints that query a proxy's Envoy. The test backend returns each question as its answer.
 
 use super::*;
 
@@ -21,7 +21,7 @@ async fn each_path_is_a_question_with_its_parameters() {
             ("clusters", "text/plain", json!({"about": "clusters", "json": false})),
             ("certs", "application/json", json!({"about": "certificates"})),
             ("logging", "text/plain", json!({"about": "logLevels"})),
-            // As kumactl writes it.
+            // kumactl sends the query in this form.
             (
                 "_config?shadow=false",
                 "application/json",

@@ -1,5 +1,5 @@
-//! The answers to kumactl's requests for functions that this control plane does not have, which say where to find them. Source of the
-//! statuses and titles: Kuma, `pkg/api-server/{resource_endpoints,resource_crud_endpoints}.go`, `pkg/core/rest/errors`.
+//! Tests the errors for kumactl requests that this control plane does not support. Each error says where to find the feature. Source of the statuses and
+//! titles: Kuma, `pkg/api-server/{resource_endpoints,resource_crud_endpoints}.go`, `pkg/core/rest/errors`.
 
 use super::*;
 

@@ -54,7 +54,7 @@ fn meta() -> Value {
     json!({"type": "text", "mesh": "text", "name": "text", "labels": "object"})
 }
 
-/// For each form its name, the example, and paths whose answers have that form. Together, the answers of a form have every field.
+/// Returns each response type's name, its example, and the paths that return it. Together, the responses of a type must contain every field.
 fn answers() -> Vec<(&'static str, Value, Vec<&'static str>)> {
     let origin = json!([{"resourceMeta": meta(), "ruleIndex": "number"}]);
     let kris = json!([{"kri": "text"}]);
