@@ -1,4 +1,4 @@
-// Shows alarms in the control plane's words: what is wrong with calls, why, and what to do.
+// Shows alarms with the control plane's own texts: what is wrong with calls, why, and what to do.
 import { html, useEffect, useRef, useState } from './preact.js';
 import { Cause } from './cause.js';
 import { Skippable } from './keyboard.js';
@@ -16,7 +16,7 @@ const alarmKey = ({ what, mesh, service }) => `${what} ${keyOf(mesh, service)}`;
 /** Returns the services that an alarm is about. An alarm about an ingress has several. */
 export const servicesOf = ({ service, services }) => services ?? [service];
 
-/** Whether an alarm is certain, and its calls are still bad. */
+/** Whether an alarm is confirmed and not yet recovering. */
 export const isAcute = ({ certain, recovering }) => certain && recovering === undefined;
 
 /** Polls the alarms of one mesh, or of all. `alarms` is missing before the first answer, and if the control plane counts no calls. */
@@ -41,7 +41,7 @@ const Title = ({ alarm, isOver }) => html`<${Badge} kind=${isOver ? 'good' : kin
   ${' '}${alarm.summary}${alarm.mesh !== 'default' && html` <span class="quiet">in mesh ${alarm.mesh}</span>`}`;
 
 function Links({ alarm: { mesh, service, services = [], callers = [] } }) {
-  // With several services and several callers, the alarm does not say who calls which. The arrows of the map do.
+  // Link to Why only if a caller and its service are known. An alarm with several services and several callers does not say who calls which.
   const caller = (services.length < 2 || callers.length === 1) && callers[0];
   const links = [
     [caller && whyOf({ mesh, from: caller, to: service }), 'Why?'],
@@ -100,7 +100,7 @@ export function Alarms({ alarms }) {
     ${all[0].cause && html`<${Cause} alarm=${all[0]} onDone=${() => remember((old) => [...old.filter((one) => one.key !== key), { key, all }])} />`}
   </section>`;
   const cases = [...now, ...over];
-  // Cards with a cause are tall and have a button. They get a column of their own, so that other cards do not move it. Without any, the roots get it.
+  // Put the cards with a cause in their own column, so that other cards do not move their button. If there are none, that column holds the root causes.
   const hasCause = ({ all }) => Boolean(all[0].cause);
   const isFirst = cases.some(hasCause) ? hasCause : ({ all }) => !all[0].root;
   const columns = [cases.filter(isFirst), cases.filter((one) => !isFirst(one))];
@@ -109,7 +109,7 @@ export function Alarms({ alarms }) {
       <div class="cases">${columns.map((column, at) => column.length > 0 && html`<div key=${at}>${column.map(Case)}</div>`)}</div><//>`}`;
 }
 
-/** Lists alarms briefly, for pages about something else. */
+/** Lists alarms in short form, for pages with another main topic. */
 export const AlarmLines = ({ alarms }) => html`<${Announcer} alarms=${alarms} />
   ${alarms?.length > 0 && html`<div class="lines ${kindOf(alarms)}">
     <${Skippable} size=${alarms.length} stops=${3} what="alarms"><ul>${alarms.map((alarm) => html`<li key=${alarmKey(alarm)}>

@@ -1,21 +1,21 @@
-// Speaks with the REST API of the control plane that served this page. Nothing else here does.
+// The client of the REST API of the control plane that served this page. All requests go through this module.
 
-/** The API is one level above this page, also behind a reverse proxy with a path of its own. */
+/** The API's base URL. It is relative to this page, so it also works behind a reverse proxy with a path prefix. */
 const root = new URL('..', document.baseURI);
 const TOKEN = 'ursa-token';
-/** Pause before the stream of events is opened again, in milliseconds. Meanwhile pages are read again this often. */
+/** The delay before the event stream reconnects, in milliseconds. While the stream is down, pages reload their data at this interval. */
 const RETRY = 10_000;
-/** How long a page waits for an answer, in milliseconds. After that it says so, and asks in another way. */
+/** The timeout of a read, in milliseconds. After it, the page shows a warning and retries with a stale read. */
 const PATIENCE = 3_000;
-/** The same for that other way, for changes that wait for zones, and for answers that proxies have a part in. */
+/** The timeout for stale reads, for writes that wait for zones, and for requests that query proxies, in milliseconds. */
 const LONG_PATIENCE = 15_000;
-/** A stream of events says something every second. */
+/** The event stream counts as dead after this many milliseconds without data. The server sends a keep-alive every second. */
 const SILENCE = 3_000;
-/** A page is read again at most this often, in milliseconds; and so many times as long as its slowest answer took, to spare a large mesh. */
+/** Minimum interval between two reloads of a page's data, in milliseconds. To limit the load, it is also at least `SPARED` times the slowest response time. */
 const SHORTEST = 1_000;
 const SPARED = 20;
 
-/** What the control plane refused, in its words. */
+/** An error response of the control plane. Its message is the text of that response. */
 export class Refusal extends Error {
   constructor(status, answer) {
     const reasons = (answer.invalid_parameters ?? []).map(({ field, reason }) => `${field}: ${reason}`);
@@ -66,17 +66,17 @@ async function answered(path, options) {
   return { body: parsed(text) ?? {}, headers };
 }
 
-// Whether the control plane answers as it should.
+// Tracks problems with the connection to the control plane.
 
 const SILENT = 'The control plane does not answer. What the page shows may be old.';
 const ALONE = 'This node of the control plane does not reach the others. The page shows what it knows.';
 const LATE = 'This node of the control plane answers late. The page shows what it knows without the others.';
 const listeners = new Set();
 let trouble = null;
-/** When the last trouble ended. */
+/** When the last connection problem ended. */
 let recovered = 0;
 
-/** Calls `listener` with what is wrong and since when, or with `null`. Returns what ends that. */
+/** Calls `listener` with the current connection problem and its start time, or with `null`. Returns a function that unsubscribes. */
 export function onTrouble(listener) {
   listeners.add(listener);
   listener(trouble);
@@ -90,17 +90,17 @@ function tell(what) {
   listeners.forEach((listener) => listener(trouble));
 }
 
-/** An answer and its headers. A node that does not answer soon, or that lacks the others, is asked for what it knows by itself. */
+/** Returns the body and headers of a GET. If the node is slow or has no quorum, it retries with a stale read. */
 export async function read(path) {
-  // A slow disk or a busy reader of past calls says nothing about the control plane, and a second request would add to the load.
+  // Do not retry a query for traffic history. It can be slow on a healthy control plane, and a second request would add load.
   if (path.startsWith('/traffic/history')) return answered(path, { signal: AbortSignal.timeout(LONG_PATIENCE) });
   const start = Date.now();
   let way = LATE;
-  // A proxy or zone that hangs is no trouble of the control plane.
+  // These requests query proxies or zones. They get a longer timeout, so that a hanging proxy is not reported as a control plane problem.
   const asksProxies = path.includes('/_why/') || path.endsWith('/_progress') || path.startsWith('/traffic') || path.startsWith('/_health');
   try {
     const answer = await answered(path, { signal: AbortSignal.timeout(asksProxies ? LONG_PATIENCE : PATIENCE) });
-    // How long a node was away says nothing about how large the mesh is.
+    // Ignore response times during an outage. `slowest` must reflect only the size of the mesh.
     if (!trouble && !asksProxies && start > recovered) slowest = Math.max(slowest, Date.now() - start);
     tell(null);
     return answer;
@@ -119,7 +119,7 @@ export async function read(path) {
 
 export const get = async (path) => (await read(path)).body;
 
-/** An answer for people: JSON with its lines, and any other text as it is. */
+/** Returns a response as text for display. JSON is indented, and other text is unchanged. */
 export async function getText(path) {
   const { text } = await received(path, {});
   const value = parsed(text);
@@ -128,7 +128,7 @@ export async function getText(path) {
 
 /** Sends a change, or with `dryRun` only asks what it would change. */
 async function change(path, { body, type, dryRun }) {
-  // By its id a change is made once, though it is asked for again when nobody answers.
+  // The request id makes it safe to retry after a timeout: the change is applied only once.
   const headers = { 'content-type': type, 'ursa-request-id': crypto.randomUUID().replaceAll('-', '') };
   const send = () => answered(path, { method: 'POST', headers, body, signal: AbortSignal.timeout(dryRun ? PATIENCE : LONG_PATIENCE) });
   const answer = await send().catch((error) => {
@@ -140,16 +140,18 @@ async function change(path, { body, type, dryRun }) {
   return { ...answer.body, everywhere: answer.headers.get('ursa-applied') === 'true' };
 }
 
-/** Whether the write of this dry run aborts a rollout. */
+/** Whether the dry run `seen` shows that the write would abort a rollout. */
 export const abortsRollout = (seen) => Boolean(seen?.dryRun && seen.abortsRollouts?.length);
 
-/** A forced dry run names the rollouts in the way. The write is forced only if the user has seen such a rollout. */
+/** Returns the `force` parameter. A dry run is always forced, so that it lists conflicting rollouts. A write is forced only if its dry run listed one. */
 const forced = (dryRun, seen) => (dryRun || abortsRollout(seen)) && { force: true };
 
 /**
- * Makes resources what YAML documents say, all or none; `{"delete": [{type, mesh, name}]}` deletes. `dryRun`: only tells what would change. `waits`: for the
- * zones, which a global control plane can. `seen`: an answer with a revision and its history; what somebody else has changed after it stays as it is.
- * `plan`: `true` asks the zones what their proxies would get; the hash of that answer applies the documents only if it is still true.
+ * Applies YAML documents atomically. The document `{"delete": [{type, mesh, name}]}` deletes resources.
+ *
+ * `dryRun` only reports what would change. `waits` waits for the zones, which only a global control plane supports. `seen` is an earlier response with
+ * `revision` and `history`; the write fails if one of its resources has changed since then. `plan: true` asks the zones what their proxies would get. With the
+ * hash of that plan as `plan`, the write succeeds only if the plan is still current.
  */
 export function apply(yaml, { dryRun, waits, seen, plan }) {
   const query = new URLSearchParams({
@@ -162,10 +164,12 @@ export function apply(yaml, { dryRun, waits, seen, plan }) {
   return change(`/changesets?${query}`, { body: yaml, type: 'application/yaml', dryRun: dryRun && !plan });
 }
 
-/** Sends any other change. */
+/** Sends a POST with an optional JSON body. */
 export const post = (path, body) => change(path, { body: body && JSON.stringify(body), type: 'application/json' });
 
-/** Brings resources back to a revision. `wanted`: `{to, history, type, mesh, name}`; without a type, all resources. Only for administrators. */
+/**
+ * Rolls resources back to a revision. `wanted` is `{to, history, type, mesh, name}`; without `type`, all resources are rolled back. It needs an administrator.
+ */
 export function rollBack(wanted, { dryRun, waits, seen }) {
   const query = new URLSearchParams({ ...(waits && !dryRun && { wait: '10s' }), ...forced(dryRun, seen) });
   const body = JSON.stringify({ ...wanted, dryRun });
@@ -185,20 +189,20 @@ export async function getAll(path) {
   return list.next ? [...list.items, ...await getAll(nextOf(list))] : list.items;
 }
 
-// What happens in the mesh. Pages are read again when something does.
+// Follows the control plane's events. Pages reload their data after each event.
 
 const readers = new Set();
 let last = 0;
 let slowest = 0;
 let timer = null;
 
-/** Calls `reader` after each change. Returns what ends that. */
+/** Calls `reader` after each change. Returns a function that unsubscribes. */
 export function onChange(reader) {
   readers.add(reader);
   return () => readers.delete(reader);
 }
 
-/** Several changes at once are told as one. */
+/** Schedules a reload of the page's data. Changes in quick succession cause only one reload. */
 export function changed() {
   if (timer) return;
   const tell = () => {
@@ -210,7 +214,7 @@ export function changed() {
   timer = setTimeout(tell, Math.max(0, last + Math.max(SHORTEST, SPARED * slowest) - Date.now()));
 }
 
-/** Ends with the stream, or when its node falls silent. */
+/** Reads the event stream until it ends, or until the node stops sending. */
 async function follow(stream) {
   const silent = () => {
     tell(SILENT);
@@ -240,7 +244,7 @@ export async function followEvents() {
     document.addEventListener('visibilitychange', end);
     await follow(stream).catch(() => {});
     document.removeEventListener('visibilitychange', end);
-    // Pages find out at once whether the node still answers.
+    // The stream has ended. Reload now, to find out whether the node still responds.
     changed();
     if (!document.hidden) await new Promise((later) => setTimeout(later, RETRY));
     changed();

@@ -10,13 +10,13 @@ import { Timeline } from './timeline.js';
 
 const PORT = ['Port', ({ to }) => to.port, 'wide'];
 
-/** Callers that are shown at first. */
+/** The number of callers that are shown initially. */
 const SHOWN = 10;
 
-/** The API's parameters for a service's name. Others may have the same name. */
+/** Returns the API's filter parameters for a service. They filter by name, so they can also match other services and workloads. */
 const filterOf = (resource) => ({ mesh: resource.mesh, service: serviceOf(resource).name });
 
-/** Shows the state of a service, and what is wrong with calls to it. `resource`: the service's. */
+/** Shows the state of a service, and what is wrong with calls to it. `resource` is the service. */
 export function ServiceState({ resource }) {
   const { mesh, name, type } = resource;
   const { answer, error } = useServices(mesh);
@@ -44,15 +44,15 @@ export function ProxyCalls({ resource }) {
 export const ServiceTimeline = ({ resource }) => html`
   <${Timeline} filter=${{ mesh: resource.mesh, to: kriOf(resource.mesh, serviceOf(resource)) }} about="to this service" />`;
 
-/** `resource`: the service's. */
+/** Lists the callers of the service `resource`. */
 export function Callers({ resource }) {
   const { mesh } = resource;
   const [isWhole, showAll] = useState(false);
   const key = keyOf(mesh, serviceOf(resource));
   const { answer, error } = useLive(`/traffic?${new URLSearchParams(filterOf(resource))}&sort=calls`);
-  // Calls that a workload of this name makes are in the answer, too.
+  // Keep only the calls to this service. The response also has the calls from a workload of the same name.
   const edges = answer?.edges.filter((edge) => keyOf(mesh, edge.to) === key) ?? [];
-  // Without this the control plane has no numbers at all.
+  // A 404 means that this control plane has no traffic statistics, so show nothing.
   if (error && !answer) return error.status === 404 ? null : html`<${Problem} error=${error} />`;
   return html`
     <h2 id="callers">Who calls it <span class="quiet">in the last minute</span></h2>

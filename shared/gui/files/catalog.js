@@ -21,7 +21,7 @@ const COLUMNS = [
 
 const SORTS = [['worst', 'worst first'], ['calls', 'most calls first'], ['slowest', 'slowest first']];
 
-/** The number by which each order sorts, the lowest first. */
+/** The sort key for each sort order. Rows with the lowest key come first. */
 const RANKS = {
   worst: ({ state }) => rankOf(state),
   calls: ({ traffic }) => -(traffic?.callsPerSecond ?? 0),
@@ -31,7 +31,7 @@ const RANKS = {
 const names = new Intl.Collator('en', { numeric: true });
 const textOf = ({ mesh, service }) => titleOf(mesh, service);
 
-/** Lists the services of one mesh, or of all. `collection`: the API's path of one type, or missing for all types. */
+/** Lists the services of one mesh, or of all. `collection` is the API path of one service type; omit it for all types. */
 export function Services({ mesh, collection }) {
   const [sort, choose] = useState('worst');
   const { answer, error } = useServices(mesh);

@@ -1,4 +1,4 @@
-// Which change made calls worse: who made it, what it changed, and the button that rolls it back.
+// Shows the change that caused an alarm: who made it, what it changed, and a button to roll it back.
 import { html } from './preact.js';
 import { Changes } from './difference.js';
 import { Problem, to, useAnswer } from './parts.js';
@@ -6,17 +6,17 @@ import { useRevision } from './revisions.js';
 import { TakeBack } from './rollback.js';
 import { moment } from './times.js';
 
-/** From this score on, a change is the probable cause. */
+/** Minimum score at which a change is called the probable cause. */
 const PROBABLE = 0.6;
-/** Seconds between a change and its effect that are worth telling. */
+/** The delay between a change and its alarm is shown only up to this many seconds. */
 const NEAR = 600;
 
 const Revision = ({ number }) => html`<a href=${to('history', number)}>revision ${number}</a>`;
 
-/** What zones tell of themselves is no change that somebody made at the global control plane. */
+/** Whether a change was synced from a zone, rather than made by a user of the global control plane. */
 const isOfZone = ({ before, after }) => (after ?? before)?.labels?.['kuma.io/origin'] === 'zone';
 
-/** `since`: when the alarm began. */
+/** Shows who made a revision and what it changed. `since` is the time when the alarm began. */
 function Difference({ revision, after, since, isGlobal, onDone }) {
   const { answer, error } = useRevision({ revision, after });
   const { answer: access } = useAnswer('/who-am-i/access');
@@ -43,7 +43,7 @@ const Others = ({ others }) => html`<p class="quiet">Less probable:
 export function Cause({ alarm: { cause, others = [], since }, onDone }) {
   const { answer: site } = useAnswer('/');
   if (!site) return null;
-  // A zone has revisions of its own. It names those that changed something here, and the global control plane's.
+  // Each control plane numbers its own revisions. `zone` says whose revision this is, and is empty for the global control plane.
   const { revision, after, zone = '', score, touched, worse } = cause;
   const isHere = zone === (site.zone ?? '');
   return html`<div class="cause">

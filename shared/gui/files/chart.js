@@ -3,7 +3,7 @@ import { html } from './preact.js';
 
 const tick = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
 
-/** The axis ends at the next round number, whose half is round too. */
+/** Rounds `value` up for the end of an axis, so that the axis' midpoint is a round number too. */
 function ceiling(value) {
   const power = 10 ** Math.floor(Math.log10(value));
   return [1, 2, 3, 4, 6, 8, 10].map((factor) => factor * power).find((round) => round >= value);
@@ -12,15 +12,16 @@ function ceiling(value) {
 /** Returns the SVG path through `points`. A missing point leaves a gap, and a single point becomes a dot. */
 const pathOf = (points) => points.map((point, at) => (point ? (points[at - 1] ? `L${point}` : `M${point}h0`) : '')).join('');
 
-/** The last value is not complete yet, so its part of the line is faint. */
+/** Draws one line. Its last segment is faint, because the last value is still incomplete. */
 function Line({ kind, points }) {
   return html`<path class="line ${kind}" d=${pathOf(points.slice(0, -1))} /><path class="line ${kind} open" d=${pathOf(points.slice(-2))} />`;
 }
 
 /**
- * `lines`: `{name, kind, values}`, with one value for each step; `undefined` leaves a gap. `marks`: `{at, text}`, the labels of the time axis by the index of
- * their step. `changes`: `{at, text}`, the changes of configuration; `at` may lie between two steps.
- * `least`: the value axis reaches at least this. `pointed`: the index of the step whose values the legend shows. `point` changes that index.
+ * Draws a line chart. `lines` is a list of `{name, kind, values}`, with one value per step; `undefined` leaves a gap.
+ *
+ * `marks` (labels of the time axis) and `changes` (configuration changes) are lists of `{at, text}`. `at` is a step index, and may be fractional for a change.
+ * The value axis reaches at least `least`. The legend shows the values of the step with the index `pointed`, and `point` sets that index.
  */
 export function Chart({ title, description, lines, marks, changes, least, format, pointed, point }) {
   const last = Math.max(1, lines[0].values.length - 1);

@@ -1,7 +1,7 @@
 // Says in words which conditions of a resource are false.
 import { html } from './preact.js';
 
-/** The control plane writes one warning on each line of the message. */
+/** Shows the warnings of a false `Effective` condition. Its message has one warning per line. */
 const Ineffective = ({ message = '' }) => html`<div class="problem warning">
   <b>A part of this resource may have no effect.</b> <span class="quiet">Its condition Effective is false:</span>
   <ul>${message.split('\n').map((warning) => html`<li>${warning}</li>`)}</ul></div>`;

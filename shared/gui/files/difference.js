@@ -1,17 +1,17 @@
-// Shows what a change changes: the resources before and after it.
+// Shows a change as a diff of the resources before and after it.
 import { html } from './preact.js';
 import { difference, toYaml, written } from './yaml.js';
 
 const KINDS = { '-': 'removed', '+': 'added' };
-/** Lines and resources that are shown in short. */
+/** Maximum number of lines in the short form of a diff. `RESOURCES` limits the number of resources. */
 const LINES = 12;
 const RESOURCES = 4;
 
-/** "MeshTimeout x", and its mesh unless that is the usual one. */
+/** Names a resource, as in "MeshTimeout x". Adds the mesh unless it is `default`. */
 export const nameOf = ({ type, mesh, name }) => `${type} ${name}${mesh && mesh !== 'default' ? ` in mesh ${mesh}` : ''}`;
 
 const text = (resource) => (resource ? toYaml(written(resource)) : '');
-/** The page may be on a screen that others see. */
+/** Whether a resource is a secret. Its value is never shown, because other people may see the screen. */
 const isSecret = ({ type }) => /Secret$/.test(type);
 function marked(change) {
   if (isSecret(change)) return ['  (values of secrets are not shown)'];
@@ -19,10 +19,10 @@ function marked(change) {
 }
 const Lines = ({ lines }) => html`<pre>${lines.map((line) => html`<span class=${KINDS[line[0]] ?? ''}>${line}${'\n'}</span>`)}</pre>`;
 
-/** A resource before and after a change, as a whole. */
+/** Shows the full diff of one resource. */
 export const Change = ({ change }) => html`<h2 class="minor">${change.operation} ${nameOf(change)}</h2><${Lines} lines=${marked(change)} />`;
 
-/** The keys above a line of YAML, as in `spec.to.default`. */
+/** Returns the path of the keys that enclose a line of YAML, such as `spec.to.default`. */
 function place(lines, at) {
   const keys = [];
   let indent = lines[at].slice(2).search(/\S/);
@@ -33,13 +33,13 @@ function place(lines, at) {
       keys.unshift(key);
       indent = own;
     }
-    // The item of a list begins here.
+    // A list item begins on this line, so continue from the indentation of its dash.
     if (lines[i][0] === ' ' && dash) indent = Math.min(indent, spaces.length);
   }
   return keys.join('.');
 }
 
-/** Only the changed lines, each group below the place where it is. */
+/** Groups consecutive changed lines, and drops the unchanged ones. `where` is the YAML path of each group. */
 function groups(lines) {
   const found = [];
   lines.forEach((line, at) => {
@@ -50,19 +50,19 @@ function groups(lines) {
   return found;
 }
 
-/** Without the indentation that all lines have. */
+/** Removes the indentation that all lines share. */
 function dedented(lines) {
   const indent = Math.min(...lines.map((line) => line.slice(2).search(/\S/)));
   return lines.map((line) => line.slice(0, 2) + line.slice(2 + indent));
 }
 
-/** The first lines, and how many follow. */
+/** Keeps the first `LINES` lines, and adds a line that says how many were left out. */
 const cut = (lines) => (lines.length > LINES ? [...lines.slice(0, LINES), `  … ${lines.length - LINES} more`] : lines);
 
 function Short({ change }) {
   const lines = marked(change);
   const isWhole = !change.before || !change.after || isSecret(change);
-  // The heading has type, mesh and name.
+  // Leave out type, mesh and name, because the heading shows them.
   const rest = lines.filter((line) => !/^. (type|mesh|name):/.test(line));
   const shown = isWhole ? [{ where: '', lines: rest }] : groups(lines).slice(0, RESOURCES);
   return html`<div class="change">
@@ -71,7 +71,7 @@ function Short({ change }) {
   </div>`;
 }
 
-/** `isShort`: only the changed lines of the first resources. */
+/** Shows the diffs of several resources. With `isShort`, it shows only the changed lines of the first few. */
 export function Changes({ changes, isShort }) {
   if (!isShort) return changes.map((change) => html`<${Change} change=${change} />`);
   const more = changes.length - RESOURCES;

@@ -18,7 +18,7 @@ const MIN_SCALE_FOR_HEIGHT = 0.85;
 const MAX_SCALE = 1.25;
 /** The map takes at most this share of the window's height. `style.css` gives the frame a little more. */
 const HEIGHT_SHARE = 0.72;
-/** In a narrower frame, calls go from top to bottom. */
+/** In a frame that is narrower than this many pixels, the map is laid out from top to bottom. */
 const NARROW = 640;
 
 const byId = (a, b) => a.id.localeCompare(b.id);
@@ -57,7 +57,7 @@ const Line = ({ arrow: { kind, callsPerSecond }, line }) => html`<path class="ar
 /** Shows the rate and the errors of an arrow. The label of a bad arrow links to the page Why. */
 function Label({ arrow: { kind, callsPerSecond, open, failedShare, refusedShare, worst }, line: { x, y } }) {
   const errors = kind === 'fair' || !failedShare ? refusedShare > 0 && `${share(refusedShare)} refused` : `${share(failedShare)} fail`;
-  // Long connections can be open without a new call.
+  // If there are open connections but no new calls, show the number of connections.
   const amount = !callsPerSecond && open ? `${count(open)} open` : `${rate(callsPerSecond)}/s`;
   const [width, height] = [8 + 6.8 * Math.max(amount.length, errors ? errors.length : 0), errors ? 30 : 16];
   const text = html`<rect x=${x - width / 2} y=${y - height / 2} width=${width} height=${height} rx="5" />
@@ -70,7 +70,7 @@ function Label({ arrow: { kind, callsPerSecond, open, failedShare, refusedShare,
 
 function Zone({ name, health: { state, reason } = {}, box: { x, y, width, height } }) {
   const isWell = !state || state === 'online';
-  // A zone is failing only because of its ingress.
+  // The state `failing` of a zone always means that its ingress fails.
   const title = isWell ? name : `${name}: ${state === 'failing' ? 'INGRESS FAILS' : state}`;
   return html`<g class="area ${isWell ? '' : colourOf(state)}" transform="translate(${x} ${y})"><title>Zone ${name}${reason && `: ${reason}`}</title>
     <rect width=${width} height=${height} rx="10" /><text x="10" y="15">${shorten(title, Math.floor((width - 12) / 7.5))}</text></g>`;
@@ -87,7 +87,10 @@ function useWidth(frame) {
   return width;
 }
 
-/** `place`: the layout function. `nodes`: the most important one comes first. `zones`: of `GET /_health`. `centre`: the id of the chosen node. */
+/**
+ * Draws the map. `place` is the layout function. `nodes` starts with the most important node. `zones` comes from `GET /_health`. `centre` is the id of the
+ * selected node.
+ */
 export function Drawing({ place, nodes, arrows, zones = [], centre }) {
   const frame = useRef(null);
   const room = useWidth(frame);
@@ -99,15 +102,15 @@ export function Drawing({ place, nodes, arrows, zones = [], centre }) {
     isUpright: room < NARROW,
   };
   const height = HEIGHT_SHARE * window.innerHeight;
-  // New figures and states move nothing.
+  // Compute the layout only when the graph's shape changes, so that new statistics do not move the nodes.
   const plan = useMemo(() => room > 0 && place(shape, { width: room, height }), [room > 0, JSON.stringify(shape)]);
   const scale = plan && Math.min(MAX_SCALE, Math.max(MIN_SCALE, Math.min(Math.floor(room) / plan.width, Math.max(MIN_SCALE_FOR_HEIGHT, height / plan.height))));
-  // If the frame scrolls, the most important node begins in its middle.
+  // If the frame can scroll, centre the most important node in it.
   useEffect(() => {
     const first = plan && plan.nodes.get(nodes[0].id);
     if (first) frame.current.scrollTo((first.x + first.width / 2) * scale - room / 2, (first.y + first.height / 2) * scale - height / 2);
   }, [room > 0, shape.isUpright, nodes[0].role === 'root']);
-  // The tab key follows the calls.
+  // Sort the nodes in the direction of the calls, which is then the order of the tab key.
   const [along, across] = shape.isUpright ? ['y', 'x'] : ['x', 'y'];
   const inOrder = (a, b) => plan.nodes.get(a.id)[along] - plan.nodes.get(b.id)[along] || plan.nodes.get(a.id)[across] - plan.nodes.get(b.id)[across];
   return html`<${Skippable} size=${nodes.length} what="services"><div class="map" ref=${frame}>${plan && html`

@@ -1,13 +1,13 @@
-// Who calls which service, with numbers.
+// Tables of edges: which workload calls which service, with statistics.
 import { html, useRef, useState } from './preact.js';
 import { useLive } from './live.js';
 import { MANY, count, milliseconds, rate, reasons, share } from './numbers.js';
 import { Choice, Problem, Table, to } from './parts.js';
 import { Service, keyOf, qualified, whyOf } from './services.js';
 
-/** Edges that a search looks through: the most that the API gives. */
+/** The number of edges that a search covers. It is the API's maximum. */
 const SEARCHED = 1_000;
-/** Edges that are shown at first, and more each time. */
+/** The number of edges that are shown initially. */
 const SHOWN = 25;
 
 /** Shows a share of bad calls, with their reasons in a tooltip. A large share gets the class `kind`. */
@@ -45,8 +45,9 @@ const PAIR = [
 export const edgeKey = ({ mesh, from, to: service }) => [from.zone, from.namespace, from.workload, keyOf(mesh, service), service.port].join(' ');
 
 /**
- * A table of edges. Rows keep their places while somebody points at them or is in them with the keyboard. Their numbers stay new. `what`: what the rows are
- * about; after a change of it, the places are new, too.
+ * Shows a table of edges. While the pointer or the focus is in it, the rows keep their order, but their numbers are still updated.
+ *
+ * `what` identifies the query behind the rows. When it changes, the rows are sorted again.
  */
 export function EdgeTable({ rows, what, kind = '', ...rest }) {
   const frame = useRef(null);
@@ -63,8 +64,9 @@ export const EdgePairs = (table) => html`<${EdgeTable} kind="pairs" columns=${[.
 const SORTS = [['worst', 'worst first'], ['calls', 'most calls first'], ['slowest', 'slowest first']];
 
 /**
- * `picture`: the answer of `GET /traffic` at `path`. `query`: its parameters without `size`, as they are wanted now. `search`: the field's `text`, `write` to
- * change it, the `wanted` part of a name, and `service` if that is a whole name.
+ * Shows the searchable list of edges. `picture` is the response of `GET /traffic` at `path`. `query` has the current parameters, without `size`.
+ *
+ * In `search`, `text` is the field's content and `write` sets it. `wanted` is the text to search for, and `service` is set if that is a whole name.
  */
 export function Edges({ picture, path, query, choose, search: { text, write, wanted, service } }) {
   const [size, grow] = useState(SHOWN);

@@ -1,4 +1,4 @@
-// Changes resources by their YAML: first shows what would become different, then applies it and tells which zones have it.
+// The YAML editor. It shows a diff first, then applies the change and reports which zones have it.
 import { html, useState } from './preact.js';
 import { abortsRollout, apply } from './api.js';
 import { Changes } from './difference.js';
@@ -8,7 +8,7 @@ import { Plan } from './plan.js';
 import { StartRollout } from './rollouts.js';
 import { Done } from './rollback.js';
 
-/** `read`: the answer that the text is from, if it is of a resource that is there. Nobody's change since then is overwritten. */
+/** Edits `text`. For an existing resource, `read` has the revision that the text came from, so that later changes by others are not overwritten. */
 export function Editor({ text: given, read }) {
   const [text, write] = useState(given);
   const [origin, setOrigin] = useState(read);

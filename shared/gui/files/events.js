@@ -1,9 +1,9 @@
-// Lists events, and marks the warnings that are over.
+// Lists events, and marks the warnings that a later event has resolved.
 import { html, useState } from './preact.js';
 import { get } from './api.js';
 import { Ago, Badge, Shown, Table, Words, to, usePaths, withoutHash } from './parts.js';
 
-/** The reasons of the events that end each warning. */
+/** Maps the reason of each warning to the reasons of the events that resolve it. */
 const ENDS = {
   ProxyDisconnected: ['ProxyConnected'],
   ProxyLost: ['ProxyConnected'],
@@ -22,7 +22,7 @@ const ENDS = {
 
 const endsOf = ({ type, reason }) => (type === 'Warning' && ENDS[reason]) || [];
 
-/** Identifies the subject of an event. Any node's election ends the time without a leader, so nodes count as one subject. */
+/** Identifies the subject of an event. All nodes count as one subject, because the election of any node resolves a lost leader. */
 const subjectOf = ({ zone, subject: { kind, mesh, name } }) => [zone, kind, mesh, kind === 'Node' ? '' : name].join('/');
 
 /** Reads events. A warning gets `endedAt` if a later event has ended it. */
@@ -50,7 +50,7 @@ const Reason = ({ event: { type, reason, count, endedAt } }) => html`
 const Message = ({ event: { message, endedAt } }) => html`<span class=${endedAt ? 'quiet' : ''}>
   <${Words} text=${message} />${endedAt && html` (ended <${Ago} time=${endedAt} />)`}</span>`;
 
-/** Lists events, the newest first. `query`: the API's parameters. `search`: a text that each listed event contains, in lower case. */
+/** Lists events, newest first. `query` has the API's parameters. If `search` is set, only events that contain this lower-case text are listed. */
 export function Events({ query, search = '', empty = 'Nothing has happened.' }) {
   const paths = { ...usePaths(), Zone: 'zones', Mesh: 'meshes' };
   const columns = [
@@ -69,7 +69,7 @@ export function Events({ query, search = '', empty = 'Nothing has happened.' }) 
 const SHOWN = 100;
 const SEARCHED = 1_000;
 
-/** The page Events. `subject`: the kind, mesh and name of one subject, or empty for all events. */
+/** The Events page. `subject` is the kind, mesh and name of one subject, or empty for all events. */
 export function AllEvents({ subject }) {
   const [type, choose] = useState('');
   const [text, write] = useState('');

@@ -7,15 +7,15 @@ const MAX_ARROWS = 28;
 const MAX_FAULTS = 10;
 /** The view of the faults shows at most this many healthy callers of each fault, and as many services that it calls. */
 const HEALTHY_NEIGHBOURS = 2;
-/** The busiest part prefers an arrow that joins it, unless another one has this many times its calls. */
+/** In the busiest view, the weight of an arrow that connects to the nodes already chosen is multiplied by this factor. */
 const COHESION = 10;
-/** An arrow keeps its place until another one has this many times its calls. Without this, each answer would change the map. */
+/** The weight of an arrow that is already on the map is multiplied by this factor. Otherwise each refresh would change the map. */
 const LOYALTY = 3;
 
 const ROLES = ['root', undefined, 'consequence'];
 const worstFirst = (a, b) => ROLES.indexOf(a.role) - ROLES.indexOf(b.role) || rankOf(a.state) - rankOf(b.state) || a.id.localeCompare(b.id);
 
-/** Returns the nodes that have a fault, or whose calls fail or are refused. Roots come first, and each is followed by its consequences. */
+/** Returns the nodes that have a fault, or whose calls fail or are refused. Each root cause comes before its consequences. */
 export function faultsOf({ nodes, arrows }) {
   const hit = new Set(arrows.filter(({ kind }) => kind).map(({ to }) => to));
   const faults = [...nodes.values()].filter((node) => isFault(node.state) || node.alarm || hit.has(node.id));
@@ -24,7 +24,7 @@ export function faultsOf({ nodes, arrows }) {
   return [...Map.groupBy(sorted, (node) => node.chain ?? node.id).values()].flat();
 }
 
-/** Takes `seeds`, and then as many of `arrows` as fit, in their order. */
+/** Selects the nodes `seeds`, and then as many of `arrows` as fit, in their order. */
 function fill(seeds, arrows) {
   const ids = new Set(seeds.map(({ id }) => id));
   const taken = [];
@@ -38,13 +38,16 @@ function fill(seeds, arrows) {
   return { ids, arrows: taken };
 }
 
-/** Orders the arrows at `seeds`: first those between two seeds, then one of each seed in turn. Healthy arrows get at most `maxTurns`. */
+/**
+ * Orders the arrows that touch `seeds`. Arrows between two seeds come first, then one arrow per seed in each round. Healthy arrows are taken only in the first
+ * `maxTurns` rounds.
+ */
 function around(seeds, arrows, maxTurns) {
   const ids = new Set(seeds.map(({ id }) => id));
   const turns = new Map();
   const turnOf = ({ from, to }) => {
     if (ids.has(from) && ids.has(to)) return 0;
-    // Callers and called services take turns too, so that many callers do not hide what a service calls.
+    // Count incoming and outgoing arrows separately, so that many callers do not hide the services that a seed calls.
     const side = ids.has(to) ? `to ${to}` : `from ${from}`;
     turns.set(side, (turns.get(side) ?? 0) + 1);
     return turns.get(side);
@@ -54,7 +57,7 @@ function around(seeds, arrows, maxTurns) {
     .toSorted((a, b) => !a.arrow.kind - !b.arrow.kind || a.turn - b.turn).map(({ arrow }) => arrow);
 }
 
-/** Returns the first `MAX_ARROWS` of `arrows` by `weight`. It prefers arrows that join the earlier ones, because single pairs say little. */
+/** Returns the first `MAX_ARROWS` of `arrows` by `weight`. It prefers arrows that connect to those already chosen, because isolated pairs are less useful. */
 function joined(arrows, weight) {
   const [rest, ids, taken] = [new Set(arrows), new Set(), []];
   const score = (arrow) => weight(arrow) * (ids.has(arrow.from) || ids.has(arrow.to) ? COHESION : 1);

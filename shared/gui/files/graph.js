@@ -30,7 +30,7 @@ function arrowOf(id, parts) {
   return { id, from, to, edges, worst, open: sum('open'), callsPerSecond: sum('callsPerSecond'), failedShare, refusedShare, kind };
 }
 
-/** Gives the nodes of each alarm their `role` in the chain of failures, and the id of the `chain`'s root. */
+/** Sets two fields on the nodes of each alarm: `role` in the chain of failures, and `chain`, the id of the root cause. */
 function markChains(alarms, nodeOf) {
   alarms.forEach((alarm) => servicesOf(alarm).forEach((service) => {
     const node = nodeOf(alarm.mesh, service);
@@ -45,11 +45,11 @@ function markChains(alarms, nodeOf) {
     node.role ??= 'root';
     node.chain ??= node.id;
   });
-  // A root behind a dead ingress belongs to the chain of that ingress, and so do its consequences.
+  // If a root cause is itself behind a failed ingress, move its consequences to the chain of that ingress too.
   alarms.filter(({ root, certain }) => root && certain).forEach(({ mesh, service, root }) => { nodeOf(mesh, service).chain = nodeOf(mesh, root).chain; });
 }
 
-/** Returns `nodes` by id, and `arrows`. `edges`: of `GET /traffic`. `services`: the items of `GET /_health/services`. */
+/** Builds the graph: `nodes` by id, and `arrows`. `edges` comes from `GET /traffic`, and `services` from `GET /_health/services`. */
 export function graphOf({ edges, services, alarms }) {
   const nodes = new Map();
   const nodeOf = (mesh, { port, ...service }) => {

@@ -1,9 +1,9 @@
-// Shows the state that the control plane gives a zone, a proxy or a service. The pages do not judge these themselves.
+// Shows the health of a zone, proxy or service. The control plane determines it, and the pages only display it.
 import { html } from './preact.js';
 import { useLive } from './live.js';
 import { Ago, Badge, Words } from './parts.js';
 
-/** The control plane reads every proxy for a verdict. The page waits this many milliseconds between two requests. */
+/** The pause between two health requests, in milliseconds. Each request makes the control plane read every proxy. */
 const PAUSE = 4_000;
 
 const COLOURS = { online: 'good', degraded: 'fair', failing: 'bad', offline: 'bad' };
@@ -32,6 +32,6 @@ export function lastConnection(insight) {
   return all.findLast((one) => one.connectTime && !one.disconnectTime) ?? all.at(-1);
 }
 
-/** Shows a state, its reason, and how long ago the reason came about. */
+/** Shows a state, its reason, and how long ago it began. */
 export const Health = ({ of: { state = 'unknown', reason, since } = {} }) => html`<${Badge} kind=${colourOf(state)}>${state}<//>
   ${reason && html` <${Words} text=${reason} />`}${since && html` <${Ago} time=${since} />`}`;

@@ -1,4 +1,4 @@
-// What each revision changed, who did it, and the ways back.
+// The History page: what each revision changed, who made it, and buttons to roll it back.
 import { html, useState } from './preact.js';
 import { get, nextOf } from './api.js';
 import { Changes } from './difference.js';
@@ -12,7 +12,7 @@ import { dateAndClock } from './times.js';
 /** The number of revisions in one request. */
 const SIZE = 200;
 
-/** The difference that a revision made, and the ways back. `only`: `{type, mesh, name}` of the resource that the page is about. */
+/** Shows a revision's diff and the rollback buttons. `only` is `{type, mesh, name}`, and limits both to one resource. */
 function Details({ revision, history, only }) {
   const { answer, error } = useRevision({ revision, history, only });
   const { answer: access } = useAnswer('/who-am-i/access');
@@ -40,7 +40,7 @@ function Entry({ entry, history, only }) {
   </li>`;
 }
 
-/** One revision, as other pages link to it. */
+/** The page of a single revision. */
 export function Revision({ revision }) {
   const { answer } = useRevision({ revision });
   return html`<p class="quiet"><a href="#/history">History</a></p>
@@ -49,14 +49,14 @@ export function Revision({ revision }) {
     <${Details} revision=${revision} />`;
 }
 
-/** `only`: `{type, mesh, name}` of one resource; without it, everything. */
+/** Lists the revisions. `only` is `{type, mesh, name}`, and limits the list to one resource. */
 export function History({ only }) {
   const [pages, more] = useState([]);
   const [text, search] = useState('');
   const [hasGenerated, showGenerated] = useState(Boolean(only));
   const { answer, error } = useAnswer(`/_history?${new URLSearchParams({ size: SIZE, ...only })}`);
   const all = [answer, ...pages].filter(Boolean);
-  // Meanwhile new revisions may have moved some from the first page to the next.
+  // Remove duplicates: new revisions may have pushed entries from the first page onto the next.
   const known = [...new Map(all.flatMap(({ items }) => items).map((entry) => [entry.revision, entry])).values()].filter(({ changes }) => changes.length);
   const wanted = text.trim().toLowerCase();
   const textOf = ({ revision, actor, changes }) => [revision, actor, ...changes.map((change) => describe([change]))].join(' ').toLowerCase();

@@ -1,7 +1,10 @@
-// Helps people who use a keyboard.
+// Components for keyboard navigation.
 import { html, useRef } from './preact.js';
 
-/** A link that is visible only while it has the focus. It moves the focus to the element of the ref `target`. The address stays, because it names the page. */
+/**
+ * A link that is visible only while it has the focus. It moves the focus to the element of the ref `target`. It does not change the URL's fragment, because
+ * that selects the page.
+ */
 export function Skip({ target, children }) {
   const skip = (event) => {
     event.preventDefault();
@@ -10,10 +13,10 @@ export function Skip({ target, children }) {
   return html`<a class="skip" href=${window.location.hash || '#/'} onClick=${skip}>${children}</a>`;
 }
 
-/** With more stops of the tab key than this, a list gets a link that skips it. */
+/** A list with more tab stops than this gets a link that skips it. */
 const LONG = 10;
 
-/** Lets the tab key pass a long list in one step. `size`: the number of its items. `what` names them. `stops`: the links in each item. */
+/** Adds a link that skips a long list. `size` is the number of items, `what` is their name, and `stops` is the number of links in each item. */
 export function Skippable({ size, what, stops = 1, children }) {
   const end = useRef(null);
   return html`${size * stops > LONG && html`<${Skip} target=${end}>Skip ${size} ${what}<//>`}${children}<div tabindex="-1" ref=${end}></div>`;

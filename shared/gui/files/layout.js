@@ -4,7 +4,7 @@ import { Graph, layout } from './dagre.js';
 /** The room that the label of an arrow needs. */
 const LABEL = { width: 84, height: 28, labelpos: 'c' };
 
-/** Calls go `along` one axis. `length` is the size of a node on that axis. */
+/** The layout settings for each direction. `along` is the axis in the direction of the calls, and `length` names a node's size on that axis. */
 const SIDEWAYS = { along: 'x', across: 'y', length: 'width', spacing: { rankdir: 'LR', nodesep: 30, ranksep: 52, edgesep: 12 } };
 const UPRIGHT = { along: 'y', across: 'x', length: 'height', spacing: { rankdir: 'TB', nodesep: 10, ranksep: 46, edgesep: 6 } };
 
@@ -25,13 +25,15 @@ function arrange({ nodes, arrows }, { spacing }, span = () => 1) {
   return graph;
 }
 
-/** Returns the layers of nodes: the length of the longest node, by the position of the layer. */
+/** Returns a map from each layer's position to the length of its longest node. */
 function layersOf(graph, nodes, { along, length }) {
   const layers = Map.groupBy(nodes.map(({ id }) => graph.node(id)), (box) => Math.round(box[along]));
   return new Map([...layers].map(([position, boxes]) => [position, Math.max(...boxes.map((box) => box[length]))]));
 }
 
-/** Returns a `span` for `arrange` that puts a called zone after the whole zone that calls it, and not beside it. `graph`: a first arrangement. */
+/**
+ * Returns a `span` for `arrange` that puts a called zone after the whole zone that calls it, and not beside it. `graph` is the result of a first layout pass.
+ */
 function zoneAfterZone(graph, { nodes, arrows }, axes) {
   const positions = [...layersOf(graph, nodes, axes).keys()].toSorted((a, b) => a - b);
   const layerOf = (id) => positions.indexOf(Math.round(graph.node(id)[axes.along]));
@@ -52,7 +54,7 @@ function pathOf(source, target, points, layers, { along, across, length }) {
   const stops = [
     side(source, source[length]), side(source, layer(source)),
     ...points.slice(1, -1).flatMap((point) => [side(point, -layer(point)), side(point, layer(point))]),
-    // The last piece is straight, so that the head points at the node.
+    // Make the last segment straight, so that the arrowhead points at the node.
     side(target, -layer(target) - 20), side(target, -target[length]),
   ];
   const text = (...pair) => (along === 'x' ? pair : pair.toReversed()).map((value) => value.toFixed(1)).join(' ');
@@ -67,9 +69,10 @@ function loopOf(node, label, { along }) {
 }
 
 /**
- * Lays a graph out. `nodes`: `{id, zone, width, height}`. `arrows`: `{id, from, to}`. `isUpright`: calls go from top to bottom, not from left to right.
- * `room`: the `width` and `height` that the result should fit. Returns its `width` and `height`, the boxes of `zones` and `nodes`, and the path and
- * label position of `arrows`.
+ * Lays out a graph. `shape` has `nodes` (`{id, zone, width, height}`), `arrows` (`{id, from, to}`) and `isUpright`, which makes calls go from top to bottom.
+ *
+ * `room` has the `width` and `height` that the result should fit. Returns the result's `width` and `height`, the boxes of `zones` and `nodes`, and the path
+ * and label position of `arrows`.
  */
 export function place(shape, room) {
   const { nodes, arrows, isUpright } = shape;
@@ -77,7 +80,7 @@ export function place(shape, room) {
   const compact = arrange(shape, axes);
   const stretched = arrange(shape, axes, zoneAfterZone(compact, shape, axes));
   const fit = (one) => Math.min(1, room.width / one.graph().width, room.height / one.graph().height);
-  // Arrows between zones are clearer in the stretched arrangement, so it may be a little smaller.
+  // Prefer the stretched layout even if it must be scaled down a little more, because it shows arrows between zones more clearly.
   const graph = fit(stretched) >= 0.9 * fit(compact) ? stretched : compact;
   const layers = layersOf(graph, nodes, axes);
   const lineOf = ({ from, to }) => {

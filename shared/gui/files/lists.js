@@ -45,7 +45,7 @@ const Others = ({ mesh, collection }) => html`<${List} path=${listPath(mesh, col
 /** The types that have another name in the menu than in the API. */
 const HEADINGS = new Map([['services', 'Services'], ['meshservices', 'Services'], ['dataplanes', 'Proxies']]);
 
-/** Returns the heading of the list of a type. `kind`: its entry in `GET /_resources`, if that is known. */
+/** Returns the heading of the list of a type. `kind` is the type's entry in `GET /_resources`, if that is known. */
 export const headingOf = (collection, kind) => HEADINGS.get(collection) ?? kind?.pluralDisplayName ?? collection;
 
 /** Lists all resources of a type, in one mesh or everywhere. The collection `services` has the services of all types. */
@@ -54,7 +54,7 @@ export function Collection({ mesh, collection }) {
   const kind = answer?.resources.find(({ path }) => path === collection);
   const isAll = collection === 'services';
   const Rows = collection === 'dataplanes' ? Proxies : isAll || isService(collection) ? Services : Others;
-  // Proxies register themselves, and zones generate their MeshServices.
+  // Offer no Add button for proxies and services: proxies register themselves, and zones generate their MeshServices.
   const isAdded = isWritable(kind) && !HEADINGS.has(collection);
   return html`<div class="title">
     <h1>${headingOf(collection, kind)}${mesh && html` <span class="quiet">in <a href=${to('meshes', mesh)}>${mesh}</a></span>`}</h1>

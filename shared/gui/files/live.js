@@ -1,16 +1,18 @@
-// Reads an answer of the API again and again, for numbers that always change.
+// Polls the API, for data that changes continuously.
 import { useEffect, useState } from './preact.js';
 import { get, onChange } from './api.js';
 
-/** Between an answer and the next question, in milliseconds; and so many times as long as the answer took, to spare a large mesh. */
+/** Minimum pause between two polls, in milliseconds. To limit the load, the pause is also at least `SPARED` times the last response time. */
 const PAUSE = 2_000;
 const SPARED = 5;
-/** The same after a failure. */
+/** The pause after a failed poll, in milliseconds. */
 const LONG_PAUSE = 10_000;
 
 /**
- * The answer at `path`, read again every 2 s while the page is visible. `null`: nothing is asked. What is known stays until there is something newer: `path` and
- * `at` say what it answers, and when. With `pause`, no request follows an answer sooner than that many milliseconds. `reader` makes the request.
+ * Polls `path` every 2 s while the page is visible. If `path` is `null`, it sends no requests.
+ *
+ * Returns `{answer, error, path, at}`. The last answer stays until a newer one arrives; `path` and `at` are its path and time. `pause` is the minimum time
+ * between requests, in milliseconds. `reader` sends the request.
  */
 export function useLive(path, { pause: shortest = 0, reader = get } = {}) {
   const [state, set] = useState({});
@@ -45,7 +47,7 @@ export function useLive(path, { pause: shortest = 0, reader = get } = {}) {
       if (isShown) timer = setTimeout(read, pause);
     };
     read();
-    // After a login, for example, it may work.
+    // Retry a failed request after any change, because a login, for example, may have fixed it.
     const end = onChange(() => hasFailed && read());
     document.addEventListener('visibilitychange', read);
     return () => {

@@ -1,4 +1,4 @@
-// The frame around all pages, and which page an address shows. Addresses are those of the API: #/meshes/default/meshservices.
+// The frame around all pages, and the router. Page addresses mirror the API's paths, as in #/meshes/default/meshservices.
 import { html, render, useEffect, useRef, useState } from './preact.js';
 import { followEvents, onTrouble, token } from './api.js';
 import { Apply } from './editor.js';
@@ -34,7 +34,7 @@ function Login() {
     <p class="quiet">The first administrator's is in <code>admin-user-token</code> in a node's data folder; “ursactl token user” issues others. This tab forgets it when it is closed.</p>`;
 }
 
-/** Everything's history, one revision, or one resource's: `history/MeshTimeout/default/x`. */
+/** Routes the history pages: the whole history, one revision, or one resource, as in `history/MeshTimeout/default/x`. */
 function past([type, ...names]) {
   if (/^\d+$/.test(type)) return html`<${Revision} revision=${Number(type)} />`;
   const [name, mesh] = names.toReversed();
@@ -65,7 +65,7 @@ function page(address) {
   return second ? html`<${Mesh} name=${second} />` : html`<${Meshes} />`;
 }
 
-/** Who the control plane takes this tab for. */
+/** Shows the logged-in user with a logout button, or a login link. */
 function Who() {
   const { answer } = useAnswer('/who-am-i');
   if (!token.get()) return html`<a href="#/login">Log in</a>`;
@@ -110,7 +110,7 @@ function App() {
     <footer class="quiet">${site?.hostname} ${site?.version}</footer>`;
 }
 
-// `ursactl gui` opens this page with a key of its own in the address. It is kept, and taken out of the address.
+// `ursactl gui` passes a key in the URL. Store it as the token, and remove it from the URL.
 const key = /^#key=([\w.-]+)$/.exec(window.location.hash);
 if (key) {
   token.set(key[1]);

@@ -24,7 +24,7 @@ function useLayout() {
   return state;
 }
 
-/** Polls the edges. If the mesh has more than one answer holds, a second request adds those of the service `name`. */
+/** Polls the edges. If they do not all fit in one response, a second request adds the edges of the service `name`. */
 function useEdges(name) {
   const { answer, error } = useLive(`/traffic?sort=worst&size=${SIZE}`);
   const isCut = answer?.edgeCount > answer?.edges.length;
@@ -73,7 +73,7 @@ function Centre({ node: { mesh, service, ...health } }) {
 
 const EMPTY = { faults: 'No service has a fault.', neighbourhood: 'This service is unknown, or it had no calls in the last minute.' };
 
-/** `wanted`: `faults`, `busiest`, the id of a node, or empty for the default view. */
+/** The Map page. `wanted` is `faults`, `busiest`, the id of a node, or empty for the default view. */
 export function MeshMap({ wanted = '' }) {
   const { place, error: unloaded } = useLayout();
   const { edges, unread, error } = useEdges(parseKri(wanted)?.name);

@@ -4,7 +4,7 @@ import { FIGURES } from './edges.js';
 import { MANY, rate, share } from './numbers.js';
 import { Scroll, Table } from './parts.js';
 
-/** With more zones, a list of the busiest pairs is easier to read than a table of all. */
+/** Maximum number of zones in the matrix. With more, the page lists the busiest pairs instead. */
 const MAX_ZONES = 8;
 const PAIRS = 20;
 
@@ -19,7 +19,7 @@ function Cell({ of }) {
 const Pairs = ({ zones }) => html`<${Table} labelled="zones" kind="steady" columns=${[['From', ({ from }) => from], ['To', ({ to }) => nameOf(to)], ...FIGURES.slice(0, 2)]}
   rows=${zones.toSorted((a, b) => b.calls - a.calls).slice(0, PAIRS)} />`;
 
-/** `zones`: those of `GET /traffic`. */
+/** Shows the calls between each pair of zones. `zones` comes from `GET /traffic`. */
 export function Matrix({ zones }) {
   const froms = [...new Set(zones.map(({ from }) => from))].toSorted();
   const tos = [...new Set(zones.map(({ to }) => to))].toSorted((a, b) => !a - !b || a.localeCompare(b));

@@ -10,7 +10,7 @@ const MENU = [
 const GLOBAL_ONLY = ['zones', 'rollouts'];
 const TITLES = new Map([...MENU, ['login', 'Log in'], ['nodes', 'Nodes'], ['meshservices', 'Services']]);
 
-/** Returns the path of the menu entry that an address belongs to. `kinds`: the types of resources. */
+/** Returns the path of the menu entry that an address belongs to. `kinds` lists the resource types. */
 function sectionOf([first = '', , third], kinds) {
   const collection = (first === 'meshes' && third) || first;
   if (collection === '_why') return 'why';
@@ -19,7 +19,7 @@ function sectionOf([first = '', , third], kinds) {
   return MENU.some(([path]) => path === collection) ? collection : first;
 }
 
-/** Returns the words that name an address in the title of the browser's tab. */
+/** Returns the title of the browser tab for a page address. */
 export function titleOfPage(address) {
   const [first = '', second, third] = address;
   const last = address.at(-1) ?? '';

@@ -1,10 +1,10 @@
-// A mesh: what lives in it, by type.
+// The page of a mesh, which lists its resources by type.
 import { html } from './preact.js';
 import { Events } from './events.js';
 import { headingOf } from './lists.js';
 import { Shown, Table, to, useAnswer } from './parts.js';
 
-/** Types that people look for first. */
+/** The resource types that are listed first. */
 const FIRST = ['MeshService', 'MeshMultiZoneService', 'MeshExternalService', 'Dataplane', 'Workload'];
 
 export const Meshes = () => html`<h1>Meshes</h1>

@@ -1,9 +1,9 @@
-// Writes numbers about calls for people.
+// Formats traffic statistics for display.
 
 const whole = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
 const tenths = new Intl.NumberFormat('en', { minimumFractionDigits: 1, maximumFractionDigits: 1 });
 
-/** Few digits, and never a 0 for what is more than nothing. */
+/** Formats a number with few digits. A small positive value becomes "<0.1", never "0". */
 function short(value) {
   if (!value) return '0';
   if (value < 0.1) return '<0.1';
@@ -14,14 +14,14 @@ export const count = (value) => whole.format(value ?? 0);
 /** Writes a number with its noun: "1 service", "2 services". */
 export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? '' : 's'}`;
 export const rate = (value) => (value === undefined ? '–' : short(value));
-/** `value`: between 0 and 1. */
+/** Formats a fraction between 0 and 1 as a percentage. */
 export const share = (value) => `${short((value ?? 0) * 100)} %`;
-/** Envoy counts whole milliseconds. */
+/** Formats a latency. It has no decimals, because Envoy measures whole milliseconds. */
 export const milliseconds = (value) => (value === undefined ? '–' : value < 1 ? '<1' : whole.format(value));
 
-/** From this share on, failed or refused calls are marked. */
+/** Minimum share at which failed or refused calls are highlighted. */
 export const MANY = 0.05;
-/** Below so many calls, a share of failed ones says little. */
+/** Minimum number of calls for the share of failed or refused calls to be meaningful. */
 const FEW = 20;
 
 /** Whether many of the calls in these figures were refused. */

@@ -1,4 +1,4 @@
-// The first page: how the mesh is, what needs attention, and what happened last.
+// The Overview page: the health of the mesh, what needs attention, and the latest events.
 import { html } from './preact.js';
 import { AlarmLines, kindOf, useAlarms } from './alarms.js';
 import { Events } from './events.js';
@@ -14,7 +14,7 @@ function Card({ title, href, count: { total = 0, online = total } = {}, note, ki
     <span class="whole">of ${count(total)}</span>`}<p>${note}</p></a>`;
 }
 
-/** Of the programs that share this control plane's store. */
+/** The card that shows how many control plane nodes are healthy. */
 function ControlPlane() {
   const { answer } = useAnswer('/cluster');
   if (!answer) return null;
@@ -24,7 +24,7 @@ function ControlPlane() {
     note=${answer.quorum ? `nodes, at revision ${answer.revision}` : 'nodes: no majority, nothing can be changed'} />`;
 }
 
-/** Sums the calls of the last minute. `figures`: the traffic of each service. */
+/** The card with the calls of the last minute. `figures` has the traffic of each service. */
 function Traffic({ alarms = [], figures }) {
   const sum = (field) => figures.reduce((all, one) => all + one[field], 0);
   const calls = sum('calls');
@@ -34,7 +34,7 @@ function Traffic({ alarms = [], figures }) {
     <strong>${rate(sum('callsPerSecond'))}</strong><p>calls/s, ${part('failed')}${sum('refused') > 0 && html`, ${part('refused')}`}</p></a>`;
 }
 
-/** A lost proxy counts as offline. `lost`: the number of these. */
+/** The card that counts the proxies. `lost` is the number of lost proxies, which count as offline. */
 const Proxies = ({ count: { online, total }, lost }) => html`<${Card} title="Proxies" href="#/dataplanes" count=${{ online, total: total + lost }}
   note=${lost ? `online, ${count(lost)} lost in the last day` : 'online'} />`;
 
@@ -46,7 +46,7 @@ function States({ title, href, items }) {
     kind=${colourOf(unwell[0]?.state ?? 'online')} />`;
 }
 
-/** `lost`: the lost proxies of all meshes. */
+/** Formats how many proxies of a mesh are online, as in "3 of 4". `lost` lists the lost proxies of all meshes. */
 function online({ name, dataplanes: { online: up = 0, total = 0 } = {} }, lost) {
   return `${count(up)} of ${count(total + lost.filter(({ mesh }) => mesh === name).length)}`;
 }
@@ -59,7 +59,7 @@ const meshColumns = (lost) => [
 ];
 
 export function Overview() {
-  // A zone knows nothing of the others' control planes and proxies.
+  // Some parts appear only at the global control plane, because a zone does not know the other zones' control planes and proxies.
   const { answer: site } = useAnswer('/');
   const isGlobal = site?.mode === 'global';
   const { alarms, error } = useAlarms();

@@ -1,4 +1,4 @@
-// Parts that several pages are made of. Texts of users become text nodes, never markup.
+// Components that several pages share. User-supplied text is always rendered as text nodes, never as markup.
 import { html, useEffect, useRef, useState } from './preact.js';
 import { Refusal, get, nextOf, onChange } from './api.js';
 import { Skippable } from './keyboard.js';
@@ -15,10 +15,10 @@ export const nameOf = (resource) => resource.labels?.['kuma.io/display-name'] ??
 export const namespaceOf = (resource) => resource.labels?.['k8s.kuma.io/namespace'] ?? '';
 export const zoneOf = (resource) => resource.labels?.['kuma.io/zone'] ?? '';
 
-/** Whether resources of a type can be written here. A zone below a global control plane calls all policies read-only, and yet takes its own. */
+/** Whether resources of a type can be written here. A federated zone reports all policy types as read-only, but still accepts its own policies. */
 export const isWritable = (kind) => Boolean(kind && (!kind.readOnly || kind.policy));
 
-/** The answer at `path`, read again after each change. `null`: nothing is asked. `reader` makes the request. */
+/** Fetches `path`, and fetches it again after each change. If `path` is `null`, it sends no request. `reader` sends the request. */
 export function useAnswer(path, reader = get) {
   const [state, set] = useState({});
   useEffect(() => {
@@ -26,7 +26,7 @@ export function useAnswer(path, reader = get) {
     let isShown = true;
     const read = () => reader(path).then(
       (answer) => isShown && set({ path, answer }),
-      // What is known stays on the page.
+      // After an error, keep showing the last answer for this path.
       (error) => isShown && set((old) => ({ path, answer: old.path === path ? old.answer : undefined, error })),
     );
     read();
@@ -36,7 +36,7 @@ export function useAnswer(path, reader = get) {
       end();
     };
   }, [path]);
-  // While a search goes on, what was found before stays on the page.
+  // Return the previous answer until the new path has loaded, so that the list stays visible during a search.
   return path ? state : {};
 }
 
@@ -46,7 +46,7 @@ export function Problem({ error }) {
   return html`<div class="problem" role="alert">${error.message}${needsToken && html`<p><a href="#/login">Log in</a></p>`}</div>`;
 }
 
-/** A page that shows one answer: `children` makes it. */
+/** Fetches `path`, and renders the answer with the function `children`. Shows a loading message or the error otherwise. */
 export function Shown({ path, reader, children }) {
   const { answer, error } = useAnswer(path, reader);
   return html`<${Problem} error=${error} />${answer ? children(answer) : !error && html`<p class="quiet">Loading…</p>`}`;
@@ -58,24 +58,24 @@ export const Badge = ({ kind, children }) => html`<span class="badge ${kind}">${
 /** Matches code between backticks, and a time in RFC 3339. */
 const MARKED = /(`[^`]+`|\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z)/;
 
-/** Shows a text of the control plane, with its code as code and its times as local times. */
+/** Shows a message from the control plane. Text in backticks is formatted as code, and timestamps are shown in local time. */
 export const Words = ({ text = '' }) => text.split(MARKED).map((part, at) => {
   if (at % 2 === 0) return part;
   if (part.startsWith('`')) return html`<code>${part.slice(1, -1)}</code>`;
   return Number.isNaN(Date.parse(part)) ? part : html`<time datetime=${part} title=${part}>${moment(part)}</time>`;
 });
 
-/** Buttons of which one is pressed. `options`: a value and a title for each. */
+/** A group of toggle buttons, of which one is selected. `options` is a list of `[value, title]`. */
 export const Choice = ({ name, options, value, choose }) => html`<span class="choice" role="group" aria-label=${name}>${options.map(([option, title]) => html`
   <button aria-pressed=${option === value} onClick=${() => choose(option)}>${title}</button>`)}</span>`;
 
-/** Zones without numbers, and why. */
+/** Lists the zones whose statistics are missing, with the reasons. */
 export const Missing = ({ missing = [] }) => missing.length > 0 && html`<ul class="missing">${missing.map(({ zone, reason }) => html`
   <li>Zone ${zone} is missing here: ${reason}</li>`)}</ul>`;
 
 const STEPS = [[86_400, 'd'], [3_600, 'h'], [60, 'min'], [1, 's']];
 
-/** How long ago a time is, and the time itself for who points at it. */
+/** Shows how long ago a time was. A tooltip shows the time itself. */
 export function Ago({ time }) {
   if (!time) return null;
   const seconds = Math.max(0, Math.round((Date.now() - Date.parse(time)) / 1000));
@@ -97,8 +97,8 @@ export function Scroll({ children }) {
 }
 
 /**
- * Shows a table. A column has a heading and a function that makes a cell from a row. It may have a class, and a test that at least one row must pass for
- * the column to appear. `labelled`: the id of the heading that names the table.
+ * Shows a table. A column has a heading and a function that makes a cell from a row. It may have a class, and a test that at least one row must pass for the
+ * column to appear. `labelled` is the id of the heading that names the table.
  */
 export function Table({ columns: all, rows, keyOf, kind, labelled, empty = 'There is nothing here.' }) {
   if (!rows.length) return html`<p class="quiet">${empty}</p>`;
@@ -110,17 +110,17 @@ export function Table({ columns: all, rows, keyOf, kind, labelled, empty = 'Ther
   </table><//><//>`;
 }
 
-/** Items of a page of a list. */
+/** The number of items per page of a list. */
 const SIZE = 100;
 
-/** Urgent rows that are shown at first. */
+/** The number of urgent rows that are shown initially. */
 const URGENT = 20;
 
 const keyOfResource = ({ mesh, name, lost }) => [mesh, name, lost?.time].join('/');
 
 /**
- * A list of the API with a field to search by name, page after page. `urgent`: rows that come first, on whichever page the API has them. `note(number)` says
- * what these rows are.
+ * Shows a paged list from the API, with a search by name. The rows in `urgent` are shown first, whichever page they are on. `note(number)` describes these
+ * rows.
  */
 export function List({ path, columns, empty, urgent = [], note }) {
   const [isWhole, showAll] = useState(false);
@@ -147,7 +147,7 @@ export function List({ path, columns, empty, urgent = [], note }) {
     ${next && html`<p><button onClick=${() => get(next).then((page) => more([...pages, page]))}>Show more</button></p>`}`;
 }
 
-/** Shows rows that the page has in full, with a search field. `textOf` returns the searched text of a row. `children`: more tools. */
+/** Shows rows that are already loaded, with a search field. `textOf` returns the text of a row to search in. `children` adds controls beside the field. */
 export function LocalList({ rows, textOf, note, empty, children, ...table }) {
   const [text, search] = useState('');
   const [size, grow] = useState(SIZE);
@@ -160,16 +160,16 @@ export function LocalList({ rows, textOf, note, empty, children, ...table }) {
     ${found.length > size && html`<p><button onClick=${() => grow(size * 4)}>Show more</button></p>`}`;
 }
 
-/** Names and values below each other; those without a value are left out. */
+/** Shows a list of names and values. Entries without a value are left out. */
 export const Facts = ({ facts }) => html`<dl>${facts
   .filter(([, value]) => value !== undefined && value !== null && value !== '')
   .map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
 
-/** What a zone has made has a hash behind its name at the global control plane (`shared/model/src/hash.rs`). */
+/** Matches the hash suffix that a zone's resources have at the global control plane (`shared/model/src/hash.rs`). */
 const SUFFIX = /-[24-9b-df-hj-np-tv-xz]{16}$/;
 export const withoutHash = (name) => name.replace(SUFFIX, '');
 
-/** Paths of the API by type of resource. */
+/** Returns a map from each resource type to its API path. */
 export function usePaths() {
   const { answer } = useAnswer('/_resources');
   return Object.fromEntries((answer?.resources ?? []).map(({ name, path }) => [name, path]));

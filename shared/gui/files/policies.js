@@ -5,7 +5,7 @@ import { CHANGED, NAMESPACE } from './lists.js';
 import { Badge, LocalList, Shown, nameOf, namespaceOf, to, zoneOf } from './parts.js';
 import { RolloutLines } from './rollouts.js';
 
-/** Reads the policies of each type that has some. `path`: of the insight that counts them. */
+/** Reads the policies of each type that has any. `path` is the API path of the insight that counts them. */
 async function readPolicies(path) {
   const [{ resources: counts = {} }, { resources: kinds }] = await Promise.all([get(path), get('/_resources')]);
   const used = kinds.filter((kind) => kind.policy && counts[kind.name]?.total).toSorted((a, b) => a.name.localeCompare(b.name));

@@ -1,4 +1,4 @@
-// A resource: what it says, what it is about, and what happened to it.
+// The page of one resource: its content, what it applies to, and its events.
 import { html, useState } from './preact.js';
 import { apply, getText, read } from './api.js';
 import { Callers, ProxyCalls, ServiceState, ServiceTimeline } from './callers.js';
@@ -19,7 +19,7 @@ const PROXY = [
   ['Zone', zoneOf],
 ];
 
-/** The proxies that a policy or a service is about. */
+/** Lists the proxies that a policy or a service selects. */
 const Proxies = ({ title, path }) => html`<h2>${title}</h2>
   <${Shown} path=${`${path}?size=50`}>${({ items, total }) => html`
     <${Table} columns=${PROXY} rows=${items} empty="None." />${total > items.length && html`<p class="quiet">and ${total - items.length} more</p>`}`}<//>`;
@@ -30,7 +30,7 @@ const Hostnames = ({ path }) => html`<h2>Called by these names</h2>
     ['In zone', ({ zones }) => (zones ?? []).map((zone) => zone.name).join(', ')],
   ]} />`}<//>`;
 
-/** What several policies together say of a proxy. `only`: those of one type, at length. */
+/** Shows the merged policy rules of a proxy. `only` limits them to one policy type, which is then shown in full. */
 function Rules({ path, title, only, empty }) {
   const paths = usePaths();
   // Each rule of an inbound has its own origin.
@@ -57,7 +57,7 @@ function Rules({ path, title, only, empty }) {
     ]} />`}<//>`;
 }
 
-/** Permissions are those of the service's proxies, which have the same. */
+/** Shows who may call a service. It reads the permissions of one of the service's proxies, and assumes that the others have the same. */
 function Permissions({ path }) {
   const { answer } = useAnswer(`${path}/_dataplanes?size=1`);
   const [proxy] = answer?.items ?? [];
@@ -67,7 +67,7 @@ function Permissions({ path }) {
 
 const QUESTIONS = [['xds', 'Configuration'], ['clusters', 'Endpoints'], ['stats', 'Statistics'], ['certs', 'Certificates']];
 
-/** What only the running Envoy knows. */
+/** Shows buttons that query the proxy's running Envoy, and the response. */
 function Envoy({ path }) {
   const [{ answer, error, asked }, set] = useState({});
   const ask = (question) => getText(`${path}/${question}`).then((text) => set({ asked: question, answer: text }), (failure) => set({ error: failure }));
@@ -76,7 +76,7 @@ function Envoy({ path }) {
     <${Problem} error=${error} />${answer !== undefined && html`<pre class="tall" tabindex="0">${answer}</pre>`}`;
 }
 
-/** How a proxy is. */
+/** Shows a proxy's health, connection time, certificate expiry and Envoy version. */
 const Proxy = ({ path }) => html`<${Shown} path=${`${path}/_overview`}>${(proxy) => {
   const last = lastConnection(proxy.dataplaneInsight);
   const { mTLS } = proxy.dataplaneInsight ?? {};
@@ -88,14 +88,14 @@ const Proxy = ({ path }) => html`<${Shown} path=${`${path}/_overview`}>${(proxy)
   ]} />`;
 }}<//>`;
 
-/** What a deletion takes with it, by type. */
+/** Describes the resources that a deletion also removes, counted by type. */
 function others(changes) {
   const counts = {};
   changes.forEach(({ type }) => { counts[type] = (counts[type] ?? 0) + 1; });
   return Object.entries(counts).map(([type, count]) => `${count} ${type}`).join(', ');
 }
 
-/** Asks before it deletes. Returns whether it has. */
+/** Deletes a resource after the user confirms. Returns whether it was deleted. */
 async function drop(kind, { mesh, name }, title) {
   const wanted = JSON.stringify({ delete: [{ type: kind.name, mesh, name }] });
   const seen = await apply(wanted, { dryRun: true });
@@ -106,7 +106,7 @@ async function drop(kind, { mesh, name }, title) {
   return true;
 }
 
-/** `path`: of the API. `collection`: the type's part of it. */
+/** The page of one resource. `path` is its API path, and `collection` is the path segment of its type. */
 export function Resource({ path, collection }) {
   const { answer: types } = useAnswer('/_resources');
   const { answer: resource, error } = useAnswer(path);
@@ -117,15 +117,15 @@ export function Resource({ path, collection }) {
   const { answer: update } = useAnswer(resource && may('UPDATE'));
   const { answer: site } = useAnswer('/');
   if (!resource) return html`<${Problem} error=${error} />`;
-  // A zone's resources are changed there, and those of the global are changed here. What control planes make, they would make again.
+  // A resource can be edited only at the control plane that owns it. A generated resource cannot be edited, because the edit would be overwritten.
   const { 'kuma.io/origin': origin = 'zone', 'kuma.io/managed-by': maker } = resource.labels ?? {};
   const canChange = update?.allowed && isWritable(kind) && !maker && origin === site?.mode;
-  // A global control plane only observes proxies.
+  // Dataplanes have no history at the global control plane, which keeps them only as observed state.
   const hasPast = kind && !(collection === 'dataplanes' && site?.mode === 'global');
   const past = hasPast && to(...['history', kind.name, resource.mesh, resource.name].filter(Boolean));
   const back = resource.mesh ? to('meshes', resource.mesh, collection) : to(collection);
   const remove = () => drop(kind, resource, nameOf(resource)).then((isGone) => { if (isGone) window.location.hash = back; }, fail);
-  // As it is now, with the revision that this is from.
+  // Open the editor on a fresh copy of the resource, and remember its revision.
   const change = () => read(path).then(({ body, headers }) => {
     edit({ text: toYaml(written(body)), read: { revision: headers.get('ursa-revision'), history: headers.get('ursa-history') } });
   }, fail);

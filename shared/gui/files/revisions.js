@@ -17,14 +17,14 @@ export function describe(changes) {
 /** The types of resources that zones generate. */
 const GENERATED = ['Zone', 'MeshService', 'Workload', 'Dataplane', 'MeshTrust', 'MeshZoneAddress'];
 
-/** Whether an entry of `GET /_history` has only what a zone has generated. Only administrators get the `actor`. */
+/** Whether an entry of `GET /_history` contains only resources that a zone generated. `actor` is absent unless the user is an administrator. */
 export const isGenerated = ({ actor = 'zone:', changes }) => actor.startsWith('zone:') && changes.every(({ type }) => GENERATED.includes(type));
 
-/** Answers by revision and reader. A revision never changes, so that it is read once. */
+/** A cache of responses, by revision and user. A revision never changes, so each is read only once. */
 const known = new Map();
 /** Pause after a failure, in milliseconds. */
 const RETRY = 5_000;
-/** The control plane reads only a few revisions at the same time, so they are asked for one after the other. */
+/** The last queued request. Requests are sent one at a time, because the control plane limits concurrent history reads. */
 let last = Promise.resolve();
 
 async function answerOf({ revision, after = revision - 1, history, only }) {
@@ -45,8 +45,10 @@ function read(wanted) {
 }
 
 /**
- * `wanted`: `{revision, after, history, only}`: all that was changed after `after`, or if that is missing, by this revision alone. `only` is `{type, mesh, name}` of one resource. Returns `{answer, error}`. The answer has `revision`, `history`,
- * `time`, `actor` (for administrators), and `changes` with the values before and after.
+ * Reads the changes of a revision. `wanted` is `{revision, after, history, only}`. With `after`, it covers all changes since that revision. `only` is `{type,
+ * mesh, name}`, and limits it to one resource.
+ *
+ * Returns `{answer, error}`. The answer has `revision`, `history`, `time`, `actor` (for administrators), and `changes` with the values before and after.
  */
 export function useRevision(wanted) {
   const key = JSON.stringify(wanted);
@@ -57,7 +59,7 @@ export function useRevision(wanted) {
     const ask = () => read(wanted).then((answer) => isShown && set({ answer }), (error) => {
       if (!isShown) return;
       set({ error });
-      // Too many others read the history, or the control plane is away.
+      // Retry unless the status is 4xx. The control plane may be unreachable, or busy with other history reads.
       if (!(error.status < 500)) timer = setTimeout(ask, RETRY);
     });
     ask();

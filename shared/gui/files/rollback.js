@@ -6,7 +6,7 @@ import { Button } from './keyboard.js';
 import { Problem, useAnswer } from './parts.js';
 import { written } from './yaml.js';
 
-/** What became of a change. `took`: milliseconds. */
+/** Shows the result of a change: its revision, and whether the zones have it. `took` is in milliseconds. */
 export function Done({ answer, waits, took }) {
   const everywhere = answer.everywhere ? `All connected zones have it, after ${took} ms.` : 'Not all zones have it yet.';
   return html`<p class="done" role="status">Revision ${answer.revision}. ${waits ? everywhere : 'This zone has it.'}</p>`;
@@ -17,7 +17,7 @@ const Skipped = ({ skipped = [] }) => skipped.length > 0 && html`<details><summa
 
 const VERBS = { create: 'make', update: 'change', delete: 'delete' };
 
-/** "This would change 1 and delete 12 resources:" */
+/** Describes the effect of a dry run, as in "This would change 1 and delete 12 resources:". */
 function effect(seen) {
   const { changes } = seen;
   if (!changes.length && abortsRollout(seen)) return 'This would abort a rollout.';
@@ -27,8 +27,9 @@ function effect(seen) {
 }
 
 /**
- * A button that shows what would change before it changes anything. `ask({dryRun, waits, seen})` asks the control plane; `seen`: what it answered in the dry
- * run. `onDone` is called after the change.
+ * A button that shows a dry run and asks for confirmation before it makes a change.
+ *
+ * `ask({dryRun, waits, seen})` sends the request, and `seen` is the response of the dry run. `onDone` is called after the change.
  */
 function Careful({ title, verb, kind, ask, onDone }) {
   const [{ seen, done, error, isBusy, took }, set] = useState({});
@@ -45,7 +46,7 @@ function Careful({ title, verb, kind, ask, onDone }) {
       set({ error: failure });
     }
   };
-  // The button with the keyboard's focus is gone then.
+  // Move the focus to the result, because the focused button has disappeared.
   useEffect(() => { if (done || error) place.current.focus(); }, [done, error]);
   const look = () => run('seen', { dryRun: true });
   const close = () => {
@@ -70,13 +71,13 @@ function Careful({ title, verb, kind, ask, onDone }) {
   </div>`;
 }
 
-/** What brings resources back to their values before a revision, all or none. */
+/** Builds the changeset that restores these resources to their values before the changes. */
 const inverse = (changes) => JSON.stringify({
   put: changes.filter(({ before }) => before).map(({ before }) => written(before)),
   delete: changes.filter(({ before }) => !before).map(({ type, mesh, name }) => ({ type, mesh, name })),
 });
 
-/** Rolls back what one revision changed. Later changes of other resources stay. The steps of rollouts and CA rotations are no writes of a person. */
+/** The button that reverts one revision. Later changes to other resources are kept. Steps of rollouts and CA rotations cannot be reverted. */
 export function TakeBack({ changes, onDone }) {
   const writes = changes.filter(({ type }) => !['Rollout', 'CaRotation'].includes(type));
   if (!writes.length) return changes.some(({ type }) => type === 'Rollout') && html`<p>This is a step of a <a href="#/rollouts">rollout</a>.</p>`;
@@ -84,15 +85,15 @@ export function TakeBack({ changes, onDone }) {
     <${Careful} kind="main" title="Roll back…" verb="Roll back now" ask=${(options) => apply(inverse(writes), options)} onDone=${onDone} />`;
 }
 
-/** What a dry run would change, as one text. */
+/** Serializes the result of a dry run, so that two dry runs can be compared. */
 const planOf = ({ changes, abortsRollouts }) =>
   JSON.stringify([abortsRollouts, changes.map(({ type, mesh, name, before }) => [type, mesh, name, before && written(before)])]);
 
-/** Brings everything back to a revision, or only what `type`, `mesh` and `name` say. */
+/** The button that rolls all resources back to a revision. `only` (`{type, mesh, name}`) limits the rollback. */
 export function RollBack({ revision, history, only }) {
   const wanted = { to: revision, history, ...only };
   const ask = async ({ dryRun, waits, seen }) => {
-    // The API itself does not compare.
+    // Repeat the dry run and compare, because the rollback API does not check that nothing has changed since the preview.
     if (seen && planOf(seen) !== planOf(await rollBack(wanted, { dryRun: true }))) {
       throw new Error('Something has changed meanwhile. Look again at what would change.');
     }

@@ -1,4 +1,4 @@
-// Changes that go to the zones in waves: how far each one is, what its calls say, and the buttons that steer it.
+// Shows rollouts: the progress of their waves, their traffic statistics, and the buttons that control them.
 import { html, useEffect, useState } from './preact.js';
 import { changed, get, post } from './api.js';
 import { Changes, nameOf } from './difference.js';
@@ -12,7 +12,7 @@ import { written } from './yaml.js';
 const PHASES = {
   Running: ['good', 'running'], Paused: ['fair', 'paused'], Succeeded: ['good', 'succeeded'], TakenBack: ['bad', 'rolled back'], Aborted: ['quiet', 'aborted'],
 };
-/** Resources that are named in a line. */
+/** Maximum number of resources that a summary line names. */
 const NAMED = 3;
 
 const collection = (mesh) => `/meshes/${encodeURIComponent(mesh)}/rollouts`;
@@ -21,7 +21,7 @@ const isActive = ({ status }) => ['Running', 'Paused'].includes(status?.phase);
 const Phase = ({ phase }) => html`<${Badge} kind=${PHASES[phase]?.[0]}>${PHASES[phase]?.[1] ?? phase}<//>`;
 const Link = ({ rollout: { mesh, name } }) => html`<a href=${to('meshes', mesh, 'rollouts', name)}>${name}</a>`;
 
-/** "changes MeshTimeout x, deletes MeshRetry y and 3 more" */
+/** Summarizes a rollout, as in "changes MeshTimeout x, deletes MeshRetry y and 3 more". */
 function what({ mesh, spec: { changes } }) {
   const verb = ({ spec, replaces }) => (spec ? (replaces ? 'changes' : 'creates') : 'deletes');
   const names = changes.slice(0, NAMED).map((change) => `${verb(change)} ${nameOf({ ...change, mesh })}`);
@@ -98,7 +98,7 @@ const ENDED = [
   ['Why', (rollout) => html`<${Words} text=${rollout.status.message} />`, 'long'],
 ];
 
-/** All rollouts, the one with the newest step first. */
+/** Returns all rollouts, the most recently updated first. */
 function useRollouts(isWanted = true) {
   const { answer, error } = useAnswer(isWanted ? '/rollouts?size=1000' : null);
   return { error, all: answer?.items.toSorted((a, b) => Date.parse(b.modificationTime) - Date.parse(a.modificationTime)) };
@@ -136,7 +136,7 @@ export function RolloutLines({ resource }) {
     ${' '}${resource ? 'is changing this policy, so some proxies have another version' : what(rollout)}: ${rollout.status.message}</li>`)}</ul>`;
 }
 
-/** Starts a rollout. `changes`: those of a dry run. `plan`: the hash of a plan that must still be true. */
+/** The form that starts a rollout. `changes` comes from a dry run. `plan` is the hash of a plan that must still be current. */
 export function StartRollout({ changes, plan }) {
   const [{ error, isBusy }, set] = useState({});
   const start = (event) => {

@@ -1,4 +1,4 @@
-// Services as the numbers about traffic name them: `{type, zone, namespace, name, port}`.
+// Helpers for services in the form that traffic statistics use: `{type, zone, namespace, name, port}`.
 import { html } from './preact.js';
 import { nameOf, namespaceOf, to, zoneOf } from './parts.js';
 
@@ -8,7 +8,7 @@ const TYPES = {
   MeshExternalService: ['extsvc', 'meshexternalservices'],
 };
 
-/** One text for each service, without its port. */
+/** Returns a unique key for a service. The port is not part of it. */
 export const keyOf = (mesh, { type, zone = '', namespace = '', name }) => [type, mesh, zone, namespace, name].join('/');
 
 /** The API's path of a type. */
@@ -17,7 +17,7 @@ export const collectionOf = (type) => TYPES[type]?.[1];
 /** Whether the resources at this path of the API are services. */
 export const isService = (collection) => Object.values(TYPES).some(([, path]) => path === collection);
 
-/** The service that a resource is. */
+/** Converts a service resource to the form that traffic statistics use. */
 export const serviceOf = (resource) => ({
   type: resource.type,
   zone: zoneOf(resource),
@@ -25,7 +25,7 @@ export const serviceOf = (resource) => ({
   name: nameOf(resource),
 });
 
-/** Returns the KRI of a service. The sum of many small services has none. */
+/** Returns the KRI of a service. The entry that aggregates many small services has no KRI. */
 export function kriOf(mesh, { type, zone = '', namespace = '', name }) {
   const [short] = TYPES[type] ?? [];
   return short && `kri_${short}_${mesh}_${zone}_${namespace}_${name}_`;
@@ -54,7 +54,7 @@ export function whyOf({ mesh, from, to: service }) {
 
 const TYPE_WORDS = { MeshMultiZoneService: 'multi-zone', MeshExternalService: 'external', MeshPassthrough: 'outside of the mesh' };
 
-/** Names the type of a service that is no MeshService. */
+/** Returns the display text of a service's type, or `undefined` for a MeshService. */
 export const typeOf = ({ type }) => TYPE_WORDS[type];
 
 /** Names a service in full: "web.shop in east". */
@@ -62,7 +62,7 @@ export const titleOf = (mesh, service) => [
   qualified(service.name, service.namespace), service.zone && `in ${service.zone}`, typeOf(service) && `(${typeOf(service)})`, mesh !== 'default' && `of mesh ${mesh}`,
 ].filter(Boolean).join(' ');
 
-/** Address of a service's page. Its resource may have another name here, so that it is found by its KRI. */
+/** Returns the address of a service's page. It uses the KRI, because the stored name may differ at this control plane. */
 export function pageOf(mesh, service) {
   const kri = kriOf(mesh, service);
   return kri && to('_kri', kri);
@@ -71,7 +71,7 @@ export function pageOf(mesh, service) {
 /** Names a workload or service with its namespace, if it has one: "web.shop". */
 export const qualified = (name, namespace) => (namespace ? `${name}.${namespace}` : name);
 
-/** Links to the page of a service. Passthrough and the sum of many small services have no page. */
+/** Links to the page of a service. Passthrough and the entry that aggregates many small services have no page. */
 export function Service({ mesh, service }) {
   const page = pageOf(mesh, service);
   return page ? html`<a href=${page}>${qualified(service.name, service.namespace)}</a>` : service.name;

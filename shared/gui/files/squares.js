@@ -1,4 +1,4 @@
-// Zones, with a square for each service that is called: its colour is stronger with more calls. Those that fail have their names.
+// Shows each zone with a square for each called service. A stronger colour means more calls. Failing services are shown with their names.
 import { html, useState } from './preact.js';
 import { isAcute, kindOf, servicesOf } from './alarms.js';
 import { Skippable } from './keyboard.js';
@@ -6,16 +6,16 @@ import { count, isFailing, isRefusing, milliseconds, rate, share } from './numbe
 import { Badge, to, useAnswer } from './parts.js';
 import { keyOf, mapOf, pageOf } from './services.js';
 
-/** So many services of a zone all have their names. */
+/** If a zone has at most this many services, all are shown with their names. */
 const NAMED = 8;
-/** Shades of squares, and the factor of calls between two of them. */
+/** The number of shades for squares. `FACTOR` is the ratio of calls between two adjacent shades. */
 const SHADES = 6;
 const FACTOR = 4;
 
-/** 1 to 6, the strongest for the most calls. */
+/** Returns the shade of a square, from 1 to 6. The services with the most calls get 6. */
 const shade = (calls, most) => Math.max(1, SHADES - Math.floor(Math.log(most / Math.max(calls, 1)) / Math.log(FACTOR)));
 
-/** What is wrong with a service, if anything is: `{kind, text}`. */
+/** Describes a service's problem as `{kind, text}`. Returns `null` if it has none. */
 function troubleOf(service, alarm) {
   const kind = alarm ? kindOf([alarm]) : 'fair';
   if (alarm?.what === 'slow') return { kind, text: `p95 ${milliseconds(alarm.p95)} ms` };
@@ -25,7 +25,7 @@ function troubleOf(service, alarm) {
 
 const STEPS = { ArrowRight: 'nextElementSibling', ArrowDown: 'nextElementSibling', ArrowLeft: 'previousElementSibling', ArrowUp: 'previousElementSibling' };
 
-/** Arrows lead from square to square, so that the tab key passes a zone in one step. */
+/** Moves the focus between squares with the arrow keys, so that a zone needs only one tab stop. */
 function move(event) {
   const next = event.target.closest('li')?.[STEPS[event.key]]?.firstElementChild;
   if (!next) return;
@@ -41,7 +41,7 @@ const Named = ({ service, trouble }) => html`<li><a class=${trouble?.kind ?? ''}
 
 function Squares({ services, most }) {
   const [shown, show] = useState(null);
-  // The newest numbers of it.
+  // Look up the selected service again, to show its newest statistics.
   const service = services.find((one) => keyOf(one.mesh, one) === shown);
   const words = ({ name, callsPerSecond, failedShare }) => `${name}: ${rate(callsPerSecond)} calls/s, ${share(failedShare)} fail`;
   return html`<ul class="squares" aria-label="Other services. Use the arrow keys." onKeyDown=${move}
@@ -71,7 +71,7 @@ function Zone({ name, services, alarms, most, hasPage }) {
   </section>`;
 }
 
-/** In the order of their names, so that each service keeps its place. */
+/** Shows the zones and their services. Services are sorted by name, so that they do not move between refreshes. */
 export function Zones({ services, alarms = [] }) {
   const { answer: site } = useAnswer('/');
   const zones = new Map();
@@ -79,7 +79,7 @@ export function Zones({ services, alarms = [] }) {
     const zone = service.zone ?? '';
     zones.set(zone, [...(zones.get(zone) ?? []), service]);
   });
-  // The first alarm of a service is the worst.
+  // Keep the first alarm of each service, which is its worst.
   const byService = new Map(alarms.toReversed().flatMap((alarm) => servicesOf(alarm).map((service) => [keyOf(alarm.mesh, service), alarm])));
   const most = Math.max(...services.map(({ calls }) => calls));
   const names = [...zones.keys()].toSorted((a, b) => !a - !b || a.localeCompare(b));

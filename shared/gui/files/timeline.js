@@ -10,7 +10,7 @@ import { moment } from './times.js';
 /** The control plane reads its disk for each answer. The page waits this many milliseconds between two requests. */
 const PAUSE = 30_000;
 const SHORT_PAUSE = 10_000;
-/** The charts mark the changes among this many of the newest revisions. The text below them names the newest `NAMED`. */
+/** The number of recent revisions whose changes the charts mark. The text below the charts names the newest `NAMED` of them. */
 const REVISIONS = 200;
 const NAMED = 3;
 /** The key under which the tab remembers the chosen range. */
@@ -19,7 +19,10 @@ const RANGE = 'ursa-range';
 const CLOCK = { hour: '2-digit', minute: '2-digit', hourCycle: 'h23' };
 const WEEKDAY = { weekday: 'short' };
 
-/** `window` and `step` are the API's parameters. The time axis has a `label` after every `minutes`. `time` is the format that names one step. */
+/**
+ * The selectable time ranges. `window` and `step` are API parameters. The time axis has a label every `minutes` minutes, in the format `label`. `time` is the
+ * format of one step's time.
+ */
 const RANGES = {
   '5 minutes': { window: '5m', step: '1m', minutes: 1, label: CLOCK, time: CLOCK, pause: SHORT_PAUSE },
   '15 minutes': { window: '15m', step: '1m', minutes: 5, label: CLOCK, time: CLOCK, pause: SHORT_PAUSE },
@@ -36,10 +39,10 @@ function marksOf(steps, { minutes, label }) {
   return steps.flatMap((step, at) => (at > 0 && period(step) > period(steps[at - 1]) ? [{ at, text: timeOf(step, label) }] : []));
 }
 
-/** A step without calls has no share. */
+/** Returns a function that reads a share from a step as a percentage. It gives `undefined` for a step without calls. */
 const percent = (field) => (step) => (step.calls ? 100 * step[field] : undefined);
 
-/** Each line has a name, a class, and a function that reads its value from a step. */
+/** The chart definitions. Each line has a name, a class, and a function that reads its value from a step. */
 const CHARTS = [
   { title: 'Calls per second', unit: 'calls/s', least: 0.1, format: rate, lines: [
     ['all', 'all', (step) => step.callsPerSecond],
@@ -98,7 +101,7 @@ function Charts({ steps, range, revisions }) {
   <${ChangeList} changes=${changes} />`;
 }
 
-/** `filter`: the API's parameters that choose the calls. `about` names these calls. */
+/** Shows the charts for the calls that the API parameters in `filter` select. `about` describes these calls in the heading. */
 export function Timeline({ filter, about, isPaused }) {
   const [range, setRange] = useState(sessionStorage.getItem(RANGE) in RANGES ? sessionStorage.getItem(RANGE) : 'hour');
   const choose = (chosen) => {

@@ -1,4 +1,4 @@
-// The page that stays open all day: what is wrong with calls and why, then all services and who calls them.
+// The Traffic page: current alarms and their causes, then all services and their callers.
 import { html, useState } from './preact.js';
 import { Alarms, useAlarms } from './alarms.js';
 import { Edges } from './edges.js';
@@ -12,7 +12,7 @@ import { Timeline } from './timeline.js';
 import { clock } from './times.js';
 import { Findings, Headline } from './verdict.js';
 
-/** Edges and services of an answer: at first, and at most. */
+/** The initial number of edges and services per request. It grows up to `MAX_SIZE`. */
 const SIZE = 100;
 const MAX_SIZE = 1_000;
 
@@ -33,7 +33,7 @@ function MeshChoice({ mesh, choose }) {
   </select></label>`;
 }
 
-/** `searched`: the name of a service or workload that the page begins with. */
+/** The Traffic page. `searched` is the initial search text: the name of a service or workload. */
 export function Traffic({ searched = '' }) {
   const [isPaused, pause] = useState(false);
   const [sort, choose] = useState('worst');
@@ -44,10 +44,10 @@ export function Traffic({ searched = '' }) {
   const { answer: picture, path, error, at } = useLive(isPaused ? null : `/traffic?${query}&size=${size}`);
   const { alarms, error: failure } = useAlarms(mesh);
   const report = useReport(mesh);
-  // Each service has its square.
+  // Request enough items that every service gets a square.
   const needed = Math.min(MAX_SIZE, Math.ceil((picture?.serviceCount ?? 0) / SIZE) * SIZE);
   if (needed > size) resize(needed);
-  // The control plane finds whole names, also among more edges than it gives.
+  // If the text is a whole name, let the control plane filter by it. That also finds edges beyond the size limit of a response.
   const wanted = text.trim().toLowerCase();
   const service = wanted === searched || picture?.services.some(({ name }) => name === wanted) ? wanted : '';
   const about = [service ? `to and from ${service}` : 'of all services', mesh && `in mesh ${mesh}`].filter(Boolean).join(' ');

@@ -16,7 +16,7 @@ function headlineOf({ answer, error }) {
   return verdict === 'ok' ? ['good', 'All is well.'] : ['quiet', 'The state of a part of the mesh is unknown.'];
 }
 
-/** Shows the verdict in one line. `report`: the result of `useReport`. */
+/** Shows the verdict in one line. `report` is the result of `useReport`. */
 export function Headline({ report, children }) {
   const [kind, words] = headlineOf(report);
   return html`<p class="headline"><strong class=${kind}>${words}</strong> ${children}</p>`;
@@ -27,7 +27,7 @@ const SHOWN = 8;
 
 /** Lists the checks that did not pass. It leaves out those that repeat one of `alarms`. */
 export function Findings({ report, alarms = [] }) {
-  // The figures after the colon can differ between two answers.
+  // Compare only the text before the colon, because the numbers after it can differ between two responses.
   const subject = (text) => text.split(': ')[0];
   const known = new Set(alarms.map(({ summary }) => subject(summary)));
   const checks = report.answer?.checks.filter(({ verdict, message }) => verdict !== 'ok' && !known.has(subject(message))) ?? [];

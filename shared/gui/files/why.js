@@ -1,4 +1,4 @@
-// Why a call works, or where it ends: the way from a proxy to a service, step by step, as `ursactl why` prints it.
+// The Why page: checks each step of a call from a proxy to a service, as `ursactl why` does.
 import { html, useState } from './preact.js';
 import { Editor } from './editor.js';
 import { Badge, Shown, Words, to, useAnswer } from './parts.js';
@@ -12,12 +12,12 @@ const Step = ({ verdict, message, advice, example }) => html`<li>
   ${example && html`<p>This would help:</p><${Editor} text=${toYaml({ type: example.type, ...example })} />`}
 </li>`;
 
-/** Read again after each change, so that what helped can be seen. */
+/** Shows the verdict and the steps. They are reloaded after each change, so the user sees whether a fix worked. */
 const Way = ({ works, steps }) => html`
   <p class=${works ? 'done' : 'problem'} role="status">${works ? 'The call should work.' : 'The call does not work.'}</p>
   <ol class="steps">${steps.map((step) => html`<${Step} ...${step} />`)}</ol>`;
 
-/** A link names its service by a KRI, which is exact. The field shows the service's name instead. */
+/** Converts a KRI from a link to `name:port` for the input field. Any other text is returned unchanged. */
 function readable(service) {
   const kri = parseKri(service);
   return kri ? [kri.name, kri.port].filter(Boolean).join(':') : service;

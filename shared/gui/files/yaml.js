@@ -1,9 +1,9 @@
-// Writes JSON as YAML, as people write it in files, and compares two texts.
+// Formats JSON values as readable YAML, and computes line diffs.
 
-/** Words, addresses and durations. Everything else is quoted, so that no text is read as a number, a date or a boolean. */
+/** Matches the strings that need no quotes: words, addresses and durations. All others are quoted, so that none is parsed as a number, date or boolean. */
 const PLAIN = /^([A-Za-z_/]([\w./:-]*[\w./-])?|\d+(ms|[smh])|\d+(\.\d+){3})$/;
 const WORDS = /^(true|false|yes|no|on|off|y|n|null)$/i;
-/** Beyond so many pairs of lines a comparison would take long: both texts are shown whole. */
+/** Maximum product of the two line counts for a diff. Above it, a diff would be too slow, so both texts are shown in full. */
 const MAX_PAIRS = 4_000_000;
 
 const scalar = (value) => (typeof value === 'string' && PLAIN.test(value) && !WORDS.test(value) ? value : JSON.stringify(value));
@@ -26,11 +26,11 @@ function lines(value, indent) {
 /** YAML of a JSON value. */
 export const toYaml = (value) => (isEmpty(value) ? scalar(value) : lines(value, '').join('\n'));
 
-/** Labels that the control plane adds. Below a global one, a zone takes only what says that it is the zone's own. */
+/** Whether the control plane adds this label. `kuma.io/origin: zone` does not count, because a federated zone requires it in every write. */
 const isAdded = ([label, value]) =>
   /^(kuma\.io\/(display-name|mesh|origin|env|zone)|ursa\.io\/)/.test(label) && !(label === 'kuma.io/origin' && value === 'zone');
 
-/** A resource as its author writes it: without what the control plane adds. */
+/** Returns a resource without the fields and labels that the control plane adds. */
 export function written(resource) {
   const { creationTime, modificationTime, deletionTime, kri, status, snis, ...rest } = resource;
   const own = Object.entries(rest.labels ?? {}).filter((label) => !isAdded(label));
@@ -38,11 +38,11 @@ export function written(resource) {
   return own.length ? { ...others, labels: Object.fromEntries(own) } : others;
 }
 
-/** Lines of both texts, each with the mark `-`, `+` or a space. */
+/** Returns a line diff of two texts. Each line starts with `-`, `+` or a space. */
 export function difference(before, after) {
   const [a, b] = [before.split('\n'), after.split('\n')];
   if (a.length * b.length > MAX_PAIRS) return [...a.map((line) => `- ${line}`), ...b.map((line) => `+ ${line}`)];
-  // common[i][j]: length of the longest common part of a from i and b from j.
+  // common[i][j] is the length of the longest common subsequence of a.slice(i) and b.slice(j).
   const common = Array.from({ length: a.length + 1 }, () => new Uint32Array(b.length + 1));
   for (let i = a.length - 1; i >= 0; i -= 1) {
     for (let j = b.length - 1; j >= 0; j -= 1) {

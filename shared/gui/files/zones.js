@@ -1,4 +1,4 @@
-// Zones: whether they are connected, and have the newest changes.
+// Shows whether each zone is connected and has the newest changes.
 import { html } from './preact.js';
 import { Ago, Badge, Facts, List, Shown, to, useAnswer, zoneOf } from './parts.js';
 import { Events } from './events.js';
@@ -11,7 +11,10 @@ function Changes({ zone }) {
   return zone.reports === false ? 'does not tell' : `at revision ${zone.stored ?? 'none'}`;
 }
 
-/** Returns a function that gives the health of a zone. The verdict also knows a zone's ingress, so it comes before the zone's own overview. */
+/**
+ * Returns a function that gives the health of a zone. For a connected zone it prefers the health report to the zone's overview, because the report also checks
+ * the ingress.
+ */
 function useHealth() {
   const { answer, error } = useReport();
   return (zone) => (!error && zone.health?.state === 'online' && answer?.zones.find(({ name }) => name === zone.name)) || zone.health;
@@ -34,7 +37,7 @@ function useIngresses() {
 export function Zones() {
   const healthOf = useHealth();
   const ingressOf = useIngresses();
-  // Only a global control plane knows this.
+  // Only the global control plane knows which revision each zone has stored.
   const { answer } = useAnswer('/zones/_applied');
   const applied = Object.fromEntries((answer?.zones ?? []).map((zone) => [zone.name, zone]));
   const columns = [

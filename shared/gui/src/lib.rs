@@ -1,6 +1,6 @@
 //! The files of the GUI, embedded for the control plane programs. `ursa-rest` serves them.
 //!
-//! Only the programs depend on this crate: their `main` hands [`FILES`] down. So a change of a page compiles no shared library.
+//! Only the programs depend on this crate, and their `main` passes [`FILES`] on. So a changed page does not recompile any shared library.
 
 macro_rules! files {
     ($($name:literal),* $(,)?) => {
