@@ -6,7 +6,7 @@
 
 mod codec;
 
-/// Packages as prost nests them; use the short names below.
+/// The generated packages, nested as prost requires. Use the short re-exports below instead.
 pub mod pkg {
     pub mod envoy {
         pub mod service {
@@ -38,7 +38,7 @@ pub mod pkg {
     }
 }
 
-/// Delta discovery: one message set for KDS and for ADS.
+/// The delta discovery messages, which both KDS and ADS use.
 pub use pkg::envoy::service::discovery::v3 as discovery;
 /// KDS services and messages, and Kuma's mesh resources that are protobuf.
 pub use pkg::kuma::mesh::v1alpha1 as kds;
