@@ -10,7 +10,7 @@ use ursa_model::{
 
 use crate::{observed::ObservedView, view::View};
 
-/// Which control plane this is.
+/// The role of this control plane: global or zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Global,

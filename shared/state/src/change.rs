@@ -8,7 +8,8 @@ use ursa_model::{Labels, Resource, ResourceKey, Timestamp};
 
 use crate::tagged::tag_first;
 
-/// Revision of this store: a log index plus a base. One per changeset, strictly increasing, and meaningful only together with the [`HistoryId`].
+/// A revision of this store: a log index plus a base. Each changeset that changes something gets a higher revision. A revision has a meaning
+/// only together with its [`HistoryId`].
 pub type Revision = u64;
 
 macro_rules! id128 {
@@ -118,7 +119,7 @@ pub struct Changeset {
     #[serde(default)]
     pub mode: Mode,
     pub ops: Vec<Op>,
-    /// In a zone: the global revision this changeset completes. Moves [`crate::View::global`] even when `ops` is empty.
+    /// Set only in a zone: the global revision that this changeset completes. It advances [`crate::View::global`] even when `ops` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub global: Option<GlobalRevision>,
     /// The user who requested the change, for the audit trail. Empty for the control plane itself.
@@ -165,7 +166,7 @@ pub struct Put {
     #[serde(default)]
     pub labels: Labels,
     pub spec: Value,
-    /// `None` keeps the stored status.
+    /// The new status. `None` keeps the stored status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<Value>,
     /// The resource is deleted when this owner is deleted. The owner must exist before the changeset, or be created earlier in it.
@@ -218,12 +219,12 @@ pub enum OpResult {
     Refused(OpError),
 }
 
-/// Outcome of a command, equal on all replicas and for every retry of the same request id.
+/// The outcome of a command. It is the same on all replicas, and for every retry with the same request id.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied {
-    /// The store's revision after the changeset: a new one if it changed something, otherwise the previous one.
+    /// The store's revision after the changeset. It is unchanged if the changeset changed nothing.
     pub revision: Revision,
-    /// One per op, in order.
+    /// The result of each op, in the order of the ops.
     pub results: Vec<OpResult>,
     /// Set if the whole changeset was rejected and nothing changed: the index of the refused op, and the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -58,9 +58,9 @@ macro_rules! reasons {
 reasons! {
     /// A proxy opened its configuration stream.
     ProxyConnected: Normal,
-    /// The stream of a proxy ended. A warning if the proxy did not drain before.
+    /// The stream of a proxy ended. The event is a warning if the proxy did not drain first.
     ProxyDisconnected: Normal,
-    /// A proxy ended without a drain and did not come back, so its Dataplane was removed.
+    /// A proxy disconnected without draining and did not reconnect, so its Dataplane was removed.
     ProxyLost: Warning,
     /// A proxy's request for a bootstrap or a stream was refused.
     ProxyRefused: Warning,
@@ -70,7 +70,7 @@ reasons! {
     ConfigIncomplete: Warning,
     /// An application called a service for the first time, and its zone did not send that service in time.
     FirstCallFailed: Warning,
-    /// An application called so many addresses without a service that its zone no longer answers for such addresses.
+    /// An application called too many mesh addresses that belong to no service. Its proxy now gets the addresses of all services instead.
     AddressesScanned: Warning,
     /// A proxy got a certificate.
     CertificateIssued: Normal,
@@ -90,7 +90,8 @@ reasons! {
     IngressSilent: Warning,
     /// In a zone: an ingress of another zone responds again.
     IngressAnswers: Normal,
-    /// In a zone: its clock differs from that of the global control plane, or from that of a machine with a proxy.
+    /// The clock of a zone differs from the clock of the global control plane, or of a machine that runs a proxy. The zone reports this
+    /// event.
     ClockDiffers: Warning,
     /// A client that claims to be a zone was refused.
     ZoneRefused: Warning,
@@ -105,7 +106,7 @@ reasons! {
     ResourceRefused: Warning,
     /// In a zone: the zone's store rejected resources that the zone generates itself.
     ResourceNotStored: Warning,
-    /// Resources that a peer lacks are kept until a timeout passes or an operator decides.
+    /// The deletion of resources that the peer no longer has is on hold, until a timeout passes or an operator decides.
     RemovalsHeld: Warning,
     NodeStarted: Normal,
     LeaderElected: Normal,
@@ -124,7 +125,7 @@ reasons! {
     CallsSlow: Warning,
     /// Calls to a service are back to normal.
     CallsWell: Normal,
-    /// A wave of a rollout has begun, or is watched again.
+    /// A wave of a rollout has begun, or its monitoring has resumed.
     RolloutProgressed: Normal,
     /// A rollout waits for a person.
     RolloutPaused: Warning,
@@ -142,7 +143,7 @@ reasons! {
     WebhooksRestored: Warning,
     /// A zone cannot register its Kubernetes admission webhooks, so new Pods may get no sidecar.
     WebhooksMissing: Warning,
-    /// A zone cannot pass its cluster's objects up to the global control plane.
+    /// A zone cannot send the objects of its Kubernetes cluster to the global control plane.
     GlobalObjectsFailed: Warning,
     /// The global control plane keeps resources whose objects are missing in the cluster that owns them.
     GlobalResourcesKept: Warning,
@@ -158,7 +159,7 @@ pub struct Subject {
     pub kind: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub mesh: String,
-    /// Empty if the event is about many resources of the kind.
+    /// The name of the subject. It is empty if the event is about many resources of the kind.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
 }
@@ -278,7 +279,8 @@ fn likeness(reason: &str, subject: &Subject, zone: &str, message: &str) -> u64 {
 /// A stored event. Repeated reports are merged into one event with a count.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Increases with every event. An event that happens again gets a new id. It is the time in microseconds since 1970, as far as the clock allows.
+    /// The id of the event, which increases with every event. An event that happens again gets a new id. The id is the time in microseconds since
+    /// 1970, unless that would not be an increase.
     pub id: u64,
     /// Time of the last occurrence.
     pub time: Timestamp,
@@ -320,7 +322,7 @@ pub struct Filter {
     pub reason: String,
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// Kinds of subjects that the reader may not know about.
+    /// Excludes events about these kinds of subjects, because the reader has no permission to see them.
     pub hidden: Vec<&'static str>,
 }
 

@@ -1,13 +1,16 @@
-//! The observed tier: facts that are true only while somebody observes them, such as connections, ACKs, and at the global a zone's Dataplanes.
+//! The observed tier: facts that are true only while a control plane observes them. Examples are connections, ACKs and, on the global control
+//! plane, the Dataplanes of a zone.
 //!
-//! It is kept in memory and never written to the Raft log. Writers change it in batches; readers get immutable views and are woken by a watch. A
-//! reader never sees half of a batch.
+//! The tier is kept in memory and never written to the Raft log. Writers change it in batches. Readers get immutable views and are woken by a
+//! watch. A reader never sees half of a batch.
 //!
-//! **Several nodes.** The observed resources of one zone form a *copy*. The node that serves the zone holds the copy and sends it to all other nodes
-//! ([`copy`]). A copy has a fence (epoch, node), which grows whenever another node takes over, and a version, which counts batches. Every node
-//! prefers the copy with the larger (fence, version), so all nodes converge, in whatever order their messages arrive. Only the holder writes, so late
-//! messages from a stream that was taken over are dropped. If the holder dies, its copies stay, marked with the time of its last contact. Property
-//! test: `observed/tests.rs`.
+//! **Several nodes.** The observed resources of one zone form a *copy*. The node that serves the zone is the *holder* of the copy, and sends it to
+//! all other nodes ([`copy`]). A copy has a fencing token (epoch, node), which grows whenever another node takes over. It also has a version, which
+//! counts batches.
+//!
+//! Every node prefers the copy with the larger (fence, version), so all nodes converge regardless of the order of messages. Only the holder writes,
+//! so late messages from a stream that was taken over are dropped. If the holder dies, its copies stay, marked with the time of its last contact. The
+//! property test is in `observed/tests.rs`.
 
 use std::{cmp::Ordering, fmt, ops::Bound, sync::Arc};
 
@@ -40,15 +43,15 @@ pub(crate) type Zone = Arc<str>;
 #[derive(Clone, Debug, Default)]
 pub struct ObservedView {
     objects: RedBlackTreeMapSync<ResourceKey, Arc<Resource>>,
-    /// Counts the batches; a resource's `mod_revision` is the batch that changed it.
+    /// Number of batches applied so far. A resource's `mod_revision` is the number of the batch that changed it.
     sequence: u64,
     copies: RedBlackTreeMapSync<Zone, Copy>,
     /// The keys in each zone's copy.
     members: RedBlackTreeMapSync<(Zone, ResourceKey), ()>,
-    /// Keys of copies that are held here, by the batch that changed them.
+    /// The keys that each batch changed in the copies that this node holds, by batch number.
     journal: RedBlackTreeMapSync<u64, Arc<Vec<(Zone, ResourceKey)>>>,
     journal_keys: usize,
-    /// Batches up to this one are not in the journal any more.
+    /// The number of the newest batch that was removed from the journal.
     journal_floor: u64,
 }
 
@@ -84,7 +87,7 @@ impl ObservedView {
     }
 
     /// Returns the changes of one kind since an older view, ordered by key. This tier has no history, so all resources of the kind are compared.
-    /// Comparing pointers is enough for those that both views share.
+    /// Comparing pointers is enough for resources that both views share.
     pub fn changes(&self, older: &Self, kind: Kind) -> Vec<Change> {
         let (mut before, mut after) = (older.list(kind).peekable(), self.list(kind).peekable());
         let mut found = Vec::new();
@@ -172,7 +175,8 @@ pub enum Observation {
 /// Decides whether this node may write a zone's observations. It is called while the tier is locked, so it must be quick, do no I/O, and not call
 /// back into the tier.
 pub trait Authority: Send + Sync + 'static {
-    /// The epoch of this node's newest claim for the zone, if no other node is known to have a newer one.
+    /// Returns the epoch of this node's newest claim for the zone. Returns `None` if this node has no claim, or knows of a newer claim by
+    /// another node.
     fn claimed(&self, zone: &str) -> Option<u64>;
 }
 
@@ -186,7 +190,7 @@ struct Node {
 #[derive(Clone)]
 pub struct Observed {
     newest: Arc<watch::Sender<ObservedView>>,
-    /// `None` for a single node, which accepts every write.
+    /// The identity of this node in its group. `None` for a single node, which accepts every write.
     node: Option<Arc<Node>>,
 }
 
@@ -208,7 +212,7 @@ impl Default for Observed {
 }
 
 impl Observed {
-    /// The tier of node `id`, which may be one of several.
+    /// Creates the tier for node `id` of a group that may have several nodes.
     pub fn of_node(id: u64, authority: Arc<dyn Authority>) -> Self {
         Self {
             node: Some(Arc::new(Node { id, authority })),
@@ -230,8 +234,8 @@ impl Observed {
         self.update(at, |_| batch);
     }
 
-    /// As [`Observed::apply`], with the batch computed from the newest view under the lock: for read-modify-write. The closure
-    /// must not call back into this tier.
+    /// Like [`Observed::apply`], but computes the batch from the newest view while the lock is held. Use it for read-modify-write. The
+    /// closure must not call back into this tier.
     pub fn update<B: IntoIterator<Item = Observation>>(&self, at: Timestamp, batch: impl FnOnce(&ObservedView) -> B) {
         self.newest.send_if_modified(|view| {
             let batch = batch(view);
@@ -254,7 +258,7 @@ impl Observed {
         merged
     }
 
-    /// Node `from` can no longer be reached: its copies are marked with the time `as_of`.
+    /// Records that node `from` is unreachable, and marks its copies with the time `as_of`.
     pub fn lost(&self, from: u64, as_of: Timestamp) {
         self.newest.send_if_modified(|view| copy::lost(view, from, as_of));
     }

@@ -15,7 +15,8 @@ use ursa_traffic::{Query, Window, picture::Missing};
 pub const MAX_ANSWER: usize = 32 * 1024 * 1024;
 /// How long a zone's control plane waits for a proxy. An Envoy answers in milliseconds, for a large configuration in a second.
 pub const PROXY_PATIENCE: Duration = Duration::from_secs(5);
-/// How long a global control plane waits for a zone: longer than the zone waits, so that the reason arrives. Kuma's zones need 10 s at most.
+/// How long a global control plane waits for a zone. It is longer than the zone's own timeout, so that the zone's error can arrive. Kuma's
+/// zones need at most 10 s.
 pub const ZONE_PATIENCE: Duration = Duration::from_secs(11);
 /// Maximum number of concurrent questions at a control plane. Further ones are refused, because each answer may take [`MAX_ANSWER`] bytes.
 pub const MAX_QUESTIONS: usize = 8;
@@ -41,23 +42,23 @@ pub enum Question {
     /// The configuration that the control plane generates, as JSON. `shadow` also applies policies with the label `kuma.io/effect: shadow`. `diff`
     /// adds the difference from the current configuration.
     Config { shadow: bool, diff: bool },
-    /// The services that the proxy has got on demand, as JSON: a [`ursa_model::on_demand::Loaded`].
+    /// The services that the proxy has loaded on demand, as JSON: a [`ursa_model::on_demand::Loaded`].
     Destinations,
     /// The zone's traffic, as JSON: a [`Window`]. This question and the following ones are about the zone, not about one proxy.
     Traffic(Query),
-    /// What changes of resources would do to the zone's proxies, as JSON: a `ZonePlan` of the module `survey`.
+    /// The effect that these resource changes would have on the zone's proxies, as JSON: a `ZonePlan` of the module `survey`.
     Plan { changes: Vec<Planned> },
     /// The zone's CAs in a mesh, as JSON: a `ZoneAuthorities`.
     Authorities { mesh: String },
 }
 
-/// A resource as a change would leave it.
+/// The content that a resource would have after a planned change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Planned {
     pub key: ResourceKey,
     #[serde(default)]
     pub labels: Labels,
-    /// `None` if the change deletes the resource.
+    /// The new spec, or `None` if the change deletes the resource.
     pub spec: Option<Value>,
 }
 
@@ -217,10 +218,10 @@ impl NoAnswer {
 /// A pending answer. It has its own timeout. Dropping it cancels the question.
 pub type Answer = Pin<Box<dyn Future<Output = Result<Bytes, NoAnswer>> + Send>>;
 
-/// The traffic of each zone, or why it is missing.
+/// A future that returns the traffic of each zone, or the reason why it is missing.
 pub type Traffic = Pin<Box<dyn Future<Output = Vec<Result<Window, Missing>>> + Send>>;
 
-/// The name of each zone, with its answer.
+/// A future that returns the name and the answer of each zone.
 pub type Answers = Pin<Box<dyn Future<Output = Vec<(String, Result<Bytes, NoAnswer>)>> + Send>>;
 
 /// Answers questions about proxies.

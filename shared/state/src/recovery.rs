@@ -24,7 +24,7 @@ pub struct RecoveryOrigin {
     pub history: HistoryId,
     /// The log index at which the new history starts. It is larger than any index that the state has applied.
     pub index: u64,
-    /// Added to every revision from now on.
+    /// The amount that is added to the revision base, and so to every later revision.
     pub gap: u64,
     pub at: Timestamp,
     /// Resources to delete, because they belong only to the old group.

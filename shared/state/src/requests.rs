@@ -1,7 +1,7 @@
-//! Remembers which requests were answered, and how, so that a repeated request changes nothing and gets the first answer.
+//! Remembers the results of recent requests, so that a retry changes nothing and gets the first result.
 //!
-//! The content is the same on every replica, since times come from the log entries. It is bounded. An id is kept for as long as anybody may repeat
-//! it, unless more requests than can be kept were answered in the meantime.
+//! The content is the same on every replica, because times come from the log entries. An id is kept for as long as a client may retry it. The
+//! number of ids is limited, so a very high request rate can evict an id earlier.
 
 use std::sync::Arc;
 
@@ -28,12 +28,12 @@ pub(crate) struct Requests {
     newest: Timestamp,
 }
 
-/// One request.
+/// One remembered request and its result.
 #[derive(Clone, Debug)]
 struct Answered {
     id: RequestId,
     at: Timestamp,
-    /// Also stored here, so that writing a snapshot needs no lookup for each of 100,000 requests.
+    /// The result. It is also stored here, so that writing a snapshot does not need a lookup for each of 100,000 requests.
     answer: Arc<Applied>,
 }
 

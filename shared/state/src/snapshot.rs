@@ -27,11 +27,11 @@ use crate::{
 };
 
 const MAGIC: &[u8; 8] = b"URSASTAT";
-/// Version that is written.
+/// The format version that this program writes.
 const FORMAT: u32 = 2;
 /// Version of the format that consists of JSON only.
 const FORMAT_JSON: u32 = 1;
-/// Bytes of JSON that are written at a time.
+/// Size of the write buffer for the JSON, in bytes.
 const PIECE: usize = 64 << 10;
 
 /// Why a snapshot could not be written or read.
@@ -94,7 +94,8 @@ impl State {
         Ok(())
     }
 
-    /// Reads what [`State::write_snapshot`] wrote, in this version or an older one. Errors on a newer format or a damaged document.
+    /// Reads a snapshot that [`State::write_snapshot`] wrote in this version or an older one. Fails if the format is newer or the document
+    /// is damaged.
     pub fn read_snapshot(mut input: impl Read) -> Result<Self, SnapshotError> {
         let mut begin = Vec::with_capacity(MAGIC.len());
         input.by_ref().take(MAGIC.len() as u64).read_to_end(&mut begin)?;
@@ -172,7 +173,7 @@ impl State {
     }
 }
 
-/// Errors of the disk or the network are passed on as they are, since they say nothing about the document.
+/// Converts a serialization error. Disk and network errors stay I/O errors, because they do not mean that the document is invalid.
 fn of_writer(error: serde_json::Error) -> SnapshotError {
     if error.is_io() {
         SnapshotError::Io(error.into())

@@ -1,8 +1,8 @@
 //! The replicated state machine.
 //!
-//! [`State::apply`] runs on every replica, and again at replay, so it must give the same result everywhere: no clock, randomness, floats or hash-map
-//! order. It never panics, because an entry that panics would end every replica in turn, and again after each restart. Property test: replay from any
-//! snapshot gives the same state, byte for byte (`tests/it/state.rs`).
+//! [`State::apply`] runs on every replica, and again at replay, so it must give the same result everywhere. It uses no clock, randomness, floats or
+//! hash-map order. It must never panic: an entry that panics would crash every replica in turn, and again after each restart. The property test in
+//! `tests/it/state.rs` checks that replay from any snapshot gives the same state, byte for byte.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,7 +22,7 @@ const MAX_CASCADE_DEPTH: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub struct State {
     pub(crate) view: View,
-    /// Added to a log index to give a revision.
+    /// The revision of an entry is its log index plus this base.
     pub(crate) revision_base: u64,
     /// Index of the newest entry applied.
     pub(crate) applied_index: u64,
@@ -32,7 +32,7 @@ pub struct State {
     pub(crate) requests: Requests,
 }
 
-/// The resources that one changeset touched so far: first `before`, newest `after`.
+/// The resources that one changeset has touched so far, each with its value before the changeset and its newest value.
 type Touched = BTreeMap<ResourceKey, (Option<Arc<Resource>>, Option<Arc<Resource>>)>;
 
 impl State {
@@ -99,7 +99,7 @@ impl State {
             return first.as_ref().clone();
         }
         let revision = self.revision_base.saturating_add(index);
-        // The clock never goes back, whatever a proposer's clock does.
+        // The store's time never goes back, even if the proposer's clock does.
         let at = set.at.max(self.view.time);
         // An op checks its preconditions before it changes anything, so only an atomic set of several ops may need a rollback. Clone only for that
         // case: without a clone, the persistent maps are changed in place.

@@ -60,7 +60,7 @@ pub struct ProxyGroup {
     pub proxy_count: usize,
     pub resources: Vec<ResourceDifference>,
     pub resource_count: usize,
-    /// Parts that the change would newly leave out of the configurations of these proxies.
+    /// Warnings about parts that would be left out of these proxies' configurations only after the change.
     pub warnings: Vec<String>,
 }
 
@@ -81,7 +81,7 @@ pub struct ResourceDifference {
 /// One changed field, with its values as JSON text. Long values are truncated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FieldDifference {
-    /// A JSON pointer.
+    /// The path of the field, as a JSON pointer.
     pub path: String,
     pub before: Option<String>,
     pub after: Option<String>,
@@ -134,14 +134,14 @@ impl std::fmt::Display for Proxies {
 #[serde(default, rename_all = "camelCase")]
 pub struct IdentityAuthority {
     pub identity: String,
-    /// The MeshIdentity was created in this zone.
+    /// Whether the MeshIdentity was created in this zone.
     pub is_local: bool,
     /// The CA that issues certificates. If it is `None`, `problem` may give the reason.
     pub ca: Option<Authority>,
     pub problem: Option<String>,
     /// The CA that a rotation has made, and that does not issue yet.
     pub next: Option<Authority>,
-    /// Roots that a rotation has replaced are still trusted.
+    /// Whether roots that a rotation has replaced are still trusted.
     pub has_old_roots: bool,
     /// Number of connected proxies with a certificate from `ca`. `old_certificates` counts those with a certificate from another CA.
     pub certificates: usize,

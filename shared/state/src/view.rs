@@ -14,12 +14,12 @@ use crate::{
 
 pub(crate) type Objects = RedBlackTreeMapSync<ResourceKey, Arc<Resource>>;
 
-/// The asked-for revision is not among the recent ones; [`View::past`] may still have it.
+/// The error for a revision that is older than the recent ones. [`View::past`] may still have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("revision {asked} is no longer kept, the oldest is {oldest}")]
 pub struct Compacted {
     pub asked: Revision,
-    /// Changes after this revision are known.
+    /// The oldest revision whose later changes are still available.
     pub oldest: Revision,
 }
 
@@ -50,7 +50,7 @@ impl View {
         self.revision
     }
 
-    /// The revision together with the history id, as a peer needs it.
+    /// Returns the revision together with the history id, in the form that zone sync sends to a peer.
     pub fn at_global(&self) -> GlobalRevision {
         GlobalRevision {
             history: self.history_id,
@@ -63,7 +63,7 @@ impl View {
         self.time
     }
 
-    /// In a zone: the newest global revision that is completely contained.
+    /// In a zone: the newest global revision whose changes are all in this view.
     pub fn global(&self) -> Option<GlobalRevision> {
         self.global
     }
@@ -118,7 +118,7 @@ impl View {
         self.history.recent_floor()
     }
 
-    /// What changed after `revision`, oldest first. Errors below [`View::floor`].
+    /// Returns the changes after `revision`, oldest first. Fails if `revision` is below [`View::floor`].
     pub fn changes_since(&self, revision: Revision) -> Result<impl Iterator<Item = &Arc<RevisionChanges>>, Compacted> {
         if revision < self.floor() {
             return Err(Compacted {
@@ -129,7 +129,8 @@ impl View {
         Ok(self.history.recent_after(revision))
     }
 
-    /// The view at a recent revision; the cost depends on what changed since. Fails below [`View::floor`]. A later revision gives this view.
+    /// Returns the view at a recent revision. The cost grows with the number of changes since then. Fails if `revision` is below
+    /// [`View::floor`]. For a future revision, it returns this view.
     pub fn at(&self, revision: Revision) -> Result<View, Compacted> {
         let later: Vec<&Arc<RevisionChanges>> = self.changes_since(revision)?.collect();
         let mut view = self.clone();

@@ -1,5 +1,5 @@
-//! The size of a resource in bytes, about the length of its JSON, for limits on what is stored and on how much history is kept. It must be the same
-//! on every machine and for ever, because `apply` uses it to decide what to pack.
+//! Estimates the size of a resource in bytes, which is about the length of its JSON. The limits on stored data and on history use this size. The
+//! result must be the same on every machine and in every version, because `apply` uses it to decide what to pack.
 
 use serde_json::Value;
 use ursa_model::{Labels, Resource, ResourceKey, json::length};

@@ -1,6 +1,7 @@
 //! A block of packed revisions: compressed, with an index that tells whether a key may have changed in it.
 //!
-//! Each change contains the value before it. The value after it is the one before the next change of the same key, or the present value.
+//! Each change stores only the old value. The new value is the old value of the next change of the same key, or the current value if there
+//! is no later change.
 //!
 //! Format in a snapshot: length of the head (4), head (postcard), length of the data (4), data. Integers are little-endian. The data is an LZ4 block
 //! of a postcard list of [`Packed`], whose values are JSON.
@@ -42,7 +43,7 @@ pub(crate) struct Head {
     keys: Box<[u32]>,
 }
 
-/// A run of old revisions, compressed, with an index of the keys that they changed.
+/// Consecutive old revisions in compressed form, with an index of the keys that they changed.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Block {
     pub(crate) head: Head,
@@ -66,10 +67,10 @@ pub(crate) struct PackedChange<'a> {
     kind: &'a str,
     mesh: &'a str,
     name: &'a str,
-    /// The revision deleted the resource.
+    /// Whether the revision deleted the resource.
     pub(crate) gone: bool,
-    /// The previous value as JSON. `None` if the revision created the resource. `serde_bytes` writes the same bytes as the default, whose
-    /// byte-by-byte loop would dominate the packing time.
+    /// The previous value as JSON, or `None` if the revision created the resource. `serde_bytes` is used for speed: the default serializer
+    /// writes the same bytes, but one at a time.
     #[serde(borrow, with = "serde_bytes")]
     before: Option<&'a [u8]>,
 }

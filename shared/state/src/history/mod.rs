@@ -1,10 +1,12 @@
-//! The changes of each revision: the newest ones as they were applied, older ones packed into blocks. [`crate::past`] reads them.
+//! Stores the changes of each revision. The newest revisions are kept as they were applied, and older ones are packed into blocks.
+//! [`crate::past`] reads them.
 //!
-//! The result depends only on what was pushed and forgotten, so every replica packs the same revisions into the same blocks. Clones share all data.
-//! Memory is always bounded ([`MAX_REVISIONS`], [`MAX_BYTES`]). `apply` never reads a block.
+//! The stored history depends only on the calls that add and forget revisions, so every replica packs the same revisions into the same blocks.
+//! Clones share all data. Memory is always bounded ([`MAX_REVISIONS`], [`MAX_BYTES`]). `apply` never reads a block.
 //!
-//! What a revision costs besides its log entry: the newest [`RECENT`] keep their old values in memory, 2 to 4 KiB each. Older ones keep them as
-//! packed JSON, plus 4 bytes per change to find it: 90 to 250 bytes for policies of half a KiB (`tests/history_cost.rs` measures it).
+//! Memory per revision, besides its log entry: each of the newest [`RECENT`] revisions takes 2 to 4 KiB for its old values. An older revision
+//! keeps its old values as packed JSON, with 4 bytes of index per change. That is 90 to 250 bytes for policies of half a KiB, as measured by
+//! `tests/it/history_cost.rs`.
 mod block;
 #[cfg(test)]
 mod tests;
@@ -28,7 +30,7 @@ const RECENT_CHANGES: usize = 50_000;
 /// Maximum size of the old values in the recent revisions, since 10,000 changes of a large resource would fill the memory. The newest revision stays
 /// unpacked in any case.
 const RECENT_BYTES: u64 = 256 << 20;
-/// Revisions in a block: enough for neighbours to share most of their bytes, few enough to unpack in well under a millisecond.
+/// Number of revisions in a block. A block is large enough to compress well, and small enough to unpack in much less than a millisecond.
 const BLOCK: usize = 64;
 /// Maximum size of the old values in a block, which is packed and unpacked as a whole. A block with one revision may be larger.
 const BLOCK_BYTES: u64 = 4 << 20;
@@ -93,7 +95,7 @@ fn old_values(changes: &RevisionChanges) -> u64 {
     before.map(weight::of).sum()
 }
 
-/// A run of revisions, oldest first.
+/// A part of the history: either a block of revisions, oldest first, or one recent revision.
 pub(crate) enum Run<'a> {
     Packed(&'a Block),
     Recent(&'a RevisionChanges),
@@ -221,7 +223,7 @@ impl History {
         self.blocks.values()
     }
 
-    /// Runs with revisions after `after` (and, in the first block, some before), oldest first.
+    /// Iterates over the runs that contain revisions after `after`, oldest first. The first block may also contain earlier revisions.
     pub(crate) fn runs(&self, after: Revision) -> impl DoubleEndedIterator<Item = Run<'_>> {
         let after = after.max(self.floor);
         let blocks = self.blocks.range((Bound::Excluded(after), Bound::Unbounded));

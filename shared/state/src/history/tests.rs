@@ -41,7 +41,7 @@ impl Model {
         }
     }
 
-    /// The state at a revision: that of the newest changeset up to it.
+    /// Returns the state after the newest changeset up to `revision`.
     fn at(&self, revision: Revision) -> (Revision, Timestamp, Option<GlobalRevision>, Content) {
         let found = self.states.iter().rev().find(|(r, ..)| *r <= revision);
         found.cloned().unwrap_or_default()

@@ -1,7 +1,8 @@
-//! Copies of what was observed of a zone: who holds one, which of two is newer, and what a node accepts from another.
+//! Replicates each zone's observed resources (its *copy*) between nodes. Decides which node holds a copy, which of two copies is newer, and
+//! which updates a node accepts.
 //!
-//! A copy only ever moves to a larger (fence, version). The exception is the node that serves the zone, which moves its own copy above any other that
-//! it hears of.
+//! The (fence, version) of a copy only increases. If the node that serves the zone receives a copy with a larger position, it does not accept it.
+//! Instead it raises the position of its own copy above that one.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -22,7 +23,7 @@ pub struct Fence {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CopyAt {
     pub fence: Fence,
-    /// Counts batches. Continues when the fence changes.
+    /// Number of batches applied to the copy. It is not reset when the fence changes.
     pub version: u64,
 }
 
@@ -93,7 +94,7 @@ impl ObservedView {
         self.copies.get(zone)
     }
 
-    /// What the copy of a zone contains, in key order.
+    /// Iterates over the resources in a zone's copy, in key order.
     pub fn of_zone(&self, zone: &str) -> impl Iterator<Item = &Arc<Resource>> {
         let zone: Zone = zone.into();
         let first = (zone.clone(), ResourceKey::first(Kind::Mesh, ""));
@@ -258,7 +259,7 @@ fn hold(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zo
             (Fence { epoch, node }, view.sequence + 1)
         }
         (None, Some(epoch)) => (Fence { epoch, node }, view.sequence + 1),
-        // The last observations of a stream whose Zone was deleted.
+        // These are late observations from the stream of a Zone that was deleted. Drop them.
         (None, None) => return false,
     };
     let version = view.copies.get(zone).map_or(0, |copy| copy.at.version) + 1;
@@ -349,7 +350,8 @@ pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authorit
             if keep_mine(view, node, authority, &zone, current, to) {
                 return Merged::Taken;
             }
-            // The newest state of every key that changed since `base`: correct for a node that has `base` or anything between the two.
+            // A delta contains the newest state of every key that changed since `base`. So it applies to any local version from `base` up
+            // to `to`.
             let follows = to.fence.node == from && [base.fence, to.fence].contains(&current.at.fence) && base.version <= current.at.version;
             if !follows {
                 return Merged::Gap;
@@ -403,8 +405,8 @@ fn confirm(view: &mut ObservedView, zone: Zone, current: Copy, at: CopyAt, by: O
     Merged::Taken
 }
 
-/// Keeps the local copy if this node serves the zone and another node's copy only looks newer: that node has not heard of the takeover yet, or its
-/// clock is ahead. Moves the local copy's position above `at`. Returns whether it did so.
+/// Keeps the local copy if this node serves the zone, by raising its position above `at`. Returns whether it did so. The other node's copy only
+/// looks newer: that node does not know of the takeover yet, or its clock is ahead.
 fn keep_mine(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone, current: Copy, at: CopyAt) -> bool {
     if current.holder != Holder::Here || at.fence == current.at.fence || authority.claimed(zone).is_none() {
         return false;

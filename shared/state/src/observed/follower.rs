@@ -1,5 +1,5 @@
-//! Tracks what one other node has been sent, and computes what it must be sent next. However many views were skipped in between, the other node ends
-//! up with the content of the newest one.
+//! Tracks which updates were sent to one other node, and computes the next updates. The other node ends up with the content of the newest view, even
+//! if views were skipped.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -17,7 +17,7 @@ pub const OBSERVED_AS_OF: &str = "ursa.io/observed-as-of";
 #[derive(Debug, Default)]
 pub struct ReaderViews {
     view: ObservedView,
-    /// Sorted by zone.
+    /// The cached result for each zone, sorted by zone name.
     zones: Vec<ShownZone>,
 }
 

@@ -1,5 +1,5 @@
-//! Reads the subscriptions of a ZoneInsight or DataplaneInsight, and skips the rest. Parsing all of it takes 25 µs, and some callers look at all insights
-//! after each change.
+//! Parses only the subscriptions of a ZoneInsight or DataplaneInsight. Parsing a whole insight takes 25 µs, which is too slow for callers that read all
+//! insights after each change.
 
 use serde::Deserialize;
 use ursa_model::Resource;

@@ -474,7 +474,7 @@ proptest! {
             world.play(step);
         }
         ZONES.iter().for_each(|zone| world.learn(zone));
-        // Expect the content of the node with the newest stream, if it holds the copy. It holds the copy after its next write at the latest.
+        // Expect the content of the node with the newest stream. Write there once first, which makes that node the holder of the copy.
         let mut wanted = BTreeMap::new();
         for (zone, n) in world.truth.clone() {
             world.nodes[n].0.apply(Timestamp(world.clock), [put(zone, "last", 1)]);

@@ -1,10 +1,11 @@
-//! Reads earlier revisions of a [`View`]: one resource or everything at a revision, the differences between two, and what each revision changed.
+//! Reads earlier revisions of a [`View`]. It can return one resource or all resources at a revision, the differences between two revisions, and
+//! the changes of each revision.
 //!
-//! As long as a revision is kept, it reads as it was, also after snapshots and restarts. An error names the oldest revision that can be read.
-//! Property test: `history/tests.rs` compares with a model that keeps every state.
+//! A retained revision always has the same content, also after snapshots and restarts. Errors name the oldest revision that can be read. The
+//! property test in `history/tests.rs` compares reads with a model that keeps every state.
 //!
-//! Reading one resource, or its changes, unpacks only the blocks that contain its key. Everything else unpacks all blocks from the older revision on,
-//! at some hundred thousand changes per second; so do not call it on an async thread, unless the range is known to be short.
+//! Reading one resource, or its changes, unpacks only the blocks that contain its key. Other reads unpack all blocks since the older revision, at a
+//! few hundred thousand changes per second. Do not run those reads on an async thread, unless the range is known to be short.
 mod walk;
 
 use std::{
@@ -95,7 +96,7 @@ impl Past<'_> {
         self.0.history.floor()
     }
 
-    /// How much is kept.
+    /// Returns the size of the retained history.
     pub fn kept(&self) -> Kept {
         self.0.history.kept()
     }
@@ -111,7 +112,7 @@ impl Past<'_> {
         }
     }
 
-    /// The newest revision at that time; `None` if it is not kept.
+    /// Returns the revision that was the newest at `time`, or `None` if that revision is no longer kept.
     ///
     /// # Errors
     /// See [`PastError`].
@@ -172,7 +173,7 @@ impl Past<'_> {
         Ok(all.into_values().collect())
     }
 
-    /// Everything as it was at a revision. The result has no history of its own.
+    /// Returns a view of all resources as they were at revision `at`. The view has no history of its own.
     ///
     /// # Errors
     /// See [`PastError`].

@@ -207,7 +207,7 @@ fn an_earlier_picture_knows_its_global_revision() {
     assert_eq!(node.state.view().at(views[2].revision()).unwrap().global(), Some(mark(42)));
 }
 
-/// During one retry, a busy store commits more requests than the minimum number that it remembers.
+/// A request id is still known after the store has committed more requests than the minimum number that it remembers.
 #[test]
 fn a_request_that_is_sent_again_is_known_after_many_others_and_after_a_restart() {
     let mut node = Node::new();
