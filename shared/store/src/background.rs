@@ -1,6 +1,8 @@
-//! Background tasks of a running store. They make snapshots and purge the log, watch who leads, name a new history, mute a leader that
-//! nobody answers, retry after a disk refused writes, and stop the process when the disk or the Raft core has failed. No proposal waits for
-//! any of them, and none of them keeps the store open.
+//! Background tasks of a running store. They take snapshots, purge the log, track the leader and set the id of a new history. They also
+//! mute a leader that has lost its quorum, retry after a disk refused writes, and stop the process when the disk or the Raft core has
+//! failed.
+//!
+//! No proposal waits for these tasks, and they do not keep the store open.
 mod check_quorum;
 mod clock;
 mod level;
@@ -27,9 +29,10 @@ use crate::net::{Peers, Refusal, admission};
 use crate::raft::SnapshotRequests;
 use crate::store::{Inner, Store, size};
 
-/// Interval of the hellos to other members. They find configuration mistakes that Raft's own traffic would show to one side only.
+/// Interval between hello messages to the other members. Hellos let both sides detect a configuration mistake, which Raft's own traffic
+/// would show to one side only.
 const HELLO_PERIOD: Duration = Duration::from_secs(2);
-/// Pause before the history is named or stored again.
+/// Minimum and maximum backoff between retries, such as those to set or store the history id.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// Starts the tasks.
@@ -103,7 +106,7 @@ pub(crate) async fn until(cancel: CancellationToken, closing: CancellationToken,
     }
 }
 
-/// Purges the log behind the previous snapshot whenever a new one is durable.
+/// Whenever a new snapshot is durable, purges the log entries that the previous snapshot covers.
 async fn purge(inner: Weak<Inner>, mut purgeable: watch::Receiver<Option<EntryId>>) {
     loop {
         let upto = *purgeable.borrow_and_update();
@@ -120,7 +123,7 @@ async fn purge(inner: Weak<Inner>, mut purgeable: watch::Receiver<Option<EntryId
     }
 }
 
-/// Requests a snapshot when the log has become large with few entries. The state machine may postpone it.
+/// Requests a snapshot when the log is large in bytes, even if it has few entries. The state machine may postpone the snapshot.
 async fn snapshots(inner: Weak<Inner>, snapshot_requests: Arc<SnapshotRequests>) {
     loop {
         snapshot_requests.long.notified().await;
@@ -167,10 +170,11 @@ async fn health(
     }
 }
 
-/// Publishes the leader, and notices when the Raft core has ended. After a panic in the core, no error is recorded anywhere else.
+/// Publishes the id of the current leader, and detects when the Raft core has stopped. This is the only place that records a panic of the
+/// core.
 ///
-/// Where there are no other members, it stops openraft's clock while this node leads: heartbeats have no receiver then, and the lead does not expire.
-/// With other members, [`clock`] decides that.
+/// In a single-node store, it stops openraft's clock while this node leads, because nobody receives heartbeats and leadership does not expire. In a
+/// group, [`clock`] decides when the clock runs.
 async fn leader(inner: Weak<Inner>, mut metrics: crate::raft::ServerMetrics, leader: watch::Sender<Option<u64>>) {
     loop {
         let now = metrics.borrow_watched().current_leader;
@@ -220,7 +224,7 @@ async fn history(inner: Weak<Inner>, mut views: watch::Receiver<View>, tasks: Ta
     });
 }
 
-/// The first leader of a new group names the history. Nothing else is written before that, see `store::submit`.
+/// Sets the history id when this node is the first leader of a new group. Nothing else is written before that, see `store::submit`.
 async fn founder(inner: Weak<Inner>, views: watch::Receiver<View>, peers: Peers, closing: CancellationToken) {
     let mut leads = peers.leader();
     let mut backoff = Backoff::new(RETRY.0, RETRY.1);
@@ -229,7 +233,7 @@ async fn founder(inner: Weak<Inner>, views: watch::Receiver<View>, peers: Peers,
             return;
         }
         let Some(store) = inner.upgrade().map(Store::from) else { return };
-        // A new leader applies everything committed before it reads, so an existing name is seen here.
+        // A new leader applies all committed entries before it reads, so this read sees an existing history id.
         if store.read().await.is_ok_and(|view| view.history_id() != HistoryId::default()) {
             return;
         }
@@ -264,7 +268,7 @@ async fn grow(inner: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, 
         if members.len() < 2 || !raft.voter_ids().eq([me]) {
             return;
         }
-        // All of them must answer first. An absent node would count as a voter, and the majority could be lost with it.
+        // All new members must respond first. An unreachable node would count as a voter, and could cost the group its majority.
         let others = members.keys().copied().filter(|id| *id != me);
         let answered = join_all(others.map(|id| admission::say_hello(&peers, id))).await;
         if answered.iter().any(Result::is_err) {

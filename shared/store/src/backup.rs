@@ -16,8 +16,8 @@
 //! - A file that is incomplete, changed or of a newer version is refused before anything is restored from it. The error says what to do.
 //! - Writing needs little memory, because the state is shared with the running store and not copied.
 //!
-//! [`Export`] writes a backup beside a running store. [`restore`] makes a new node from one. [`recover`] does so from what is left of a
-//! group.
+//! [`Export`] writes a backup while the store runs. [`restore`] creates a new node from a backup. [`recover`] creates one from the data
+//! folder of a group that lost its majority.
 mod disk;
 mod export;
 mod offline;
@@ -43,15 +43,15 @@ pub(crate) use restore::is_finished;
 
 const MAGIC: &[u8; 8] = b"URSABACK";
 const END: &[u8; 8] = b"URSAEND\n";
-/// Format version that is written.
+/// The format version that this program writes.
 const FORMAT: u32 = 1;
-/// Longest head in bytes. It has the addresses of a few nodes and the counts of a few dozen kinds.
+/// Maximum size of the header, in bytes. The header holds only a few node addresses and the counts of a few dozen kinds.
 const MAX_HEAD: u32 = 1 << 20;
 const TRAILER: usize = 8 + 32 + 8;
 /// Bytes per read.
 const CHUNK: usize = 64 << 10;
 
-/// Description of the backup, at its beginning.
+/// The header of a backup, which describes its content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Head {
@@ -83,7 +83,7 @@ impl Head {
     }
 }
 
-/// Why a backup cannot be written or used. Each text says what to do.
+/// Why a backup cannot be written or used. Each message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("it is not a backup ({0}): name a file that `global-cp backup` made")]
@@ -96,7 +96,8 @@ pub enum Error {
     CutShort,
     #[error("the backup was changed or damaged ({0}): use another copy or another backup, this one cannot be trusted")]
     Damaged(String),
-    /// The backup is encrypted to other recipients, the recipients cannot be used, or there is no randomness.
+    /// An encryption error: the backup is encrypted to other recipients, the recipients are invalid, or the system provides no random
+    /// numbers.
     #[error(transparent)]
     Sealed(age::Error),
     /// Error of the file or the connection.
@@ -141,7 +142,7 @@ impl From<SnapshotError> for Error {
     }
 }
 
-/// Writes a backup and does not flush. A write that breaks off has no end mark, so the file is refused when it is read.
+/// Writes a backup without flushing. An interrupted write leaves a file without an end marker, which is refused when it is read.
 ///
 /// # Errors
 /// See [`Error`].
@@ -201,7 +202,7 @@ impl<R: BufRead> std::fmt::Debug for Backup<R> {
 }
 
 impl<R: BufRead> Backup<R> {
-    /// Starts reading. Like everything here, it blocks on the reader.
+    /// Opens a backup and reads its header. Like all methods of this type, it blocks on the reader.
     ///
     /// # Errors
     /// See [`Error`].
@@ -254,7 +255,8 @@ impl<R: BufRead> Backup<R> {
     /// The file is incomplete, damaged, or of a newer version.
     pub fn state(mut self) -> Result<State, Error> {
         let read = State::read_snapshot(&mut self.body);
-        // Damage is often found by the checksum only after the document failed to parse. The checksum error describes it better.
+        // A damaged file often fails to parse before its checksum is verified. Report the checksum error in that case, because it is more
+        // useful.
         let state = match read {
             Ok(state) => state,
             Err(SnapshotError::Io(error)) => return Err(error.into()),
@@ -273,7 +275,7 @@ impl<R: BufRead> Backup<R> {
     }
 }
 
-/// Reads everything but the trailer, which it keeps for the final check.
+/// A reader that returns everything except the trailer, which it keeps for the final check.
 struct Body<R> {
     input: R,
     ahead: Vec<u8>,

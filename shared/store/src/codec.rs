@@ -1,8 +1,8 @@
 //! Encoding of the entries in the log and of the members in a snapshot. It does not use openraft's serde layout, which may change with any
 //! version.
 //!
-//! The first byte is a version, the second a kind, and the rest JSON. JSON never contains the byte 0xFF, by which the log finds its
-//! records. Every version that was ever written stays readable.
+//! The first byte is a version, the second a kind, and the rest JSON. JSON never contains the byte 0xFF, which the log uses to find the
+//! start of a record. Every version that was ever written stays readable.
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::entry::EntryId;
 
 /// The first feature level. A state that names no level is at this level.
 pub(crate) const FIRST: u32 = 1;
-/// An example for tests of upgrades. Commands start with another version at this level.
+/// A feature level that exists only for upgrade tests. At this level, encoded commands start with a different version byte.
 #[cfg(any(test, feature = "testing"))]
 pub(crate) const EXAMPLE: u32 = 2;
 
-/// Version that is written.
+/// The encoding version that this program writes.
 const VERSION: u8 = 1;
 /// Version of commands from [`EXAMPLE`] on. No released program knows that level.
 #[cfg(any(test, feature = "testing"))]
@@ -36,11 +36,11 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Encodes a command and decodes it again. An entry that cannot be decoded would stop every replica at its next start. It also makes
-    /// sure that the leader applies exactly what the others will read, to the last digit of a number.
+    /// Encodes a command, and checks that it can be decoded again. An entry that cannot be decoded would stop every replica at its next
+    /// start. The leader applies the decoded command, so it gets exactly the same values as the followers.
     ///
     /// # Errors
-    /// It has no JSON form, or its JSON is refused when read (nested too deeply, or with an invalid name).
+    /// The command cannot be written as JSON, or its JSON cannot be read back (it is nested too deeply, or has an invalid name).
     pub fn new(command: &Command) -> Result<Self, serde_json::Error> {
         Self::at(command, FIRST)
     }
@@ -59,10 +59,10 @@ impl Proposal {
         })
     }
 
-    /// Takes an encoding that [`Proposal::new`] made on another node.
+    /// Decodes a proposal that [`Proposal::new`] encoded on another node.
     ///
     /// # Errors
-    /// It cannot be decoded.
+    /// The bytes are not a valid encoded command.
     pub fn decode(encoded: Bytes) -> Result<Self, String> {
         match Payload::decode(&encoded)? {
             Payload::Command(Self { command, .. }) => Ok(Self { command, encoded }),
@@ -138,7 +138,7 @@ impl<'de> Deserialize<'de> for Proposal {
 pub struct MemberAddress {
     /// `host:port` of its cluster listener. Empty in a group of one without a listener.
     pub address: String,
-    /// An operator has moved the member to this address. It overrides the configuration.
+    /// Whether an operator has moved the member to this address. If so, the address overrides the configured one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub moved: bool,
 }
@@ -161,7 +161,7 @@ pub struct Members {
     pub nodes: BTreeMap<u64, MemberAddress>,
 }
 
-/// The members, and the entry that set them.
+/// The members of the group, with the id of the log entry that set them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredMembers {
     pub since: Option<EntryId>,
@@ -252,7 +252,7 @@ mod tests {
         Payload::Command(Proposal::new(&command).unwrap())
     }
 
-    /// Later versions must read this encoding. Texts may be added here, never changed.
+    /// Later versions must be able to read these encodings. Add new cases here, but never change an existing one.
     #[test]
     fn golden_payloads() {
         golden(&Payload::Blank, "");

@@ -1,4 +1,4 @@
-//! The position of an entry in the log. Log, snapshots and encryption name entries by it.
+//! The position of an entry in the log. The log, the snapshots and the encryption use it to identify entries.
 use serde::{Deserialize, Serialize};
 
 /// Position of an entry: the term of the leader that proposed it, and its index.

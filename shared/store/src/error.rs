@@ -8,7 +8,7 @@ use crate::{folder, level, log, seal, snapshot};
 /// Error of a call on a running store.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// Another node leads, or none if `leader` is missing. Ask there, or retry after a moment. Nothing was changed.
+    /// This node is not the leader, and nothing was changed. Send the request to `leader`. If `leader` is `None`, retry after a moment.
     #[error("this node is not the leader{}", leader.map(|id| format!(", node {id} is")).unwrap_or_default())]
     NotLeader {
         leader: Option<u64>,
@@ -42,8 +42,8 @@ pub enum Error {
          or raise the limit on all nodes"
     )]
     Full { bytes: u64, growth: u64, limit: u64 },
-    /// The disk of this node refuses writes, or so many disks do that no majority could store the changeset. Nothing was changed, and reads
-    /// work.
+    /// The disk of this node refuses writes, or so many members' disks refuse writes that no majority could store the changeset. Nothing
+    /// was changed, and reads work.
     #[error(
         "nothing can be stored, because a disk refuses writes ({0}): make room in that file system, or make it writable again; writes are taken \
          again as soon as it is, without a restart, and meanwhile by any node with a working disk, if a majority has one"
@@ -64,7 +64,7 @@ impl Error {
     }
 }
 
-/// Why the store does not open. Each text says what to do.
+/// Why the store cannot be opened. Each message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The folder is in use, belongs to another node, or cannot be understood.
@@ -107,7 +107,7 @@ pub enum OpenError {
         path.display()
     )]
     PeersLost { path: PathBuf },
-    /// A restore into the folder was cut short.
+    /// A restore into the folder was interrupted.
     #[error("a restore into {} was cut short: remove everything in it but `tls`, which you put there, and restore again", dir.display())]
     Unfinished { dir: PathBuf },
     /// The log does not reach back to the newest readable snapshot.

@@ -23,16 +23,16 @@ use uuid::Uuid;
 
 use crate::disk::{self, Disk};
 
-/// Version of the layout that is written. Version 2 added the folder's id and the number of its starts, version 3 encryption. Older folders
-/// are upgraded.
+/// The layout version that this program writes. Version 2 added the folder's id and its start count, and version 3 added encryption. Older
+/// folders are upgraded.
 pub const VERSION: u32 = 3;
-/// Longest `VERSION` or `node.json` in bytes.
+/// Maximum size of `VERSION` or `node.json`, in bytes.
 const MAX_FILE: u64 = 64 << 10;
-/// Number of own instance ids that are kept. With them this node can tell whether it runs on an old copy of its folder or whether another
-/// member does, see `net::known`.
+/// Maximum number of instance ids that are kept, one for each start. They show whether this node or another member runs on an old copy of
+/// its data folder, see `net::known`.
 const MAX_INSTANCE_IDS: usize = 64;
 
-/// Why a folder cannot be used. Each text says what to do.
+/// Why a data folder cannot be used. Each message tells the operator what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// Another process uses the folder.
@@ -67,7 +67,7 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Node {
     node_id: u64,
-    /// Set once the first entry was applied. From then on the log must not be empty.
+    /// The history id. It is set once the first entry was applied, and from then on the log must not be empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<HistoryId>,
     /// Random id of this folder. It differs from that of any other folder of the same node.
@@ -76,21 +76,21 @@ struct Node {
     /// How often the folder was opened.
     #[serde(default)]
     start: u64,
-    /// Random ids of the processes that opened it, oldest first, including the current one.
+    /// Random ids of the processes that opened the folder, oldest first, including the current one.
     #[serde(default, rename = "boots")]
     instance_ids: Vec<Uuid>,
-    /// The node has been admitted to a group with other members.
+    /// Whether the node has been admitted to a group with other members.
     #[serde(default)]
     formed: bool,
-    /// The node founded that group. From then on the log must not be empty.
+    /// Whether the node founded its group. If so, the log must not be empty.
     #[serde(default)]
     founder: bool,
-    /// The data is encrypted. From then on the keys must be there.
+    /// Whether the data is encrypted. If so, the keys must exist.
     #[serde(default)]
     encrypted: bool,
 }
 
-/// A folder that this process has locked. The lock is returned beside it, and whoever writes the log holds it.
+/// A data folder that this process has locked. `Folder::open` returns the lock separately, and the log's writer holds it.
 #[derive(Debug)]
 pub struct Folder {
     disk: Arc<dyn Disk>,
@@ -99,8 +99,8 @@ pub struct Folder {
     lock: WeakLock,
 }
 
-/// Tells whether this process still holds the lock. Late writes check it, so that they never change what the next owner of the folder
-/// wrote.
+/// A weak reference to the data folder's lock. Writers check it first, so that a late write cannot overwrite the data of the next process
+/// that locks the folder.
 #[derive(Clone, Debug)]
 pub struct WeakLock(Option<Weak<DataLock>>);
 
@@ -108,7 +108,7 @@ impl WeakLock {
     /// Keeps the folder locked for as long as the returned value lives.
     ///
     /// # Errors
-    /// The folder was released.
+    /// The lock of the folder was already released.
     pub fn upgrade(&self) -> std::io::Result<Option<Arc<DataLock>>> {
         match &self.0 {
             None => Ok(None),
@@ -222,7 +222,7 @@ impl Folder {
                 }
             }
         };
-        // The version is written first, so that a folder with any content has one.
+        // Write the version file first, so that every folder with content has a version.
         if known != Some(VERSION) || node.start == 0 {
             disk::write_atomic(&*disk, &version, format!("{VERSION}\n").as_bytes()).map_err(io("write", &version))?;
         }
@@ -255,10 +255,10 @@ impl Folder {
         self.node.encrypted
     }
 
-    /// Notes that the data is encrypted from now on. Blocks on the disk.
+    /// Records that the data is encrypted from now on. Blocks on the disk.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// `node.json` cannot be written.
     pub fn note_encrypted(&mut self) -> std::io::Result<()> {
         if self.node.encrypted {
             return Ok(());
@@ -287,7 +287,7 @@ impl Folder {
         (self.node.folder, self.node.start)
     }
 
-    /// Ids of the last processes that opened it, including this one.
+    /// Ids of the last processes that opened the folder, including this one.
     pub fn instance_ids(&self) -> &[Uuid] {
         &self.node.instance_ids
     }
@@ -310,7 +310,7 @@ impl Folder {
     /// Records that the node has been admitted, and whether it founded the group. Blocks on the disk.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// `node.json` cannot be written.
     pub fn formed(&mut self, founder: bool) -> std::io::Result<()> {
         self.node.formed = true;
         self.node.founder = founder;
@@ -320,7 +320,7 @@ impl Folder {
     /// Records the history id. From then on an empty log is refused. Blocks on the disk.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// `node.json` cannot be written.
     pub fn used_for(&mut self, history: HistoryId) -> std::io::Result<()> {
         if self.node.history == Some(history) {
             return Ok(());
@@ -328,16 +328,16 @@ impl Folder {
         let before = self.node.history.replace(history);
         let written = self.write_node();
         if written.is_err() {
-            // It was not written, so the next call must try again.
+            // Undo the change in memory, so that the next call tries to write it again.
             self.node.history = before;
         }
         written
     }
 
-    /// Turns the folder into a new one, in another history, that knows no other members. Blocks on the disk.
+    /// Gives the folder a new id and a new history, and removes it from its group. Blocks on the disk.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// `node.json` cannot be written.
     pub fn renewed(&mut self, history: HistoryId) -> std::io::Result<()> {
         // Encryption and its keys stay as they are.
         self.node.history = Some(history);

@@ -12,8 +12,8 @@
 //! - [`folder`]: the data folder, and to whom it belongs. [`level`]: feature levels, for rolling upgrades.
 //! - [`disk`]: file access, real and simulated. [`codec`]: the encoding of entries. [`defects`]: seeded defects for the simulation.
 //!
-//! Functions that lead to Raft return a `BoxFuture` instead of being `async`. The body of an `async fn` is compiled again in each crate
-//! that awaits it, with all of openraft. Behind a `dyn` it is compiled once, here.
+//! Functions that call into Raft return a `BoxFuture` instead of being `async`, to save compile time. The body of an `async fn` is compiled
+//! again, with all of openraft, in each crate that awaits it. Behind a `dyn`, it is compiled only once, in this crate.
 //!
 //! ```no_run
 //! # use std::sync::Arc;
@@ -30,7 +30,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
-/// Whether this build contains the hooks for faults. Only builds for tests and the simulation may.
+/// Whether this build contains the fault-injection hooks. Only builds for tests and the simulation may contain them.
 pub const HAS_HOOKS: bool = cfg!(feature = "testing");
 
 mod background;

@@ -1,7 +1,7 @@
 //! A store: one node of a group, opened on its data folder. Changesets are proposed to it, and views are read from it.
 //!
-//! An acknowledged changeset survives a power loss of all nodes. A caller that got an answer finds its effect in [`Store::view`] of the
-//! same node.
+//! An acknowledged changeset survives a power loss of all nodes. Once a proposal has returned, its effect is visible in [`Store::view`] of
+//! the same node.
 mod close;
 mod cluster;
 pub mod early;
@@ -52,10 +52,10 @@ pub(crate) use stored::{Opening, Stored, open_stored};
 /// What a node without data does on its first start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FirstStart {
-    /// Found a group, of the configured members or of itself alone.
+    /// Create a new group, either with the configured members or with this node alone.
     #[default]
     Found,
-    /// Wait until a group adds it.
+    /// Wait until an existing group adds this node.
     WaitToBeAdded,
 }
 
@@ -64,31 +64,33 @@ pub enum FirstStart {
 pub struct StoreConfig {
     /// Data folder of this node. No other node may use it.
     pub data_dir: PathBuf,
-    /// Id of the node, unique in the group, now and later. Never reuse an id for a node that starts with an empty folder.
+    /// The id of the node. It must be unique over the whole life of the group, so never reuse an id for a node that starts with an empty
+    /// folder.
     pub node_id: u64,
-    /// The group that the node belongs to. Default `None`: a group of one.
+    /// The group that the node belongs to. The default is `None`, which means a single-node group.
     pub cluster: Option<ClusterConfig>,
-    /// Default: [`FirstStart::Found`].
+    /// What the node does on its first start. The default is [`FirstStart::Found`].
     pub first_start: FirstStart,
     /// Time intervals of the group, and the interval of snapshots.
     pub timings: Timings,
     /// Sizes of the log.
     pub log: log::Options,
-    /// Longest encoded changeset in bytes. Default 3 MiB, which fits with its overhead into one gRPC message of 4 MiB.
+    /// Maximum size of an encoded changeset, in bytes. The default is 3 MiB, which fits into one gRPC message of 4 MiB together with its
+    /// overhead.
     pub max_changeset_bytes: usize,
-    /// Limit for the size of all resources in bytes, without their history. Writes that would exceed it are refused, and those that make
-    /// the store smaller are not. Default 2 GiB. The data is kept in memory, where it takes several times as much.
+    /// Maximum total size of all resources in bytes, not counting their history. Writes that would exceed it are refused, but writes that
+    /// make the store smaller are always accepted. The default is 2 GiB. The data is kept in memory, where it takes several times as much.
     pub max_bytes: u64,
-    /// Time without an answer after which the outcome of a proposal counts as unknown. Default 10 s. A large proposal, and a group whose
-    /// members are far apart, get more.
+    /// Timeout after which the outcome of a proposal counts as unknown. The default is 10 s. It is extended for large proposals, and when
+    /// the members are far apart.
     pub propose_timeout: Duration,
-    /// Longest wait for a read barrier. Default 5 s.
+    /// Timeout of a read barrier. The default is 5 s.
     pub read_timeout: Duration,
     /// In a group of one: how long opening the store may wait until all stored entries are applied. Default 60 s. With other members the
     /// store opens at once, with the view that it has, see [`Store::wait_recovered`].
     pub recovery_timeout: Duration,
-    /// Encryption at rest. Default: with keys that are made at the first start and kept in the folder. `None`: no encryption. A folder that
-    /// is already encrypted is refused then.
+    /// Encryption at rest. By default, keys are generated at the first start and kept in the data folder. `None` turns encryption off, and
+    /// a folder that is already encrypted is then refused.
     pub encryption: Option<Encryption>,
     /// Replaces the network connections to the other members.
     #[cfg(any(test, feature = "testing"))]
@@ -136,7 +138,7 @@ pub enum Role {
     Leader,
     Follower,
     Candidate,
-    /// Receives all entries and has no vote.
+    /// A member that receives all entries but has no vote.
     Learner,
     /// The store has stopped.
     Stopped,
@@ -155,7 +157,8 @@ pub struct StoreStatus {
     pub voters: Vec<BTreeSet<u64>>,
     pub history: HistoryId,
     pub revision: Revision,
-    /// Indexes in the log: newest entry, newest applied one, newest one in a snapshot, newest purged one.
+    /// The index of the newest log entry. The next three fields are the indexes of the newest applied entry, the newest entry in a
+    /// snapshot, and the newest purged entry.
     pub last_log: Option<u64>,
     pub applied: Option<u64>,
     pub snapshot: Option<u64>,
@@ -163,7 +166,7 @@ pub struct StoreStatus {
     /// The feature level of the group, as far as this node has applied it, and the levels that this program knows.
     pub level: u32,
     pub levels: Levels,
-    /// Everything that this node had stored before its start is applied.
+    /// Whether this node has applied everything that it had stored before its start.
     pub recovered: bool,
     /// The node has been admitted to the group. Before that it neither votes nor counts towards a majority.
     pub admitted: bool,
@@ -171,7 +174,7 @@ pub struct StoreStatus {
     pub quorum: bool,
     /// Time since the last contact with a majority.
     pub quorum_age: Duration,
-    /// How long this leader has had entries without committing one. Zero on other nodes.
+    /// How long this leader has had uncommitted entries without committing any. It is zero on other nodes.
     pub commit_wait: Duration,
     /// The timings that apply now, see [`Store::timings`].
     pub timings: Timings,
@@ -207,13 +210,13 @@ pub(crate) struct Inner {
     confirmed: Arc<Confirmed>,
     /// Why the disk refuses writes at the moment, if it does.
     pub(crate) refused: watch::Receiver<Option<log::Refused>>,
-    /// The term in which this node leads, and when all followers have had the time to answer.
+    /// The term in which this node leads, and the deadline by which all followers should have responded in that term.
     all_had_time: Mutex<Option<(u64, Deadline)>>,
     pub(crate) snapshots: Arc<Snapshots>,
     views: watch::Receiver<View>,
     applied: watch::Receiver<Option<EntryId>>,
     level: watch::Receiver<u32>,
-    /// `None` in a group of one.
+    /// The other members, or `None` in a single-node group.
     pub(crate) peers: Option<Peers>,
     pub(crate) leader: watch::Sender<Option<u64>>,
     contact: watch::Receiver<QuorumContact>,
@@ -229,10 +232,10 @@ pub(crate) struct Inner {
     /// The core has ended, see `background`.
     pub(crate) core_ended: AtomicBool,
     closed: tokio::sync::Mutex<bool>,
-    /// Held during a membership change, so that only one runs at a time.
+    /// Held during a membership change, so that only one change runs at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) snapshot_requests: Arc<raft::SnapshotRequests>,
-    /// Running read barriers, by the leader and the member that is asked.
+    /// The running read barriers, keyed by the ids of the leader and of the member that is called.
     barriers: Mutex<Barriers>,
 }
 
@@ -249,12 +252,13 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// Opens the store, and creates it on the first start. In a group of one it waits until the stored entries are applied, and leads on
-    /// return. With other members it returns at once. Call [`Store::serve_peers`] next, because the other members wait for this node.
-    /// `tasks` runs the background work. If the disk fails, or the group does not accept this node's data folder, it stops the process.
+    /// Opens the store, and creates it on the first start. In a single-node group, it returns once the stored entries are applied and this
+    /// node leads. With other members it returns at once. Call [`Store::serve_peers`] next, because the other members wait for this node.
+    ///
+    /// `tasks` runs the background work. That work stops the process if the disk fails, or if the group rejects this node's data folder.
     ///
     /// # Errors
-    /// See [`OpenError`]. Acknowledged data is never given up silently.
+    /// See [`OpenError`]. The store refuses to open rather than lose acknowledged data.
     pub fn open(config: StoreConfig, disk: Arc<dyn Disk>, tasks: &Tasks) -> BoxFuture<'_, Result<Self, OpenError>> {
         Box::pin(async move {
             let identity = cluster::identity(&config)?;
@@ -339,7 +343,7 @@ impl Store {
         })
     }
 
-    /// Founds the group if there is none, and takes the lead of a group of one without waiting for an election timeout.
+    /// Creates the group if there is none. In a single-node group, this node then becomes leader without waiting for an election timeout.
     async fn form_alone(&self) -> Result<(), OpenError> {
         let Inner { raft, config, .. } = &*self.inner;
         let failed = |error: &(dyn std::error::Error + 'static)| OpenError::Start(Chain(error).to_string());
@@ -514,7 +518,7 @@ impl Store {
         self.inner.local.as_ref()
     }
 
-    /// Starts a snapshot beside the running store. Returns when it has started.
+    /// Starts a snapshot in the background. Returns as soon as it has started.
     ///
     /// # Errors
     /// [`Error::Stopped`].

@@ -1,21 +1,22 @@
-//! Check quorum: a leader that a majority no longer answers stops acting as leader (Raft dissertation, section 6.2). Otherwise its
-//! heartbeats would keep the others from electing a leader that can reach them.
+//! Check quorum: a leader that no longer gets responses from a majority is *muted*, which means that it stops acting as leader (Raft
+//! dissertation, section 6.2). Otherwise its heartbeats would keep the others from electing a leader that can reach them.
 //!
-//! The rules, which use no clock and no I/O:
-//! - The leader is muted after one and a half leases without an answer. The age must be too high over several ticks, so that a pause of
-//!   this process does not count as silence of the others.
+//! The rules use no clock and no I/O:
+//! - The leader is muted after one and a half leases without a response from a majority. The condition must last for several ticks, so that
+//!   a pause of this process is not mistaken for unreachable members.
 //! - It stays muted for as long as the others need to elect a new leader, even if they answer hellos in the meantime.
-//! - When it is unmuted, it gets as much time for an answer as a newly elected leader.
+//! - When it is unmuted, it gets as much time for a response as a newly elected leader.
 //!
-//! With the default timings the next write succeeds 0.8 s after the leader has lost its majority. `tests/group/faults.rs` shows it for a
-//! leader that hears nothing, one that gets answers only to hellos, and one whose answers come late.
+//! With the default timings, the next write succeeds 0.8 s after the leader has lost its majority. `tests/group/faults.rs` tests this for a
+//! leader that gets no responses, responses only to hellos, or late responses.
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::raft::Timings;
 
-/// Consecutive ticks at which the last answer of a majority was older than a lease. A tick is a heartbeat period.
+/// Number of consecutive ticks at which the last response of a majority must be older than a lease before the leader is muted. A tick is
+/// one heartbeat period.
 const STALE_TICKS: u32 = 3;
 /// Heartbeat periods that the others need to vote and commit a new leader's first entry, after their leases and election timeouts have passed.
 const VOTES: u32 = 3;
@@ -23,11 +24,11 @@ const VOTES: u32 = 3;
 /// Timeouts, derived from [`Timings`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// Without an answer for this long, a leader accepts no writes, so muting it loses nothing.
+    /// The leader's lease. After this time without a response from a majority, the leader accepts no writes, so muting it loses nothing.
     lease: Duration,
-    /// Longest time without an answer.
+    /// The leader is muted after this time without a response from a majority.
     timeout: Duration,
-    /// Shortest time for which a leader stays muted.
+    /// Minimum time for which a leader stays muted.
     mute_for: Duration,
 }
 
@@ -51,9 +52,9 @@ pub(super) struct TickState {
     pub(super) leads: Option<u64>,
     /// Time since the last contact with a majority.
     pub(super) age: Duration,
-    /// Whether the node has started to hand over the lead. It then accepts no writes, no matter who answers.
+    /// Whether the node has started a leadership transfer. It then accepts no writes, even if a majority responds.
     pub(super) handed_over: bool,
-    /// A majority answers hellos. These do not renew the leader's lease.
+    /// Whether a majority responds to hellos. These responses do not renew the leader's lease.
     pub(super) answered: bool,
 }
 
@@ -61,7 +62,7 @@ pub(super) struct TickState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Nothing,
-    /// Stop sending as a leader, and ask the others to elect another one.
+    /// Stop sending leader messages, and ask the other members to elect a new leader.
     Mute,
     /// Send a hello to the others.
     Probe,
@@ -164,7 +165,7 @@ mod tests {
             self.check_quorum.tick(&self.limits, seen)
         }
 
-        /// Ticks without answers until there is something to do. Returns how long that took.
+        /// Ticks without Raft responses until the check returns `action`. Returns how long that took.
         fn until(&mut self, action: Action, answered: bool) -> Duration {
             let begin = self.now;
             for _ in 0..1000 {
@@ -217,8 +218,8 @@ mod tests {
         assert_eq!(leader.tick(true, true), Action::Unmute);
     }
 
-    /// Otherwise a leader whose answers come slightly late would be muted again at every tick. If its log is the longest, nobody else could
-    /// be elected either.
+    /// Without this grace period, a leader whose responses come slightly late would be muted again at every tick. If its log is the
+    /// longest, no other node could be elected either.
     #[test]
     fn an_unmuted_leader_gets_time_for_an_answer() {
         let mut leader = Leader::elected();
@@ -239,7 +240,7 @@ mod tests {
         leader.until(Action::Mute, false);
         assert_eq!(leader.tick(false, false), Action::Unmute);
         assert_eq!(leader.tick(false, false), Action::Nothing);
-        // Elected again between two ticks, so nobody has answered yet.
+        // The node is elected again between two ticks, so no member has responded yet.
         leader.until(Action::Mute, false);
         leader.term += 2;
         assert_eq!(leader.tick(true, false), Action::Unmute);

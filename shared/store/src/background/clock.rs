@@ -1,9 +1,11 @@
-//! Decides when openraft's clock runs. It ticks five times in a heartbeat period, and each tick wakes the core: that would be a quarter of an idle
-//! node's cost. A tick does two things only (`RaftCore::handle_tick`): a follower whose election timeout has passed stands for election, and a leader
-//! sends a heartbeat that is due. So the clock is stopped while neither is needed. [`super::quorum`] asks once in each heartbeat period.
+//! Stops openraft's clock while it is not needed, to save CPU. The clock ticks five times per heartbeat period and each tick wakes the Raft core,
+//! which would be a quarter of an idle node's CPU use.
+//!
+//! A tick does only two things (`RaftCore::handle_tick`): a follower starts an election if its election timeout has passed, and a leader sends a
+//! heartbeat if one is due. Once per heartbeat period, [`super::quorum`] asks this module whether the clock must run.
 use std::time::Duration;
 
-/// State of the node at one of these periods.
+/// The node's Raft role in the current heartbeat period.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Role {
     Leader {
@@ -13,7 +15,7 @@ pub(super) enum Role {
         unanswered: Duration,
     },
     Other {
-        /// Time since it accepted a message of a leader. `None`: it has accepted none.
+        /// Time since this node last accepted a message from a leader, or `None` if it never has.
         silence: Option<Duration>,
     },
 }
@@ -30,7 +32,8 @@ pub(super) enum Action {
 /// Decides, once per heartbeat period, whether openraft's clock must run or can be stopped.
 #[derive(Debug)]
 pub(super) struct Clock {
-    /// One and a half periods. Together with the period until the next check, this is less than the shortest election timeout of three periods.
+    /// The clock runs after this long without contact: one and a half heartbeat periods. Even with one more period until the next check, this
+    /// is less than the shortest election timeout of three periods.
     late: Duration,
     last_entry: Option<u64>,
 }
@@ -45,7 +48,8 @@ impl Clock {
 
     pub(super) fn next(&mut self, role: Role) -> Action {
         match role {
-            // A requested heartbeat waits in one queue with proposals, and a tick does not. So a leader with work uses the clock.
+            // A busy leader keeps the clock running. An explicitly requested heartbeat would wait in the queue behind proposals, but a tick
+            // does not.
             Role::Leader { last_entry, unanswered } => {
                 let is_idle = std::mem::replace(&mut self.last_entry, last_entry) == last_entry;
                 if is_idle && unanswered < self.late {

@@ -1,5 +1,5 @@
-//! Raises the feature level of the group once all members know the next one. The leader does so with one entry. A member that does not
-//! answer keeps the level where it is, and no node can join while it is raised.
+//! Raises the feature level of the group once all members support a higher one. The leader does this with one log entry. The level is not
+//! raised while a member is unreachable, and no node can join while the raise is in progress.
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use crate::net::Peers;
 use crate::raft::members;
 use crate::store::{Inner, Store};
 
-/// Interval of the checks. Changes trigger one as well, but not every member that starts or stops answering causes such a change.
+/// Interval between checks. A new leader or a new announcement also triggers a check, but a member can start or stop responding without
+/// either.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// A member that was silent for this long may have been replaced by another version.
+/// A member's announced levels are ignored after this long without a response, because it may have restarted with another version.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
-/// Runs until the store ends.
+/// Raises the feature level whenever possible, until the store closes.
 pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationToken) {
     let (mut leads, mut announced) = (peers.leader(), peers.shared.announced.subscribe());
     let mut ticker = heartbeat::every(CHECK_INTERVAL, &closing);
@@ -42,7 +43,7 @@ impl Store {
     /// Raises the level if this node leads and all members know a higher one. Returns the resulting level.
     ///
     /// # Errors
-    /// As for a proposal.
+    /// The same errors as for a proposal.
     pub(crate) async fn raise_level(&self) -> Result<u32, Error> {
         let inner = self.inner();
         let _turn = inner.changing.lock().await;

@@ -1,6 +1,6 @@
-//! Tracks the leader's contact with a majority. When it is lost, the leader is muted, so that the others can elect another one
-//! ([`super::check_quorum`] decides when). Also starts and stops openraft's clock ([`super::clock`]), and fits its speed to the
-//! round trips. The loop never waits for the calls that it makes.
+//! Tracks the leader's contact with a majority. When contact is lost, the leader is muted, so that the others can elect a new one
+//! ([`super::check_quorum`] decides when). This module also starts and stops openraft's clock ([`super::clock`]), and adapts the clock's
+//! speed to the round-trip times. The loop never waits for the calls that it makes.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,7 +29,7 @@ struct Found {
     /// The member that should lead next.
     next: Option<u64>,
     role: Role,
-    /// The number of committed entries, if this node leads and has more.
+    /// The number of committed entries. It is set only if this node leads and has uncommitted entries.
     committing_after: Option<u64>,
 }
 
@@ -108,7 +108,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
     }
 }
 
-/// Fits the speed of the core's clock to the round trips. Returns whether it has changed.
+/// Adapts the speed of the Raft core's clock to the round-trip times. Returns whether the speed has changed.
 fn adapt(peers: &Peers, base: &Timings) -> bool {
     let (clock, now) = (&peers.shared.clock, Instant::now());
     let mut round_trips = peers.shared.round_trips.lock();
@@ -169,15 +169,15 @@ fn set_clock(store: &Store, action: clock::Action) {
     raft.runtime_config().tick(runs);
 }
 
-/// Tells the others to drop the lease of the muted leader, and `next` to stand for election at once. If that fails, the others stand after
-/// their election timeouts.
+/// Builds the message that tells the others to drop the muted leader's lease, and tells `next` to start an election at once. If the message
+/// is lost, the others start an election after their timeouts.
 fn transfer_message(me: u64, term: u64, next: u64) -> bytes::Bytes {
     let from = log::Vote {
         term,
         node_id: me,
         committed: true,
     };
-    // Names no last entry, because uncommitted entries of this leader must not keep the others from leading.
+    // Leave out the last entry, so that a member can become leader without this leader's uncommitted entries.
     wire::encode(&Transfer {
         from,
         to: next,

@@ -1,5 +1,5 @@
-//! Full and read-only disks: checks whether a disk accepts writes again, and gives the lead to a member whose disk does. Nothing happens
-//! here while all disks work.
+//! Handles full and read-only disks. Checks whether the disk accepts writes again, and transfers leadership to a member with a working
+//! disk. These tasks are idle while all disks work.
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ use crate::net::Peers;
 use crate::store::room::Room;
 use crate::store::{Inner, Store};
 
-/// Interval between attempts to write to a disk that refuses. File systems do not report free space, so this is a timer. An attempt takes a
-/// page and costs next to nothing.
+/// Minimum and maximum interval between test writes to a disk that refuses writes. This must poll, because file systems send no event when
+/// space becomes free. A test write is one page, so it is cheap.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
-/// Longest wait for one hand-over.
+/// Timeout of one leadership transfer.
 const HAND_OVER: Duration = Duration::from_secs(2);
 
-/// Retries for as long as the disk refuses writes.
+/// Retries writing to the log for as long as the disk refuses writes.
 pub(super) async fn retry(inner: Weak<Inner>, mut refused: watch::Receiver<Option<Refused>>, closing: CancellationToken) {
     while refused.wait_for(Option::is_some).await.is_ok() {
         let mut backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);
@@ -35,7 +35,8 @@ pub(super) async fn retry(inner: Weak<Inner>, mut refused: watch::Receiver<Optio
     }
 }
 
-/// If the leader's disk refuses writes and the disks of a majority work, gives the lead to the member with the newest entries among those.
+/// Transfers leadership if the leader's disk refuses writes and a majority has working disks. It picks the member with the newest entries
+/// among those with a working disk.
 pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: watch::Receiver<Option<Refused>>, closing: CancellationToken) {
     let (mut leads, mut others) = (peers.leader(), peers.shared.disks.others());
     let mut backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);
@@ -60,7 +61,7 @@ pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: wat
                 changed = refused.changed() => changed.is_ok(),
             }
         };
-        // Nothing signals a change in who answers, so this checks again after a while.
+        // No event tells when a member starts or stops responding, so check again after a backoff.
         let go_on = tokio::select! {
             biased;
             go_on = changed => go_on,
@@ -72,7 +73,7 @@ pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: wat
     }
 }
 
-/// The member that should lead instead.
+/// Returns the member that should take over from a leader whose disk refuses writes.
 fn next(store: &Store) -> Option<u64> {
     let Room::Elsewhere(well) = store.room() else { return None };
     let mut tried = Vec::new();

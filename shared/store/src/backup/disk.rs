@@ -1,5 +1,5 @@
-//! A copy-on-write layer over a disk: writes stay in memory and are dropped at the end. Opening a data folder repairs it (a torn tail is
-//! cut, a start is counted). With this layer a folder can be opened and inspected without any change to it.
+//! A copy-on-write layer over a disk. Writes stay in memory and are dropped at the end. Use it to inspect a data folder without changing
+//! it. Opening a folder normally writes to it, to truncate a torn tail and to count the start.
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::disk::{Disk, DiskFile};
 
-/// A file. It reads from the disk until it is changed.
+/// A file of the overlay. Reads go to the underlying disk until the file is changed.
 #[derive(Debug)]
 struct OverlayFile {
     below: Option<Arc<dyn DiskFile>>,
@@ -17,7 +17,7 @@ struct OverlayFile {
     changed: Mutex<Option<Vec<u8>>>,
 }
 
-/// The disk with the changes on top.
+/// A disk whose changes are kept in memory and never reach the underlying disk.
 #[derive(Debug)]
 pub(crate) struct Overlay {
     below: Arc<dyn Disk>,

@@ -1,12 +1,12 @@
 //! Turns a data folder without a running store into the first node of a new history, after a restore or a recovery.
 //!
-//! A single rename decides. Before it the folder belongs to the old history; after it, to the new one. The remaining steps are done here or
-//! when the store is next opened. So a power loss at any step leaves the old folder or the new one
+//! The switch happens in a single atomic rename: before it the folder belongs to the old history, and after it to the new one. The
+//! remaining steps are done here or when the store is next opened. So a power loss at any step leaves either the old folder or the new one
 //! (`a_recovered_node_is_the_old_one_or_the_new_one_whenever_the_power_goes` in `backup/tests.rs`).
 //!
 //! The revisions of the new history start far above the old ones, and the state names its origin ([`ursa_state::HistoryOrigin`]). Nodes and folders
-//! of the old history are refused because of their history id, and a zone keeps what the new history lacks until an operator decides.
-//! `global-cp/tests/it/backup.rs` shows this with real nodes and a zone.
+//! of the old history are refused because of their history id. A zone keeps the resources that are missing from the new history until an operator
+//! decides. `global-cp/tests/it/backup.rs` shows this with real nodes and a zone.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ use crate::store::{StoreConfig, Stored};
 /// The only member of the new group.
 pub(super) struct SoleMember {
     pub(super) node_id: u64,
-    /// Address for nodes that join later. Empty if there will be none.
+    /// The address at which nodes that join later reach this member. It is empty if no nodes will join.
     pub(super) address: String,
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn go_on(
     };
     let first = EntryId { term, index: index - 1 };
     let second = EntryId { term, index };
-    // A higher term alone does not change what the folder holds.
+    // Saving the higher term first is safe, because it does not change the data in the folder.
     let vote = Vote {
         term,
         node_id: member.node_id,
@@ -72,8 +72,8 @@ pub(super) async fn go_on(
     };
     let state = state.begin_anew(&anew);
     save(disk, snapshots, &member, first, &state).await?;
-    // From here on the folder belongs to the new history. The rest writes a second snapshot generation, with a log that starts after the
-    // first one.
+    // From here on the folder belongs to the new history. The remaining steps write a second snapshot generation, and a log that starts
+    // after the first snapshot.
     log.purge(first).await?;
     let (sender, written) = tokio::sync::oneshot::channel();
     log.append(
@@ -96,7 +96,7 @@ pub(super) async fn go_on(
 /// Stores the feature level of `state`, before anything at that level is written to the folder.
 ///
 /// # Errors
-/// This program does not know the level; or a disk error.
+/// Fails if this program does not support the level, or on a disk error.
 pub(super) async fn raise(config: &StoreConfig, stored: &mut Stored, state: &State) -> Result<(), OpenError> {
     let (level, known) = (level::of(state.feature_level()), config.levels());
     let dir = config.data_dir.clone();

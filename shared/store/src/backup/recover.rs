@@ -32,10 +32,10 @@ use crate::store::{Opening, StoreConfig, Stored, open_stored};
 const PIECE: usize = 4 << 20;
 /// Maximum size of `node.json`, in bytes.
 const MAX_NODE: u64 = 64 << 10;
-/// Time for a member to answer. A running one needs far less.
+/// How long to wait for a member's response. A running member needs far less time.
 const ANSWER: std::time::Duration = std::time::Duration::from_secs(3);
 
-/// A revision of a state, with what an operator needs to compare it.
+/// A summary of a state at one revision, with which an operator can compare data folders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Point {
     pub revision: u64,
@@ -62,7 +62,7 @@ pub struct Survey {
     pub node: u64,
     pub history: HistoryId,
     pub term: u64,
-    /// Newest entry, and the newest one that this folder knows to be committed.
+    /// The newest entry in the log. `committed` is the newest entry that this folder knows to be committed.
     pub last: Option<EntryId>,
     pub committed: Option<EntryId>,
     /// The committed state. The entries after it may or may not have been acknowledged; a recovery treats them as committed.
@@ -70,7 +70,7 @@ pub struct Survey {
     pub all: Point,
     /// Number of uncommitted changesets.
     pub doubtful: u64,
-    /// Entries that the log once had and lacks now. It was cut short by damage, or by a power loss on a disk that did not sync.
+    /// Describes entries that are missing from the end of the log. The cause is damage, or a power loss on a disk that did not sync.
     pub lacking: Option<String>,
     /// Members of the group, with their addresses.
     pub members: BTreeMap<u64, String>,
@@ -115,7 +115,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
     let committed_index = known.committed.map_or(0, |id| id.index).max(snapshot.applied_index());
     let (mut state, mut sure, mut doubtful) = (snapshot.clone(), Point::of(&snapshot), 0);
     let mut committed = known.committed.max(covered);
-    // Entry 0 holds the first members.
+    // Without a snapshot, start at entry 0, which holds the initial membership.
     let mut next = covered.map_or(0, |covered| covered.index + 1);
     let end = known.last.map_or(0, |last| last.index + 1);
     while next < end {
@@ -163,7 +163,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
     Ok((survey, state))
 }
 
-/// Inspects the folder of `config`, or with `dir` that of another node. Nothing in it is changed. The node must not run.
+/// Inspects a data folder without changing it: the folder of `config`, or `dir` if given. The folder's node must be stopped.
 ///
 /// # Errors
 /// See [`RecoverError`].
@@ -202,8 +202,8 @@ async fn opened(config: &StoreConfig, disk: &Arc<dyn Disk>) -> Result<Stored, Op
     })?
 }
 
-/// The folder to recover from: the one that would win an election. A log that is ahead of all others contains everything that a majority of
-/// these nodes has acknowledged. `None` if the folders belong to different histories.
+/// Returns the folder to recover from, which is the one that would win an election. Its log contains everything that a majority of these
+/// nodes has acknowledged. Returns `None` if the folders belong to different histories.
 pub fn best(surveys: &[Survey]) -> Option<&Survey> {
     let first = surveys.first()?;
     if surveys.iter().any(|other| other.history != first.history) {
@@ -252,8 +252,8 @@ pub fn recover<'a>(
     })
 }
 
-/// Finds the members that are still running. It calls the configured members and those that the folders know, and counts each one that responds with
-/// its cluster certificate. `None` if there are other members, but this node has no certificate to call them with.
+/// Finds the members that are still running. Calls the configured members and the members listed in the folders, and counts each one that presents
+/// its cluster certificate. Returns `None` if there are other members, but this node has no certificate to call them with.
 ///
 /// # Errors
 /// This node's certificate cannot be used.

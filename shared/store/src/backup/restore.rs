@@ -1,5 +1,5 @@
 //! Restores a backup into an empty data folder, as the first node of a new cluster with a history of its own. A folder that cannot be used
-//! is refused without a change. A folder in which a restore was cut short is refused by every store.
+//! is refused without a change. The store refuses to open a folder in which a restore was interrupted.
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::store::{Opening, StoreConfig, open_stored};
 
-/// Marks a folder while a restore is writing to it.
+/// Name of the marker file that exists while a restore writes to the folder.
 const MARK: &str = "restore-unfinished";
 /// Names that may be in the folder before a restore: the server certificates, and the `lost+found` of a file system's root.
 const ALLOWED_NAMES: [&str; 2] = ["tls", "lost+found"];
@@ -71,7 +71,7 @@ fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> OpenE
     move |source| OpenError::Io { action, path, source }
 }
 
-/// Names in the folder; none if it does not exist.
+/// Lists the names in the folder, except those that are allowed before a restore. The list is empty if the folder does not exist.
 fn names(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
     let listed = match disk.real_path(dir) {
         None => disk.list(dir),
@@ -90,7 +90,7 @@ fn names(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Refuses a folder in which a restore was cut short. Blocks on the disk.
+/// Returns an error if a restore into this folder was interrupted. Blocks on the disk.
 pub(crate) fn is_finished(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     let path = dir.join(MARK);
     match disk.open(&path) {
@@ -100,7 +100,7 @@ pub(crate) fn is_finished(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> 
     }
 }
 
-/// Checks whether a backup could be restored there, before it is read. Blocks on the disk.
+/// Checks that a backup can be restored into the data folder of `config`. Call it before reading the backup. Blocks on the disk.
 ///
 /// # Errors
 /// See [`RestoreError`].

@@ -233,7 +233,7 @@ async fn a_restore_that_is_cut_short_is_never_taken_for_a_node() {
     assert!(seen.iter().all(|count| *count > 0), "{seen:?}");
 }
 
-/// The disk of a node that was one of three.
+/// Returns the disk of a node that was a member of a group of three.
 async fn survivor(seed: u64) -> (SimDisk, HistoryId, u64) {
     let disk = SimDisk::new(seed);
     let store = on_disk(&disk, &Tasks::new()).await.unwrap();
@@ -397,7 +397,7 @@ async fn a_snapshot_that_is_ahead_of_the_log_counts() {
     }
     assert!(store.status().snapshot >= applied);
     store.shutdown().await.unwrap();
-    // As after a power loss while a snapshot from the leader is installed: the snapshot is there, and the log ends long before it.
+    // Simulate a power loss during the installation of a snapshot from the leader: the snapshot exists, but the log ends long before it.
     for (dir, files) in before {
         for name in disk.list(dir).unwrap() {
             match files.get(&name) {

@@ -20,7 +20,8 @@ pub use real::RealDisk;
 #[cfg(any(test, feature = "testing"))]
 pub use sim::SimDisk;
 
-/// Priority of threads that do background work, see nice(2). Against a busy thread such a thread gets about a quarter of a processor.
+/// Nice value of threads that do background work, see nice(2). When it competes with a busy thread, such a thread gets about a quarter of a
+/// CPU.
 const BACKGROUND_NICE: i32 = 5;
 
 /// A file system. Calls block, so tasks use [`run`].
@@ -28,7 +29,7 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates `dir` and its missing parents. Durable on return.
     ///
     /// # Errors
-    /// It cannot be created, or is a file.
+    /// The folder cannot be created, or `dir` is a file.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Names of the files in `dir`, sorted, without folders.
@@ -40,19 +41,19 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates an empty file for reading and writing, readable by its owner only.
     ///
     /// # Errors
-    /// `AlreadyExists`, or it cannot be created.
+    /// `AlreadyExists`, or the file cannot be created.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound`, or it cannot be opened.
+    /// `NotFound`, or the file cannot be opened.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
 
     /// Like [`Disk::open`], but only for reading. It also works on a read-only file system.
     ///
     /// # Errors
-    /// `NotFound`, or it cannot be opened.
+    /// `NotFound`, or the file cannot be opened.
     fn open_to_read(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.open(path)
     }
@@ -66,16 +67,17 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Removes a file. Open handles keep working.
     ///
     /// # Errors
-    /// `NotFound`, or it cannot be removed.
+    /// `NotFound`, or the file cannot be removed.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
     /// Makes the names in `dir` durable.
     ///
     /// # Errors
-    /// It is unknown then which names are durable.
+    /// After an error, it is unknown which names are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Whether calls may wait for a device. With `false`, callers use no threads, so a paused test clock does not advance.
+    /// Whether calls may block on a device. If not, callers do the work without extra threads, so that a paused test clock does not advance
+    /// meanwhile.
     fn waits(&self) -> bool {
         true
     }
@@ -91,8 +93,8 @@ pub trait Disk: Debug + Send + Sync + 'static {
         None
     }
 
-    /// The real path behind `path`, for code that cannot use this trait (sled, locks). `None` if there is none. Such parts are then left
-    /// out.
+    /// Returns the real path of `path`, for code that cannot use this trait (sled and file locks). Returns `None` for a simulated disk, and
+    /// the store then runs without sled and locks.
     fn real_path(&self, path: &Path) -> Option<PathBuf>;
 }
 
@@ -114,21 +116,21 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Writes all of `data` at `offset` and extends the file if needed.
     ///
     /// # Errors
-    /// Any part of the data may have been written.
+    /// After an error, any part of the data may have been written.
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()>;
 
     /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors
-    /// The length is the old or the new one.
+    /// After an error, the file has either its old or its new length.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Preallocates `len` bytes from `from` on, which is the end of the file. They read as zeros until they are written. Later syncs then
-    /// do not have to store a new length, which costs a journaling file system as much as the data. This is an optimisation; the default
-    /// does nothing.
+    /// Preallocates `len` bytes at offset `from`, which is the end of the file. The bytes read as zeros until they are written. Later syncs
+    /// then need not store a new file length, which on a journaling file system costs as much as the data. This is only an optimisation,
+    /// and the default implementation does nothing.
     ///
     /// # Errors
-    /// There is no space, or the file system does not support it. The length is the old or the new one.
+    /// There is no space, or the file system does not support preallocation. The file then has either its old or its new length.
     fn reserve(&self, _from: u64, _len: u64) -> io::Result<()> {
         Ok(())
     }
@@ -136,14 +138,13 @@ pub trait DiskFile: Debug + Send + Sync {
     /// Makes content and length durable (`fdatasync`).
     ///
     /// # Errors
-    /// It is unknown then what is durable. A later sync that succeeds proves nothing, because the system may have marked the pages clean:
-    /// "Can Applications Recover from fsync Failures?" (USENIX ATC 2020).
+    /// After an error, it is unknown which data is durable. A later successful sync proves nothing, because the kernel may have marked the
+    /// pages clean. See "Can Applications Recover from fsync Failures?" (USENIX ATC 2020).
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// Whether the disk refused a write for a reason that an operator can remove: it is full or read-only. If a write, a new file or a
-/// preallocation was refused, everything that was on the disk before is still valid. If a sync failed with such an error, it counts like
-/// any failed sync.
+/// Whether the error means that the disk is full or read-only, which an operator can fix. If a write, a file creation or a preallocation
+/// failed this way, the existing data is still valid. A sync that failed this way must be treated like any other failed sync.
 pub fn is_refusal(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -154,7 +155,7 @@ pub fn is_refusal(error: &io::Error) -> bool {
 /// Reads the whole file at `path`.
 ///
 /// # Errors
-/// It cannot be read, or is longer than `limit` bytes.
+/// The file cannot be read, or is longer than `limit` bytes.
 pub fn read_file(disk: &dyn Disk, path: &Path, limit: u64) -> io::Result<Vec<u8>> {
     read_all(&*disk.open(path)?, limit)
 }
@@ -162,7 +163,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path, limit: u64) -> io::Result<Vec<u8>
 /// Reads a whole open file.
 ///
 /// # Errors
-/// It cannot be read, or is longer than `limit` bytes.
+/// The file cannot be read, or is longer than `limit` bytes.
 pub fn read_all(file: &dyn DiskFile, limit: u64) -> io::Result<Vec<u8>> {
     let len = file.size()?;
     if len > limit {
@@ -200,7 +201,7 @@ pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()
             false => file.sync_data(),
         });
     if let Err(error) = written.and_then(|()| disk.rename(&aside, path)) {
-        // Remove the temporary file, because it may use the space that is missing.
+        // Remove the temporary file, to free its space on a disk that may be full.
         let _ = disk.remove(&aside);
         return Err(error);
     }
@@ -210,7 +211,7 @@ pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()
 /// Like [`run`], but on a separate thread of low priority, for long background work.
 ///
 /// # Errors
-/// As for [`run`].
+/// The same errors as for [`run`].
 pub async fn run_aside<T, F>(disk: &dyn Disk, work: F) -> io::Result<T>
 where
     T: Send + 'static,
@@ -227,7 +228,7 @@ where
         // On Linux this affects only the calling thread. If it is refused, the work runs at normal priority.
         let _ = rustix::process::nice(BACKGROUND_NICE);
         let work = taken.lock().take();
-        // The caller may have gone.
+        // The caller may have stopped waiting for the result.
         let _ = work.map(|work| done.send(work()));
     });
     let left = work.lock().take_if(|_| thread.is_err());

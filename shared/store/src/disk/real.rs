@@ -45,7 +45,7 @@ impl Disk for RealDisk {
             if entry.file_type()?.is_dir() {
                 continue;
             }
-            // The store uses no names that are not UTF-8.
+            // Skip names that are not UTF-8, because the store creates none.
             names.extend(entry.file_name().into_string());
         }
         names.sort();

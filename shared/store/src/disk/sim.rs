@@ -1,7 +1,8 @@
 //! A disk in memory that can lose power, fail and be full.
 //!
-//! After [`SimDisk::power_loss`] the disk holds everything that was synced, plus a random subset of what was not: writes sector by sector,
-//! names one by one, in any order. A file may have its new length without the content. Synced data is never lost or changed.
+//! After [`SimDisk::power_loss`], the disk holds everything that was synced, plus a random subset of the rest. Each unsynced sector and
+//! each unsynced name change may survive or be lost, in any order. A file may have its new length without the new content. Synced data is
+//! never lost or changed.
 #[cfg(test)]
 mod tests;
 
@@ -37,7 +38,7 @@ struct State {
     next_inode: u64,
     /// Number of calls so far that change or sync something.
     ops: u64,
-    /// Number of the call from which on all calls fail, because the machine is off.
+    /// The number of the call during which the power fails. That call and all later ones fail.
     off_at: Option<u64>,
     /// Number of syncs until one fails and drops the data that it should have written.
     fail_sync_in: Option<(u64, ErrorKind)>,
@@ -77,11 +78,11 @@ enum DirOp {
     Rename { from: String, to: String, inode: u64 },
 }
 
-/// Whether the current call still takes place.
+/// The state of the power during the current call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Power {
     On,
-    /// The power fails during this call. It is done partly, like other calls that were not synced.
+    /// The power fails during this call. The call may take partial effect, like any other unsynced change.
     Going,
     Off,
 }
@@ -102,7 +103,7 @@ enum Fate {
 }
 
 impl SimDisk {
-    /// An empty disk. `seed` decides what power losses take.
+    /// Creates an empty disk. `seed` decides which unsynced data a power loss destroys.
     pub fn new(seed: u64) -> Self {
         let state = State {
             generation: 0,
@@ -222,7 +223,7 @@ impl SimDisk {
         Ok(dir.live.iter().map(|(name, inode)| (name.clone(), content(inode))).collect())
     }
 
-    /// Starts a call: checks that this handle is current and the machine on. `changes` tells whether the call is counted.
+    /// Starts a call, and fails if this handle belongs to a dead process. The call is counted if `changes` is true.
     fn enter(&self, changes: bool) -> io::Result<parking_lot::MutexGuard<'_, State>> {
         let mut state = self.state.lock();
         if state.generation != self.generation {
@@ -244,12 +245,12 @@ impl State {
         }
     }
 
-    /// Whether the call at which the power fails has not been reached.
+    /// Whether the power is still on.
     fn is_on(&self) -> bool {
         self.off_at.is_none_or(|at| self.ops <= at)
     }
 
-    /// Checks a call that has no effect if the power fails during it.
+    /// Fails if the power is off, or fails during this call. Use it for calls that cannot take partial effect.
     fn powered(&self) -> io::Result<()> {
         match self.power() {
             Power::On => Ok(()),
@@ -257,7 +258,7 @@ impl State {
         }
     }
 
-    /// Checks a call that changes something without taking space.
+    /// Fails if the disk is read-only. Use it for changes that need no free space.
     fn writable(&self) -> io::Result<()> {
         match self.refuses {
             Some(ErrorKind::ReadOnlyFilesystem) => Err(ErrorKind::ReadOnlyFilesystem.into()),
@@ -306,7 +307,7 @@ impl Inode {
     }
 
     fn sync(&mut self) {
-        // Applies the operations that are pending, not the content as it is read. After a failed sync the two differ.
+        // Apply the pending operations instead of copying the readable content, because the two differ after a failed sync.
         for op in self.pending.drain(..) {
             match op {
                 FileOp::Write { offset, data } => write(&mut self.durable, offset, &data),

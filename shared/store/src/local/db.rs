@@ -19,11 +19,11 @@ use super::Error;
 use crate::disk::is_refusal;
 use crate::seal::{DataKey, KeyId, Keys, Location, OVERHEAD};
 
-/// Memory that sled may use for pages, bytes.
+/// Size of sled's page cache, in bytes.
 const PAGE_CACHE: u64 = 16 << 20;
-/// Longest wait for sled's lock: a database that this process has just dropped keeps it for a moment.
+/// How long to wait for sled's file lock. A database that this process has just dropped keeps the lock for a moment.
 const LOCK: Duration = Duration::from_secs(5);
-/// Changes and bytes per batch when a whole database is copied. sled keeps a batch in memory.
+/// Maximum number of changes and of bytes per batch when a whole database is copied. sled keeps a batch in memory.
 const BATCH: (usize, usize) = (512, 4 << 20);
 const META: &[u8] = b"m";
 /// Version of this layout.
@@ -37,11 +37,11 @@ pub enum Table {
     Events = b'e',
     /// Single values by name, such as the revision up to which changes were reported as events.
     Marks = b'p',
-    /// Describes the saved copy of each zone's observed state.
+    /// The metadata of the saved copy of each zone's observed state.
     Copies = b'c',
-    /// The resources in these copies.
+    /// The resources in the saved copies of the zones' observed state.
     Observed = b'o',
-    /// At a zone: the calls of its proxies, by minute and by hour.
+    /// In a zone: the traffic statistics of its proxies, by minute and by hour.
     Traffic = b't',
 }
 
@@ -143,9 +143,9 @@ impl Db {
         })
     }
 
-    /// Copies the intact values of a possibly damaged database to a new one at `path`, until `deadline`: first the events, newest first, then the
-    /// observed state and the traffic. The copies of zones are valid only if every row could be read. Returns the new database and the number of
-    /// events.
+    /// Copies the intact values of a possibly damaged database to a new database at `path`. It copies the events first, newest first, and then
+    /// the observed state and the traffic until `deadline`. The saved copies of zones are valid only if every row could be read. Returns the new
+    /// database and the number of events.
     pub(super) fn rescue(from: &Path, path: &Path, keys: &Keys, deadline: Deadline) -> Result<(Self, usize), Error> {
         guarded(|| {
             let db = start(from)?;
@@ -310,7 +310,7 @@ impl Db {
         Ok(())
     }
 
-    /// Drops the database and ignores panics: sled writes once more when it ends.
+    /// Drops the database and ignores panics. sled writes once more when it is dropped, and that write can panic.
     pub(super) fn let_go(self) {
         let _ = guarded(|| {
             drop(self);

@@ -1,7 +1,7 @@
-//! The events in the node's own database: written as they are reported, read by position, deleted by age and size.
+//! Stores events in the node's local database. Events are written as they are reported, read by id, and deleted by age and total size.
 //!
 //! Ids grow in the order in which events become readable, so a reader that has read up to one id misses nothing before it. An event that is
-//! repeated within [`REPEAT_WINDOW`] is stored once, with a count, and gets a new id at the newest end.
+//! repeated within [`REPEAT_WINDOW`] is stored once, with a count, and gets a new, highest id.
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -17,15 +17,15 @@ use super::{ANSWER, Batch, Db, Error, Local, Table, WHOLE};
 
 /// An event that is repeated within this time counts as the same event.
 const REPEAT_WINDOW: Duration = Duration::from_secs(3600);
-/// Most reports that are written in one batch.
+/// Maximum number of reports that are written in one batch.
 const MAX_BATCH: usize = 512;
-/// Interval at which written events are flushed to the system.
+/// Interval at which written events are flushed to the operating system.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Number of periods without reports after which old events are deleted.
 const IDLE_PERIODS: u32 = 60;
-/// Pause before events are written again after an error.
+/// Minimum and maximum backoff before events are written again after an error.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// Most concurrent reads. Each may scan all events.
+/// Maximum number of concurrent reads. Each read may scan all events.
 const READERS: usize = 4;
 /// Name of the mark that stores the newest revision whose changes were recorded as events.
 const RECORDED_REVISION: &[u8] = b"revision";
@@ -34,9 +34,9 @@ const ALL: (&[u8], &[u8]) = (&[0; 8], &[u8::MAX; 8]);
 /// Limits for the stored events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keep {
-    /// `None`: events are not deleted for their age.
+    /// Maximum age of an event. With `None`, events are not deleted because of their age.
     pub max_age: Option<Duration>,
-    /// Size of all events together; sled takes a few times as much.
+    /// Maximum total size of the events, in bytes. sled needs a few times as much on disk.
     pub max_bytes: u64,
 }
 
@@ -276,7 +276,7 @@ impl EventLog {
         Ok(())
     }
 
-    /// Deletes events that are too old, and flushes the others to the system.
+    /// Deletes events that are too old, and flushes the others to the operating system.
     async fn settle(&self, writer: &mut Option<Writer>) -> Result<(), Error> {
         self.0.local.takes()?;
         let Some(mut state) = writer.take() else { return Ok(()) };

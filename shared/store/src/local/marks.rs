@@ -1,8 +1,8 @@
-//! Decides whether the node's own database may be used again after a restart. Two small files beside sled's folders tell it: `boot` has the
-//! id of the machine's boot during which the database was written; `clean` says that it was closed in order, and lists sled's files with
-//! length and checksum.
+//! Decides whether the node's local database can be reused after a restart. Two marker files beside sled's folders are used for this.
+//! `boot` holds the machine's boot id from the time when the database was written. `clean` shows that the database was closed cleanly, and
+//! lists sled's files with their lengths and checksums.
 //!
-//! `clean` is written after everything that it lists is on disk, and removed, durably, before anything changes.
+//! `clean` is written after all files that it lists are on disk. It is removed durably before any of them changes.
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -12,11 +12,11 @@ use ursa_runtime::fs::{PRIVATE, create_dir, write_atomic};
 
 use super::Error;
 
-/// Names of the two files.
+/// Names of the two marker files.
 const MARKS: [&str; 2] = ["boot", "clean"];
 /// File in which Linux gives the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// Longest of the two files: sled has one file per large value.
+/// Maximum size of a marker file, in bytes. `clean` can be large, because it lists sled's files and sled has one file per large value.
 const MAX_MARK: u64 = 16 << 20;
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub(super) fn boot_id() -> String {
     std::fs::read_to_string(BOOT_ID).map(|id| id.trim().to_owned()).unwrap_or_default()
 }
 
-/// The folders of databases in `dir`, newest first. There are two while one is copied to the next.
+/// Lists the database folders in `dir`, newest first. There are two while a database is copied to a new one.
 pub(super) fn databases(dir: &Path) -> Vec<(u64, PathBuf)> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let numbered = entries.filter_map(|entry| {
@@ -69,7 +69,7 @@ pub(super) fn begin(dir: &Path, boot_id: &str) -> Result<bool, Error> {
     Ok(clean)
 }
 
-/// Notes that the databases in `dir` are written during this boot.
+/// Records that the databases in `dir` are written during this boot of the machine.
 pub(super) fn mark_used(dir: &Path, boot_id: &str) -> Result<(), Error> {
     let clean = dir.join("clean");
     match std::fs::remove_file(&clean) {

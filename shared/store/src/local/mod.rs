@@ -1,9 +1,9 @@
 //! The node's own database, in sled, for data that may be lost and that the other nodes do not need: events ([`events`]), the observed
 //! state of zones, and the past of a zone's traffic. Nothing that was acknowledged is stored here.
 //!
-//! No change waits for this database. sled's `flush` does not sync, so a power loss can silently destroy any part of it. The database is therefore
-//! reused only after a clean close or within the same boot of the machine, and only if every value is intact. Otherwise the intact values are copied
-//! to a new database, and [`Local::emptied`] tells that it may be incomplete.
+//! Writes to the store never wait for this database. sled's `flush` does not sync, so a power loss can silently destroy any part of it. The database
+//! is therefore reused only after a clean close or within the same boot of the machine, and only if every value is intact. Otherwise the intact
+//! values are copied to a new database, and [`Local::emptied`] shows that it may be incomplete.
 mod db;
 pub mod events;
 mod marks;
@@ -57,11 +57,11 @@ pub enum Error {
 const DIR: &str = "local";
 /// Folder in which earlier versions had a copy of the replicated state. It is deleted.
 const BEFORE: &str = "cache";
-/// Longest wait for an answer. sled has been seen to hang on damaged files, and callers must not hang with it.
+/// Timeout of a database operation. sled can hang on damaged files, and callers must not hang with it.
 const ANSWER: Duration = Duration::from_secs(10);
-/// Like [`ANSWER`], for reading the whole database at the start, or copying it: 1 GiB on a slow disk.
+/// Like [`ANSWER`], but for reading the whole database at startup or copying it. It is enough for 1 GiB on a slow disk.
 const WHOLE: Duration = Duration::from_secs(5 * 60);
-/// Longest wait for the content of a database that may be damaged. Reading 64 MiB takes a second.
+/// Timeout for reading a database that may be damaged. Reading 64 MiB takes a second.
 const RESCUE: Duration = Duration::from_secs(30);
 /// Time limit for rescuing the observed state. The zones send the rest again.
 const ENOUGH: Duration = Duration::from_secs(10);
@@ -83,7 +83,7 @@ struct Inner {
     dir: PathBuf,
     keys: Keys,
     state: RwLock<State>,
-    /// Set once the existing database was opened or replaced, or could not be.
+    /// Becomes true when the first attempt to open or replace the database has ended, even if it failed.
     opened: watch::Sender<bool>,
     /// Number of times that the database was emptied since the start.
     emptied: AtomicU64,
@@ -98,8 +98,8 @@ enum State {
 }
 
 impl Local {
-    /// Opens the database of a data folder on a separate thread. Starts with an empty one unless the existing one may be used again. `None`
-    /// for a simulated disk, where sled has no files to work on. `refused` tells whether the disk refuses writes.
+    /// Opens the database of a data folder on a separate thread. Creates an empty database if the existing one cannot be reused. Returns
+    /// `None` for a simulated disk, because sled needs real files. `refused` tells whether the disk refuses writes.
     pub(crate) fn open(disk: &dyn Disk, folder: &Folder, keys: &Keys, refused: watch::Receiver<Option<Refused>>) -> Option<Self> {
         let local = Self::new(disk.real_path(&folder.part(DIR))?, keys.clone(), refused);
         let before = disk.real_path(&folder.part(BEFORE));
@@ -213,7 +213,7 @@ impl Local {
     /// Waits until the database was opened at the start.
     ///
     /// # Errors
-    /// It takes too long.
+    /// Opening takes too long, or the database is closed.
     async fn opened(&self) -> Result<(), Error> {
         let mut opened = self.0.opened.subscribe();
         match lease::within(WHOLE, opened.wait_for(|opened| *opened)).await {
@@ -247,7 +247,7 @@ impl Local {
     /// Applies changes; they are readable on return. Without [`Local::flush`] they may be lost when the process ends.
     ///
     /// # Errors
-    /// It is unknown what was changed. With [`Error::Refused`], nothing was changed.
+    /// After an error, it is unknown what was changed. The exception is [`Error::Refused`], which means that nothing was changed.
     pub fn apply(&self, batch: Batch) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.takes()?;
@@ -255,7 +255,7 @@ impl Local {
         })
     }
 
-    /// Flushes everything to the system, which keeps it when the process ends.
+    /// Flushes all changes to the operating system, so that they survive the end of the process.
     ///
     /// # Errors
     /// See [`Error`].
@@ -294,8 +294,7 @@ impl Local {
         }))
     }
 
-    /// Passes the rows of a table with keys from `first` to `last`, both included, to `see`, in order, on a thread that may block. Returns `state` as
-    /// `see` left it.
+    /// Calls `see` for each row of a table whose key is in `first..=last`, in key order, on a thread that may block. Returns the final `state`.
     ///
     /// # Errors
     /// See [`Error`]. The time limit is 10 s.
@@ -325,11 +324,11 @@ impl Local {
     /// Waits until the disk accepts writes.
     pub(crate) async fn has_room(&self) {
         let mut refused = self.0.refused.clone();
-        // This fails only when the log has ended; then there is nothing to wait for.
+        // This wait fails only when the log has ended, and then there is nothing to wait for.
         let _ = refused.wait_for(Option::is_none).await;
     }
 
-    /// Opens the database again after an error, or an empty one if it is damaged.
+    /// Reopens the database after an error. Creates an empty database if the old one is damaged.
     pub(crate) async fn mend(&self) {
         let local = self.clone();
         let mended = tokio::task::spawn_blocking(move || {
@@ -352,7 +351,7 @@ impl Local {
     /// Whether the database still has to be encrypted with the active key.
     ///
     /// # Errors
-    /// It does not answer.
+    /// The database does not respond in time, or is closed.
     pub(crate) async fn is_foreign(&self) -> Result<bool, Error> {
         self.opened().await?;
         let local = self.clone();
@@ -368,11 +367,11 @@ impl Local {
         }
     }
 
-    /// Copies everything into a database that is encrypted with the active key, unless it is already, and deletes the old one. If copying
-    /// fails, the content is dropped.
+    /// Re-encrypts the database with the active key, by copying it to a new database and deleting the old one. Does nothing if it already
+    /// uses the active key. If copying fails, the content is dropped.
     ///
     /// # Errors
-    /// The old database may still exist.
+    /// After an error, the old database may still exist.
     pub(crate) async fn reseal(&self) -> Result<(), Error> {
         self.opened().await?;
         let local = self.clone();
@@ -385,7 +384,7 @@ impl Local {
 
     fn copy_to_active(&self) -> Result<(), Error> {
         let Inner { dir, keys, state, .. } = &*self.0;
-        // The lock keeps out all readers and writers meanwhile.
+        // The write lock blocks all readers and writers during the copy.
         let mut state = state.write();
         let copied = match &*state {
             State::Closed => return Ok(()),
@@ -412,11 +411,11 @@ impl Local {
         Ok(())
     }
 
-    /// Makes everything durable, and marks the database as closed in order.
+    /// Makes everything durable, and marks the database as cleanly closed.
     pub(crate) async fn close(&self) {
         let local = self.clone();
         let closed = async {
-            // Waits until it is open, because opening would write to it after the end.
+            // Wait until the database is open. Otherwise the opening thread could write to it after it was closed.
             let mut opened = self.0.opened.subscribe();
             let _ = opened.wait_for(|opened| *opened).await;
             tokio::task::spawn_blocking(move || local.end()).await
@@ -443,7 +442,7 @@ impl Local {
     }
 }
 
-/// A hash of these texts as a key, so that they are not readable on the disk.
+/// Hashes these texts into a database key, so that they cannot be read on the disk.
 pub fn digest(parts: &[&str]) -> [u8; 16] {
     let mut hash = Sha256::new();
     for part in parts {

@@ -163,7 +163,7 @@ async fn what_happens_again_is_one_event_that_moves_to_the_newest_end() {
     assert!(first[0].id > first[1].id && first[0].node == 7);
     assert_eq!(*log.newest().borrow(), first[0].id);
 
-    // This also holds after a restart.
+    // Repeated events are also merged after a restart.
     local.end().unwrap();
     let local = open(dir.path(), "another");
     let other = report(Reason::ProxyRefused, "a", "expired");

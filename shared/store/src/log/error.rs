@@ -21,7 +21,7 @@ pub enum Error {
         path.display()
     )]
     Damaged { path: PathBuf, offset: u64, reason: String },
-    /// Written by a newer program.
+    /// The file was written by a newer version of the program.
     #[error("{} has {what} {found}, this program knows up to {known}; run the version that wrote it, or a newer one", path.display())]
     Newer {
         path: PathBuf,
@@ -62,7 +62,7 @@ pub enum Failure {
 pub struct Refused {
     /// Text of the system error.
     pub reason: String,
-    /// The preallocated space is used up, or nearly. New jobs wait, and so do all that follow them.
+    /// Whether the preallocated space is used up, or nearly so. New jobs then wait, and so do all jobs queued behind them.
     pub closed: bool,
 }
 

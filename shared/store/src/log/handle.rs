@@ -1,4 +1,4 @@
-//! Handle to the log: appends, marks and reads.
+//! The handle to the log. It appends and reads entries, and records votes, commits, truncations and purges.
 //!
 //! Calls take effect on disk in the order in which they return. An entry can be read as soon as its call returns, before it is durable.
 use std::io;
@@ -20,7 +20,8 @@ use crate::seal::Keys;
 /// A callback that runs once the job is durable, or when it is certain that it never will be. It runs on the writer's thread and must not block.
 pub type Done = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
-/// A value that is kept until the writer has ended, for example the lock of the data folder. That lock keeps other processes from writing earlier.
+/// A value that the log keeps alive until its writer has ended. An example is the data folder's lock, which keeps other processes out while the
+/// writer can still write.
 pub type Guard = Box<dyn std::any::Any + Send>;
 
 /// Summary of the log.
@@ -29,9 +30,9 @@ pub struct LogState {
     pub vote: Option<Vote>,
     /// Newest entry known to be committed. It may be too low after a crash.
     pub committed: Option<EntryId>,
-    /// Newest purged entry.
+    /// The newest entry that was purged.
     pub purged: Option<EntryId>,
-    /// Newest entry, or the purged one if none follows it.
+    /// The newest entry. If the log is empty, this is the newest purged entry.
     pub last: Option<EntryId>,
 }
 
@@ -45,10 +46,10 @@ pub struct Log<E> {
 }
 
 enum Queue<E> {
-    /// A separate thread, for real disks. It takes all queued jobs as one batch, and the next batch collects while this one is synced. The
-    /// receiver fails when the thread has ended.
+    /// The writer runs on its own thread, as it does for real disks. It writes all queued jobs as one batch, and new jobs queue up during
+    /// the sync. The watch receiver closes when the thread has ended.
     Thread(mpsc::Sender<Job<E>>, watch::Receiver<()>),
-    /// Runs in the caller, for disks that never wait.
+    /// The writer runs on the caller's thread. This is for simulated disks that never block.
     Inline(Arc<Mutex<Writer<E>>>),
 }
 
@@ -79,7 +80,7 @@ impl<E: Item> Log<E> {
     /// when nothing can be written any more: with [`Log::close`], or some time after the last handle is dropped.
     ///
     /// # Errors
-    /// See [`Error`]. A torn tail is no error.
+    /// See [`Error`]. A torn tail (an incomplete last write) is repaired and is not an error.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: Options, keys: &Keys, guard: Option<Guard>) -> Result<Self, Error> {
         let mut writer = recover::open(&disk, dir, options, keys)?;
         writer.guard = guard;
@@ -109,7 +110,7 @@ impl<E: Item> Log<E> {
         })
     }
 
-    /// The state including jobs that are not durable yet.
+    /// Returns the state of the log, including the effects of jobs that are not durable yet.
     pub fn state(&self) -> LogState {
         let memory = self.memory.lock();
         LogState {
@@ -125,18 +126,19 @@ impl<E: Item> Log<E> {
         self.memory.lock().syncs
     }
 
-    /// Becomes `Some` when the log accepts no more calls.
+    /// Returns a watch that becomes `Some` when the log has failed or is closed.
     pub fn failure(&self) -> watch::Receiver<Option<Failure>> {
         self.memory.lock().watch_failed()
     }
 
-    /// Is `Some`, with the reason, while the disk refuses writes. Jobs are still written as long as there is preallocated space. After that
-    /// they wait, see [`Log::retry`].
+    /// Returns a watch that holds the reason while the disk refuses writes. Jobs are still written as long as there is preallocated space.
+    /// After that they wait, see [`Log::retry`].
     pub fn refused(&self) -> watch::Receiver<Option<Refused>> {
         self.memory.lock().watch_refused()
     }
 
-    /// Makes the writer check whether the disk accepts writes again, and write the waiting jobs. Any other job does so, too.
+    /// Makes the writer check whether the disk accepts writes again, and write the waiting jobs. Submitting any other job has the same
+    /// effect.
     ///
     /// # Errors
     /// The log accepts no more calls.
@@ -148,7 +150,7 @@ impl<E: Item> Log<E> {
     /// room in the queue. Cancel-safe: if it is dropped before it returns, nothing was appended.
     ///
     /// # Errors
-    /// [`Error::Hole`], or the log accepts no more calls. `done` is not called then.
+    /// Fails with [`Error::Hole`], or if the log accepts no more calls. `done` is not called in either case.
     pub async fn append(&self, entries: Vec<E>, done: Done) -> Result<(), Error> {
         self.submit(Op::Append(entries), Some(done)).await
     }
@@ -156,12 +158,12 @@ impl<E: Item> Log<E> {
     /// Saves the vote. Durable on return.
     ///
     /// # Errors
-    /// The vote may or may not be durable.
+    /// After an error, the vote may or may not be durable.
     pub async fn save_vote(&self, vote: Vote) -> Result<(), Error> {
         self.submit_and_wait(Op::Vote(vote)).await
     }
 
-    /// Notes that everything up to `id` is committed. It becomes durable with the next write that is synced, so it may be lost.
+    /// Records that all entries up to `id` are committed. The record becomes durable only with the next sync, so a crash may lose it.
     ///
     /// # Errors
     /// The log accepts no more calls.
@@ -172,7 +174,7 @@ impl<E: Item> Log<E> {
     /// Removes the entries after `to`, or all of them for `None`. Durable on return.
     ///
     /// # Errors
-    /// The removal may or may not be durable.
+    /// After an error, the removal may or may not be durable.
     pub async fn truncate_after(&self, to: Option<EntryId>) -> Result<(), Error> {
         self.submit_and_wait(Op::Truncate(to)).await
     }
@@ -185,7 +187,7 @@ impl<E: Item> Log<E> {
         self.submit(Op::Purge(upto), None).await
     }
 
-    /// Marks the log as closed in an orderly way. No more writes are accepted; reads still work.
+    /// Closes the log and marks it as cleanly closed. Later writes are refused, but reads still work.
     ///
     /// # Errors
     /// An earlier write had failed, or the mark could not be written.
@@ -198,10 +200,10 @@ impl<E: Item> Log<E> {
         Ok(())
     }
 
-    /// Reads the entries of `range` that exist, oldest first: at least one, then as many as fit into `limit` bytes.
+    /// Reads the existing entries of `range`, oldest first. Returns as many as fit into `limit` bytes, but at least one.
     ///
     /// # Errors
-    /// The file system, or damage since the log was opened.
+    /// A file system error, or damage that occurred after the log was opened.
     pub async fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<E>, Error> {
         let found = self.memory.lock().find(range, limit)?;
         if found.iter().all(|found| matches!(found, Found::Here(_))) || !self.disk.waits() {
@@ -227,7 +229,7 @@ impl<E: Item> Log<E> {
     /// Encrypts everything with the active key: new entries from now on, and every older file.
     ///
     /// # Errors
-    /// Some files may be left. Nothing is lost.
+    /// After an error, some files may still use an old key. No data is lost.
     pub(crate) async fn reseal(&self) -> Result<(), Error> {
         if self.foreign().is_empty() {
             return Ok(());
@@ -311,7 +313,7 @@ impl<E: Item> Log<E> {
     }
 }
 
-/// Applies a job to the memory, or refuses it.
+/// Applies a job to the in-memory index, or refuses the job.
 fn admit<E: Item>(memory: &mut Memory<E>, op: &Op<E>) -> Result<(), Error> {
     if let Some(failure) = memory.failed() {
         return Err(failure.into());

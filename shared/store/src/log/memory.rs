@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::part::Part;
 use super::{EntryId, Error, Failure, Item, Refused, Vote};
 
-/// Where the record of an entry is on disk.
+/// The position of an entry's record on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordPosition {
     pub segment: u64,
@@ -25,7 +25,7 @@ struct Slot<E> {
     item: Option<E>,
 }
 
-/// An entry, or where to read it.
+/// An entry in memory, or its position on disk.
 #[derive(Debug)]
 pub(super) enum Found<E> {
     Here(E),
@@ -44,7 +44,7 @@ pub(super) struct Memory<E> {
     /// The entry before the first slot.
     base: Option<EntryId>,
     pub files: BTreeMap<u64, Part>,
-    /// Slots before this index keep only the position of their entry.
+    /// Slots before this index do not cache their entry. They keep only its position on disk.
     cached_from: u64,
     cached_bytes: usize,
     cache_limit: usize,
@@ -74,7 +74,7 @@ impl<E> Memory<E> {
         }
     }
 
-    /// Newest entry, or the purged one.
+    /// Returns the newest entry. If the log is empty, returns the newest purged entry.
     pub(super) fn last(&self) -> Option<EntryId> {
         match self.slots.back() {
             Some(slot) => Some(EntryId {
@@ -150,7 +150,7 @@ impl<E> Memory<E> {
         self.files.insert(seq, part);
     }
 
-    /// Removes the entries up to `upto`. That may be after the last entry, when a snapshot replaces the log.
+    /// Removes the entries up to `upto`. `upto` may be after the last entry, when a snapshot replaces the log.
     pub(super) fn purge(&mut self, upto: EntryId) {
         self.purged = self.purged.max(Some(upto));
         while self.first <= upto.index
@@ -165,7 +165,7 @@ impl<E> Memory<E> {
         self.settle();
     }
 
-    /// Sets the next index after the last entry was removed.
+    /// Resets the index of the first slot if the log has become empty.
     fn settle(&mut self) {
         if self.slots.is_empty() {
             self.first = self.base.map_or(0, |id| id.index + 1);
@@ -200,7 +200,7 @@ impl<E> Memory<E> {
         self.refused.borrow().is_some()
     }
 
-    /// Sets or clears the reason why the disk refuses writes. Returns whether it changed.
+    /// Sets or clears the reason why the disk refuses writes. Returns whether the disk has just started or stopped refusing.
     pub(super) fn refuse(&self, now: Option<Refused>) -> bool {
         let news = self.is_refused() != now.is_some();
         self.refused.send_if_modified(|known| {
@@ -215,7 +215,7 @@ impl<E> Memory<E> {
         self.failed.subscribe()
     }
 
-    /// Stops all further calls. The first reason is kept and returned.
+    /// Makes all further calls fail. Keeps and returns the first failure.
     pub(super) fn fail(&mut self, failure: Failure) -> Failure {
         self.failed.send_if_modified(|failed| {
             let first = failed.is_none();
@@ -253,7 +253,7 @@ impl<E: Item> Memory<E> {
         }
     }
 
-    /// Finds the entries of `range` that exist, oldest first: at least one, then as many as fit into `limit` bytes.
+    /// Finds the existing entries of `range`, oldest first. Returns as many as fit into `limit` bytes, but at least one.
     pub(super) fn find(&self, range: std::ops::Range<u64>, limit: usize) -> Result<Vec<Found<E>>, Error> {
         let kept = self.range();
         let (start, end) = (range.start.max(kept.start), range.end.min(kept.end));

@@ -4,11 +4,11 @@
 //!   in which they were submitted. `tests.rs` here and `tests/crash.rs` of the store drop unsynced writes at random points and open the log
 //!   again.
 //! - **After a failed write or sync nothing more is written or reported as durable**, because the page cache can no longer be trusted.
-//! - **A full or read-only disk does not stop the node.** It refuses before anything of a batch is synced, so earlier data stays valid.
-//!   Submitted jobs wait, in order, until they can be written to the same place ([`room`]). The callers stop submitting entries meanwhile.
-//! - **Only a torn tail is repaired.** What a power loss tore off the end is cut when the log is opened. Damage anywhere else is an error
-//!   that names the file and the offset. See "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018) on why the two must be told
-//!   apart.
+//! - **A full or read-only disk does not stop the node.** The disk refuses a batch before any of it is synced, so earlier data stays valid.
+//!   Submitted jobs wait, in order, until they can be written at the same offset ([`room`]). The callers stop submitting entries meanwhile.
+//! - **Only a torn tail is repaired.** An incomplete write at the end, left by a power loss, is truncated when the log is opened. Damage
+//!   anywhere else is an error that names the file and the offset. "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018)
+//!   explains why the two cases must be told apart.
 //!
 //! Modules:
 //! - [`record`]: the bytes of a record. [`segment`]: names, header and head of a file. [`recover`]: reads everything when the log is
@@ -45,7 +45,7 @@ pub use handle::{Done, Guard, Log, LogState};
 pub struct Vote {
     pub term: u64,
     pub node_id: u64,
-    /// A majority has granted it.
+    /// Whether a majority has granted this vote.
     pub committed: bool,
 }
 
@@ -54,7 +54,8 @@ pub trait Item: Clone + Send + Sync + 'static {
     /// Term and index.
     fn id(&self) -> EntryId;
 
-    /// The content as bytes, without the id. It must not contain the byte 0xFF (JSON never does), by which records are found.
+    /// Encodes the content, without the id. The result must not contain the byte 0xFF, which the log uses to find the start of a record.
+    /// JSON never contains it.
     fn encode(&self) -> Bytes;
 
     /// Reverses [`Item::encode`]. The error says what is wrong with the bytes.
@@ -64,19 +65,20 @@ pub trait Item: Clone + Send + Sync + 'static {
 /// Sizes of the log. The defaults suit a disk that syncs in 0.1 to 10 ms.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// Size in bytes from which on a new file is started. Default 8 MiB: purging soon frees space, and the extra syncs for new files do not
-    /// matter.
+    /// A new file is started when the current one reaches this size, in bytes. The default is 8 MiB: small enough that purging frees space
+    /// soon, and large enough that the extra syncs for new files do not matter.
     pub segment_bytes: u64,
-    /// Bytes of the newest entries that are kept in memory. Default 32 MiB: the state machine, and followers that are slightly behind,
-    /// never read from disk.
+    /// Size of the in-memory cache of the newest entries, in bytes. The default is 32 MiB, so that the state machine and slightly lagging
+    /// followers never read from disk.
     pub cache_bytes: usize,
-    /// Jobs that may wait for the writer. Further callers wait. Default 1024.
+    /// Maximum number of jobs in the writer's queue. Callers wait while it is full. The default is 1024.
     pub queue: usize,
-    /// Encoded bytes after which a batch is written although more jobs are waiting. Default 4 MiB. It limits the delay of the first job.
+    /// A batch is written once it reaches this many encoded bytes, even if more jobs are waiting. This limits the delay of its first job.
+    /// The default is 4 MiB.
     pub batch_bytes: usize,
-    /// Preallocated bytes, for when the disk becomes full. Default 16 MiB. Half of that holds a whole batch, the longest job (a changeset
-    /// or an append from another node, 3 MiB) and a MiB for votes and marks. So these can still be written, no matter what was in progress
-    /// when the disk became full.
+    /// Bytes that are preallocated for when the disk becomes full. The default is 16 MiB. Half of that is enough for a whole batch, the
+    /// largest job (a changeset or an append from another node, 3 MiB), and 1 MiB of votes and marks. So writes that are in progress when
+    /// the disk fills up can still complete.
     pub room_bytes: u64,
 }
 

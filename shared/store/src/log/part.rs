@@ -1,4 +1,5 @@
-//! Encrypts and decrypts the entries of one file. An entry can be decrypted only as the same entry at the place where it was written.
+//! Encrypts and decrypts the entries of one log file. The ciphertext is bound to the entry's id and position, so it cannot be decrypted
+//! anywhere else.
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use crate::seal::{self, DataKey, KeyId, OVERHEAD};
 #[derive(Clone, Debug)]
 pub(super) struct Part {
     pub file: Arc<dyn DiskFile>,
-    /// `None`: the entries are not encrypted.
+    /// The key of the file's entries, or `None` if they are not encrypted.
     pub key: Option<Arc<DataKey>>,
 }
 
@@ -24,7 +25,7 @@ impl Part {
         self.key.as_ref().map(|key| key.id())
     }
 
-    /// Reads an entry from its place.
+    /// Reads the entry `id` at the given position in the file.
     pub(super) fn read<E: Item>(&self, id: EntryId, place: RecordPosition, path: &Path) -> Result<E, Error> {
         let mut bytes = vec![0; place.size];
         let read = self.file.read_at(place.offset, &mut bytes);
@@ -49,7 +50,7 @@ impl Part {
     }
 }
 
-/// The payload of an entry whose record will start at `offset`.
+/// Builds the payload of an entry whose record will start at `offset`. The payload is encrypted if there is a key.
 pub(super) fn seal(key: Option<&DataKey>, id: EntryId, segment: u64, offset: u64, content: Bytes) -> io::Result<Bytes> {
     match key {
         None => Ok(content),
@@ -65,7 +66,7 @@ pub(super) fn unseal(key: Option<&DataKey>, id: EntryId, segment: u64, offset: u
     }
 }
 
-/// Length of the content of a payload.
+/// Returns the length of a payload without the encryption overhead.
 pub(super) fn content_len(sealed: bool, payload: &[u8]) -> usize {
     payload.len().saturating_sub(if sealed { OVERHEAD } else { 0 })
 }

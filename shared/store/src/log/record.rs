@@ -21,7 +21,7 @@ pub(crate) const MAGIC: [u8; 4] = [0xFF, b'U', b'R', 0xFE];
 pub(crate) const HEADER: usize = 24;
 /// Records start at multiples of this.
 pub(crate) const ALIGN: usize = 8;
-/// Version of the layout that is written.
+/// The record layout version that this program writes.
 const VERSION: u8 = 1;
 
 /// Content of a record. The payload of an entry is borrowed from the file.
@@ -40,7 +40,7 @@ pub(crate) enum Content<'a> {
     },
     /// Entries after this one were removed, or all of them for `None`.
     Truncate(Option<EntryId>),
-    /// The log was closed in an orderly way. The next start writes the next record.
+    /// The log was closed cleanly. Any later record was written after the next start.
     Close,
 }
 
@@ -244,7 +244,8 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
         .map_or(0, |b| u64::from_le_bytes(*b))
 }
 
-/// Offset of the first valid record after `from` that proves that the bytes at `from` were once durable, if there is one.
+/// Looks for a valid record after `from` which proves that the bytes at `from` were once durable. Returns the offset of the first such
+/// record.
 pub(crate) fn proof_of_durability(file: &[u8], seq: u64, from: usize) -> Option<usize> {
     let mut at = from.next_multiple_of(ALIGN);
     while at + HEADER <= file.len() {
@@ -256,7 +257,8 @@ pub(crate) fn proof_of_durability(file: &[u8], seq: u64, from: usize) -> Option<
                     at += record.size;
                     continue;
                 }
-                // An intact record of a newer program. What it proves is unknown here, so it counts as a proof.
+                // This record is intact, but was written by a newer version. Its `durable` field cannot be read, so treat it as a proof to
+                // be safe.
                 Err(Invalid::Newer { .. } | Invalid::Malformed(_)) => return Some(at),
                 Err(Invalid::NotARecord(_)) => {}
             }

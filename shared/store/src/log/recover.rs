@@ -1,7 +1,7 @@
 //! Opens the log: reads and checks every record, rebuilds the index, cuts a torn tail, and refuses damage.
 //!
-//! Only bytes that were never reported durable are cut. Everything that is returned is on disk, even if the previous process died while it
-//! was only in the page cache: such data is written and synced again.
+//! Only bytes that were never reported as durable are truncated. All recovered entries are on disk afterwards: data that the previous
+//! process may have left only in the page cache is written and synced again.
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,8 @@ use crate::defects::{self, Defect};
 use crate::disk::{self, Disk, DiskFile};
 use crate::seal::{DataKey, Keys};
 
-/// Longest file that is read. The writer ends a file at [`Options::segment_bytes`], so a file can exceed that only by one batch.
+/// Maximum size of a log file that is read. The writer starts a new file at [`Options::segment_bytes`], so a file exceeds that size by one
+/// batch at most.
 const MAX_FILE: u64 = 1 << 32;
 
 struct Scan<'a, E> {
@@ -32,7 +33,8 @@ struct Scan<'a, E> {
     keys: &'a Keys,
     /// Encryption of the current file.
     sealing: Option<Sealing>,
-    /// Number of the previous file and the end of its records, or their end before the file was rewritten.
+    /// The number of the previous file, and the offset at which its records end. For a re-encrypted file, this is the offset from before
+    /// the rewrite.
     previous: Option<(u64, u64)>,
 }
 
@@ -141,8 +143,8 @@ fn create<E: Item>(disk: &Arc<dyn Disk>, dir: &Path, options: Options, keys: &Ke
     Ok(writer)
 }
 
-/// Cuts everything after the last valid record, writes again what is not proven to be on disk, and syncs. After a failed sync, or if only
-/// the process was killed, a page can be readable without being on disk. A sync alone would not write it.
+/// Truncates the file after the last valid record, rewrites the data that is not proven to be on disk, and syncs. The rewrite is needed
+/// because a page can be readable without being on disk, after a failed sync or a killed process. A sync alone would not write such a page.
 fn make_durable(disk: &dyn Disk, dir: &Path, good: &Good) -> io::Result<()> {
     if good.len > good.end {
         good.file.set_len(good.end)?;
@@ -168,7 +170,7 @@ fn remove_leftovers(disk: &dyn Disk, dir: &Path, numbers: &[u64], first_needed: 
 }
 
 impl<E: Item> Scan<'_, E> {
-    /// Reads the unbroken run of files that ends with the newest one. Returns `None` if there is no log. Removes an incomplete newest file
+    /// Reads the consecutively numbered files up to the newest one. Returns `None` if there is no log. Removes an incomplete newest file
     /// from `numbers`.
     fn run(mut self, numbers: &mut Vec<u64>) -> Result<Option<(Self, u64, Good)>, Error> {
         let Some(newest) = numbers.last().copied() else { return Ok(None) };
@@ -226,7 +228,8 @@ impl<E: Item> Scan<'_, E> {
         })
     }
 
-    /// End of this file as the head of the next file states it.
+    /// Returns the length that the next file's head should state for this file. For a re-encrypted file, that is the length of the
+    /// original.
     fn known_end(&self, end: u64, path: &Path) -> Result<u64, Error> {
         match self.sealing.and_then(|sealing| sealing.instead) {
             None => Ok(end),
@@ -239,7 +242,8 @@ impl<E: Item> Scan<'_, E> {
         }
     }
 
-    /// Reads the records of one file. Returns the end of the valid ones, and up to where they prove that the file was synced.
+    /// Reads the records of one file. Returns the offset at which the valid records end, and the offset up to which they prove that the
+    /// file was synced.
     fn records(&mut self, bytes: &[u8], seq: u64, newest: bool, path: &Path) -> Result<(u64, u64), Error> {
         self.newest_in.insert(seq, None);
         let mut at = segment::HEADER;
@@ -273,8 +277,8 @@ impl<E: Item> Scan<'_, E> {
                     });
                 }
                 Err(Invalid::Malformed(reason)) => return Err(damaged(path, at, reason.to_owned())),
-                // Preallocated space. The file was trimmed, but a failed sync may have undone that. The head of the next file states where
-                // this one ends.
+                // The rest is preallocated space. The file was trimmed, but a failed sync may have undone that. The head of the next file
+                // states where this file ends.
                 Err(Invalid::NotARecord(_)) if !newest && bytes.iter().skip(at).all(|byte| *byte == 0) => break,
                 Err(Invalid::NotARecord(reason)) if !newest => {
                     return Err(damaged(
@@ -336,7 +340,8 @@ impl<E: Item> Scan<'_, E> {
         Ok(())
     }
 
-    /// Reads the head of a file. For the first file it provides the initial state, for all others it is checked.
+    /// Reads the head record of a file. The head of the first file provides the initial state. Later heads are checked against the state so
+    /// far.
     fn begin_file(&mut self, head: &[u8], path: &Path) -> Result<(), Error> {
         let wrong = |reason: &str| damaged(path, segment::HEADER, reason.to_owned());
         let (head, sealing) = Head::decode(head).ok_or_else(|| wrong("the head cannot be read"))?;
@@ -357,7 +362,7 @@ impl<E: Item> Scan<'_, E> {
                 return Err(wrong("the head does not say what the files before it say"));
             }
         } else {
-            // Everything before this file was purged. The mark for that comes later in the log, if it is not in the head.
+            // All entries before this file were purged. If the head does not record that purge, a later record in the log does.
             self.memory = Memory::new(head.last, self.memory.cache_limit());
             self.memory.purged = head.purged;
             self.memory.vote = head.vote;
@@ -390,8 +395,8 @@ fn damaged(path: &Path, offset: usize, reason: String) -> Error {
     }
 }
 
-/// The unbroken run of numbers that ends with the last one. Files before a gap were purged, or the start of the run is missing. The newest
-/// purge mark tells which.
+/// Returns the range of consecutive file numbers that ends with the last number. A gap means either that older files were purged, or that a
+/// file is missing. The newest purge record tells which.
 fn run_of(numbers: &[u64]) -> std::ops::RangeInclusive<u64> {
     let last = numbers.last().copied().unwrap_or(1);
     let mut first = last;
@@ -404,7 +409,8 @@ fn run_of(numbers: &[u64]) -> std::ops::RangeInclusive<u64> {
     first..=last
 }
 
-/// Whether the creation of this file was cut short: it has no valid header or head, and nothing in it proves that it ever had.
+/// Whether the creation of this file was interrupted: it has no valid header or head record, and no later record proves that it ever had
+/// one.
 fn is_unborn(bytes: &[u8], seq: u64) -> bool {
     let torn = match segment::check_header(bytes, seq) {
         Header::Bad => true,

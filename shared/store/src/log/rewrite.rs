@@ -1,8 +1,8 @@
-//! Re-encrypts a closed file of the log with another key. The new file is written beside the running writer, which then only renames it
-//! over the old one.
+//! Re-encrypts a closed log file with another key. The new file is written while the log's writer keeps running. The writer then only
+//! renames it over the old file.
 //!
-//! The file is complete under its name at any time, and durable before it gets that name. Readers that have the old file open can continue.
-//! The head of the next file states the length of the old file, so the new head names both lengths.
+//! The file name always refers to a complete file, because the new file is synced before the rename. Readers that have the old file open
+//! can continue. The head of the next file states the length of the old file, so the new head records both the old and the new length.
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,17 +19,17 @@ use crate::seal::DataKey;
 
 /// Suffix of a file that is being written.
 const NEW: &str = ".new";
-/// Longest file that is read.
+/// Maximum size of a log file that is read.
 const MAX_FILE: u64 = 1 << 32;
 
-/// A new file, durable beside the old one.
+/// A re-encrypted file that is durable under a temporary name, ready to replace the old file.
 pub(super) struct Rewritten {
     pub seq: u64,
     aside: PathBuf,
     part: Part,
-    /// Old and new places of the entries.
+    /// The old and the new position of each entry.
     places: Vec<(EntryId, RecordPosition, RecordPosition)>,
-    /// Receives the result.
+    /// Receives the result of the rename.
     pub done: Option<oneshot::Sender<io::Result<()>>>,
 }
 
@@ -66,7 +66,7 @@ pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &Part, key: Ar
     }
     let file = disk.create(&aside).map_err(failed("make", &aside))?;
     if let Err(source) = file.write_at(0, &content).and_then(|()| file.sync_data()) {
-        // Remove the unfinished file, because it may use the space that is missing. If that fails, the next attempt removes it.
+        // Remove the unfinished file, to free its space on a disk that may be full. If that fails, the next attempt removes it.
         let _ = disk.remove(&aside);
         return Err(failed("write", &aside)(source));
     }
@@ -144,7 +144,8 @@ fn put_head(buf: &mut Vec<u8>, seq: u64, head: &Head, key: &DataKey, instead: (u
 }
 
 impl Rewritten {
-    /// Renames the new file over the old one, unless that has been purged. Called by the writer between two batches.
+    /// Renames the new file over the old one. If the old file was purged meanwhile, deletes the new one instead. The writer calls this
+    /// between two batches.
     pub(super) fn take_place<E>(self, disk: &dyn Disk, dir: &Path, is_there: bool, memory: &parking_lot::Mutex<Memory<E>>) {
         let path = segment::path(dir, self.seq);
         let done = if is_there {

@@ -1,8 +1,8 @@
 //! Preallocated space of the log. It makes syncs cheaper and shows early that the disk is full.
 //!
-//! Some space is always kept free ahead of the last record. When the disk is full, votes and marks still fit there, so the node goes on to
-//! follow, vote and purge. Only entries need more space, and the callers stop submitting those. On a file system that cannot preallocate,
-//! or does not guarantee the space, the write itself fails instead. `tests/full.rs` here refuses writes at random points, also with power
+//! Some space is always preallocated after the last record. When the disk is full, votes and marks still fit there, so the node can still
+//! follow, vote and purge. Only entries need more space, and the callers stop submitting them. On a file system that cannot preallocate, or
+//! does not guarantee the space, the write itself fails instead. `tests/full.rs` here refuses writes at random points, also with power
 //! losses.
 use std::io;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use super::writer::{self, WriteError, Writer, refused_or_failed};
 use crate::disk;
 use crate::seal::DataKey;
 
-/// Space is preallocated in steps of a file's size divided by this.
+/// Each preallocation step is the segment size divided by this number.
 const RESERVED_PART: u64 = 4;
-/// Least number of bytes to preallocate when checking for free space.
+/// Minimum number of bytes to preallocate when checking for free space.
 const PROBE: u64 = 4096;
 
 impl<E: Item> Writer<E> {
@@ -33,9 +33,9 @@ impl<E: Item> Writer<E> {
         }
     }
 
-    /// Whether at least half of the preallocated space is left. The first half may be used for entries, so that a follower with a full disk
-    /// catches up as long as it can. A batch that was already on its way still fits into the second half, and does not block a vote behind
-    /// it.
+    /// Whether at least half of the preallocated space is left. Entries may use the first half, so that a follower with a full disk keeps
+    /// up for as long as possible. The second half is for a batch that was already submitted, so that it does not block a vote that is
+    /// queued behind it.
     pub(super) fn has_room(&self) -> bool {
         self.current.written + self.room() / 2 <= self.current.reserved
     }

@@ -33,7 +33,7 @@ pub(super) struct Head {
     pub vote: Option<Vote>,
     pub committed: Option<EntryId>,
     pub purged: Option<EntryId>,
-    /// Newest entry, or the purged one if none follows it.
+    /// The newest entry. If the log is empty, this is the newest purged entry.
     pub last: Option<EntryId>,
     /// Files before this one are no longer needed.
     pub first_segment: u64,
@@ -54,16 +54,16 @@ impl Head {
     }
 }
 
-/// Follows the head in an encrypted file: 33 bytes.
+/// The encryption metadata that follows the head in an encrypted file. It takes 33 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sealing {
     pub key: KeyId,
-    /// Set if the file was re-encrypted: its length, and the length of the original, which the next file states.
+    /// Set if the file was re-encrypted: its new length and its original length. The head of the next file states the original length.
     pub instead: Option<(u64, u64)>,
 }
 
 impl Sealing {
-    /// Encodes the sealing. The length is always the same.
+    /// Encodes the metadata. The result always has the same length.
     pub(super) fn encode(&self) -> Vec<u8> {
         let (own, of) = self.instead.unwrap_or_default();
         let parts: [&[u8]; 4] = [
@@ -99,7 +99,7 @@ pub(super) enum Header {
     /// The header is too short or damaged.
     Bad,
     Newer(u32),
-    /// The header is intact but names another file.
+    /// The header is intact, but has the number of another file.
     Number(u64),
 }
 

@@ -1,5 +1,5 @@
-//! The log's writer in simulated time: a task instead of a thread, with syncs that take as long as the simulated disk says. As on the
-//! thread, jobs that arrive during a sync form the next batch.
+//! The log's writer for simulations. It runs as a task instead of a thread, and its syncs take simulated time. As with the real writer,
+//! jobs that arrive during a sync form the next batch.
 use tokio::sync::{mpsc, watch};
 use ursa_runtime::lease::Deadline;
 

@@ -1,7 +1,7 @@
 //! Tests of the log on a disk that loses power, and with damaged files.
 //!
-//! Each seed plays batches and cuts the power at some call. What is found afterwards must be the result of a prefix of the submitted jobs
-//! that contains everything acknowledged.
+//! Each seed writes batches and cuts the power at a random call. The recovered log must match a prefix of the submitted jobs, and that
+//! prefix must contain every acknowledged job.
 mod sealed;
 
 use std::collections::BTreeMap;
@@ -245,7 +245,8 @@ fn check(before: Model, effects: &[Effect], acknowledged: usize, found: &Model, 
     }
 }
 
-/// Plays `lives` processes with a power loss or a kill between them. Returns the number of acknowledged effects that were checked.
+/// Runs `lives` processes in sequence, with a power loss or a kill between them. Returns the number of acknowledged effects that were
+/// checked.
 fn play(seed: u64, lives: u32, keys: &Keys) -> usize {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut disk = SimDisk::new(seed);
@@ -287,7 +288,7 @@ fn play(seed: u64, lives: u32, keys: &Keys) -> usize {
             sealed::rotate_at_times(&disk, keys, &mut life);
         }
         if life.rng.random_range(0..6) == 0 {
-            // An orderly end, if the power is still on.
+            // Close the log cleanly, if the power is still on.
             let _ = now(life.log.close());
         }
         let (effects, acknowledged) = (life.effects, *life.acknowledged.lock());
@@ -390,7 +391,8 @@ fn damage_is_named_by_file_and_offset() {
         disk.damage(path, |bytes| bytes[at] ^= 1 << rng.random_range(0..8)).unwrap();
         let unproven = *path == files.last().unwrap().0 && at as u64 >= proven(bytes, files.len() as u64);
         match open(&disk.power_loss()) {
-            // The last batch (here the mark of the orderly end, perhaps with a head) may itself be torn. Nothing is lost with it.
+            // Damage in the last batch looks like a torn write. Here that batch holds only the close mark and perhaps a head, so no data is
+            // lost.
             Ok(log) => {
                 assert!(unproven, "byte {at} of {} was damaged and nobody noticed", path.display());
                 assert_eq!(Model::of(&log), model);
@@ -422,7 +424,7 @@ fn cut_swapped_and_missing_files_are_noticed() {
             matches!(&error, Error::Damaged { path, offset, .. } if *path == first.0 && *offset == head_end as u64),
             "{error}"
         );
-        // The content of another file.
+        // Replace the file's content with that of another file.
         disk.damage(&first.0, |bytes| *bytes = second.1.clone()).unwrap();
         let error = open(&disk).unwrap_err();
         assert!(
@@ -456,7 +458,7 @@ fn zeros_behind_a_whole_file_are_no_damage_but_a_lost_record_is() {
     assert!(matches!(open(&disk), Err(Error::Damaged { .. })));
 }
 
-/// Up to where the records of a file prove that it was synced.
+/// Returns the offset up to which the records of a file prove that it was synced.
 fn proven(bytes: &[u8], seq: u64) -> u64 {
     let (mut at, mut proven) = (segment::HEADER, 0);
     while let Ok(record) = record::decode(bytes, seq, at) {

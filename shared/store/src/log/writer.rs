@@ -2,7 +2,7 @@
 //!
 //! - A batch is synced before the next one is written, and a job is acknowledged only after the sync that covers it.
 //! - After a failure every job gets that error, and nothing more is written.
-//! - A batch that the disk refused keeps its bytes and its place. Nothing is written before it.
+//! - A batch that the disk refused is retried with the same bytes at the same offset. No other batch is written before it.
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -62,7 +62,7 @@ impl<E> Job<E> {
 /// Why a batch was not written.
 #[derive(Debug)]
 pub(super) enum WriteError {
-    /// The disk refused before anything was synced. The same bytes can be written to the same place later.
+    /// The disk refused the write before anything was synced. The same bytes can be written at the same offset later.
     Refused(io::Error),
     Failed(io::Error),
 }
@@ -97,7 +97,7 @@ pub(super) struct Batch {
 pub(super) struct Current {
     pub seq: u64,
     pub file: Arc<dyn DiskFile>,
-    /// Key of its entries; `None`: they are not encrypted.
+    /// The key of the file's entries, or `None` if they are not encrypted.
     pub key: Option<Arc<DataKey>>,
     /// End of the written data, synced or not.
     pub written: u64,
@@ -128,12 +128,12 @@ pub(super) struct Writer<E> {
     pub batch: Option<Batch>,
     /// Why the last preallocation was refused, if it was.
     pub no_room: Option<String>,
-    /// Held for as long as anything may be written.
+    /// A value, such as the folder's lock, that is kept alive for as long as anything may be written.
     pub guard: Option<Guard>,
 }
 
 impl<E: Item> Writer<E> {
-    /// Carries out jobs, after those that are waiting. Callbacks run on this thread.
+    /// Queues `jobs` behind the waiting jobs, and writes them all. Callbacks run on this thread.
     pub(super) fn process(&mut self, jobs: Vec<Job<E>>) {
         let retries = jobs.iter().any(|job| matches!(job.op, Op::Retry));
         self.waiting.extend(jobs.into_iter().filter(|job| !matches!(job.op, Op::Retry)));
@@ -186,7 +186,7 @@ impl<E: Item> Writer<E> {
     /// Answers the jobs of a batch that was written.
     fn finish(&mut self, batch: &Batch) {
         if batch.closes {
-            // Set before the answer, so that the caller finds the log closed.
+            // Mark the log as closed before the callback runs, so that the caller finds it closed.
             self.memory.lock().fail(Failure::Closed);
         }
         self.tell(self.no_room.clone());
@@ -289,7 +289,8 @@ impl<E: Item> Writer<E> {
         let mut committed = None;
         for job in jobs {
             match &job.op {
-                // Only the newest mark is written, and after the entries, so that it never names an entry that follows it.
+                // Write only the newest commit mark, and write it after the entries. A mark must never refer to an entry that comes later
+                // in the file.
                 Op::Committed(id) => committed = committed.max(Some(*id)),
                 Op::Append(entries) => {
                     for entry in entries {
@@ -333,7 +334,7 @@ impl<E: Item> Writer<E> {
         Ok(batch)
     }
 
-    /// Adds a record to the batch. Returns where it will be.
+    /// Adds a record to the batch. Returns its offset in the file, and its size.
     fn put(&mut self, content: &Content<'_>) -> (u64, usize) {
         record::encode(&mut self.buf, self.current.seq, self.current.written, self.current.durable, content)
     }

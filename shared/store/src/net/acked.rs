@@ -1,14 +1,14 @@
 //! Tracks how much of its log each member has acknowledged to the group. A member that restarts with less is refused, because the group may have
 //! relied on those entries.
 //!
-//! A node notes by itself what it has confirmed (`raft::confirmed`) and refuses to start with less. This module covers what that note
-//! missed, for example if it was lost together with the log. A leader knows what each follower has acknowledged. It writes that down when
-//! it loses contact with the follower, and sends it with every hello.
+//! Each node records what it has confirmed (`raft::confirmed`), and refuses to start with less. This module is a second check, for example
+//! for when that record was lost together with the log. A leader knows what each follower has acknowledged. It stores that index when it
+//! loses contact with the follower, and sends it with every hello.
 //!
-//! - An index counts only if the member acknowledged it itself and the group has committed it. Such entries are never truncated on purpose.
-//! - The state of a follower never stops a leader.
+//! - An index counts only if the member acknowledged it itself and the group has committed it. Raft never truncates such entries.
+//! - A follower with a shortened log never causes the leader to stop.
 //!
-//! `tests/group/shortened.rs` removes the end of a follower's log, with and without its own note.
+//! `tests/group/shortened.rs` removes the end of a follower's log, with and without the follower's own record.
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ use super::Refusal;
 use super::peers::Shared;
 use crate::log::{EntryId, Vote};
 
-/// The newest committed entry that a member has acknowledged, and the process that did.
+/// The newest committed entry that a member has acknowledged, with the id of the process that acknowledged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AckedIndex {
     #[serde(rename = "boot")]
@@ -39,10 +39,11 @@ impl AckedIndex {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// Newest entry that the member acknowledged to this node, with this node's vote as the leader.
+    /// The newest entry that the member acknowledged to this node, with the vote under which this node was the leader.
     acked: Option<(Vote, EntryId)>,
     settled: Option<AckedIndex>,
-    /// This process of the member lacks entries that it had acknowledged.
+    /// Set if a process of the member lacks entries that the member had acknowledged. Holds the process's instance id and the refusal to
+    /// send it.
     lacks: Option<(Uuid, Refusal)>,
 }
 
@@ -82,7 +83,7 @@ impl AckedIndexes {
         member.settle(instance_id, vote, committed);
     }
 
-    /// The acknowledged and committed entry of `node`, now that the leader has committed up to `committed`.
+    /// Returns the newest entry that `node` has acknowledged and that is committed, given that the leader has committed up to `committed`.
     pub(crate) fn settled(&self, node: u64, instance_id: Uuid, vote: Vote, committed: Option<EntryId>) -> Option<AckedIndex> {
         let mut members = self.members.lock();
         let member = members.get_mut(&node)?;
@@ -112,7 +113,7 @@ impl AckedIndexes {
         self.members.lock().entry(node).or_default().lacks = Some((instance_id, refusal));
     }
 
-    /// Checks `node`, whose log ended at `end` when its process with `instance_id` started.
+    /// Checks that `node` still has all entries that it acknowledged. `end` is where its log ended when its process `instance_id` started.
     ///
     /// # Errors
     /// [`Refusal::Shortened`].
@@ -123,7 +124,8 @@ impl AckedIndexes {
             return Err(refusal.clone());
         }
         match (member.settled, end) {
-            // Entries that this same process acknowledged came after its start.
+            // Compare only with acknowledgements of earlier processes. The current process acknowledged its entries after it reported
+            // `end`.
             (Some(settled), Some(end)) if settled.instance_id != instance_id && end < Some(settled.id()) => Err(Refusal::Shortened {
                 node,
                 had: settled.index,
@@ -160,7 +162,7 @@ impl Shared {
         self.acked.ack(node, self.boot_of(node), vote, upto, committed);
     }
 
-    /// Stores what a follower has acknowledged, when the contact with it is lost.
+    /// Stores what a follower has acknowledged. Call it when contact with the follower is lost.
     pub(crate) async fn lost_sight(&self, node: u64, vote: Vote, committed: Option<EntryId>) {
         let Some(settled) = self.acked.settled(node, self.boot_of(node), vote, committed) else {
             return;
@@ -217,7 +219,7 @@ mod tests {
         assert_eq!(acked.check(3, instance_id(2), Some(Some(id(2, 7)))), Ok(()));
         // A program that does not report the end of its log is accepted as before.
         assert_eq!(acked.check(3, instance_id(2), None), Ok(()));
-        // The leader has committed further since.
+        // The leader has committed more entries in the meantime.
         assert_eq!(acked.settled(3, instance_id(1), VOTE, Some(id(2, 12))).unwrap().index, 9);
         assert_eq!(acked.check(3, instance_id(2), Some(Some(id(2, 8)))), short(9, Some(8)));
     }
@@ -228,7 +230,7 @@ mod tests {
         acked.ack(3, instance_id(1), VOTE, id(2, 9), Some(id(2, 4)));
         let next = Vote { term: 3, ..VOTE };
         assert_eq!((acked.acked(3, VOTE), acked.acked(3, next)), (Some(id(2, 9)), None));
-        // Truncated on purpose by the next leader.
+        // The next leader has truncated the log, as Raft allows.
         acked.ack(3, instance_id(1), next, id(3, 6), Some(id(3, 6)));
         assert_eq!((acked.acked(3, VOTE), acked.acked(3, next)), (None, Some(id(3, 6))));
         assert_eq!(acked.check(3, instance_id(2), Some(Some(id(3, 6)))), Ok(()));

@@ -1,17 +1,18 @@
-//! Admission: how a node with a new data folder takes its place in the group, before it votes or acknowledges anything. A node whose old folder was
-//! lost must never take part again, whichever members are reachable at the moment.
+//! Admission: how a node with a new data folder enters the group, before it votes or acknowledges anything. A node that has lost its old folder
+//! must never take part again, no matter which members are reachable.
 //!
-//! Every member that hears of a data folder notes its id durably. Of N nodes, one takes its place only if one of these holds:
-//! - N - N/2 others have noted its folder and know no other one. Any earlier folder of this node was noted by at least N/2 others, so one
-//!   of these would have reported it.
-//! - N/2 others have noted it, and nobody who answered holds any data. Then a majority, this node included, is empty. So no majority that
-//!   could have acknowledged anything is among them, and the group is being founded. This needs no more than a majority.
+//! Every member durably records the id of each data folder that it hears of. In a group of N nodes, a node is admitted only under one of
+//! these conditions:
+//! - N - N/2 other members have recorded its folder, and know no other folder for this node. At least N/2 others would have recorded any
+//!   earlier folder, so one of the responding members would have reported it.
+//! - N/2 other members have recorded its folder, and no member that responded holds any data. Then a majority, including this node, is
+//!   empty. So no majority can have acknowledged anything, and the group is being founded. Founding therefore needs only a majority.
 //!
-//! Only in the second case does the node write down the first members itself. If any member holds data, the log comes from there. So a
-//! group of one that gets more members is joined by them, and no second group is founded beside it.
+//! Only in the second case does the node write the initial membership itself. If any member holds data, the node gets the log from that
+//! member. So when a group of one is extended, the new nodes join it instead of founding a second group.
 //!
-//! Founders compare their configured members first. If two lists differ, the group is not founded until they are the same. A node that
-//! waits to be added always needs the first condition.
+//! Founding nodes compare their configured members first. The group is not founded while two lists differ. A node that waits to be added
+//! must always meet the first condition.
 //!
 //! There is one case that these rules cannot detect. Of three nodes, one never started, one lost its folder, and the third, which has all the data,
 //! is unreachable. The first two then found a new group with a new history. When the third returns, it is refused because of its history id. This
@@ -34,18 +35,18 @@ use crate::codec::MemberAddress;
 use crate::disk;
 use crate::store::{FirstStart, Inner, Store};
 
-/// Longest wait for the answer to a hello, between near members.
+/// Timeout of a hello. It is scaled up when the members are far apart.
 const HELLO_WAIT: Duration = Duration::from_secs(1);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(300));
 
-/// Whether a node of a group of `members` may be admitted. `noted` has the members that noted its folder, and whether they hold data. `founds` tells
-/// whether this node may found a group.
+/// Whether a node may be admitted to a group of `members` nodes. `noted` lists the members that recorded its folder, and whether each holds data.
+/// `founds` tells whether this node may found a group.
 fn may_enter(members: usize, noted: &BTreeMap<u64, bool>, founds: bool) -> bool {
     let half = members / 2;
     noted.len() >= members - half || founds && is_new(noted) && noted.len() >= half
 }
 
-/// Whether nobody holds any data.
+/// Whether none of the responding members holds any data.
 fn is_new(noted: &BTreeMap<u64, bool>) -> bool {
     noted.values().all(|founded| !founded)
 }
@@ -208,7 +209,7 @@ mod tests {
         assert!(!enters(2, &[]) && enters(2, &[founded]));
     }
 
-    /// Any two admissions of the same node share a member that notices it, unless a majority is empty.
+    /// If a node is admitted twice, at least one member takes part both times and detects it. The exception is when a majority has no data.
     #[test]
     fn any_two_admissions_share_a_member() {
         for members in 2..=7_usize {

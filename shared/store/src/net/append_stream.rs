@@ -1,9 +1,9 @@
-//! A stream to a follower on which a leader sends one append after the other. Separate gRPC calls would each need their own headers and
-//! routing, which takes both sides about twice the time.
+//! A gRPC stream on which a leader sends appends to a follower, one after the other. Separate calls would each need their own headers and
+//! routing, which takes about twice as long on both sides.
 //!
-//! - A call without an answer, for whatever reason, ends the stream, so an answer is never taken for that of another call
+//! - A call that gets no response ends the stream, so a response is never matched to the wrong call
 //!   (`an_answer_on_an_append_stream_belongs_to_its_call` in `tests/group/usual.rs`).
-//! - The first call needs no more round trips than the others. Otherwise it would miss its deadline again and again on a slow link.
+//! - The first call needs no more round trips than later ones. Otherwise it would miss its deadline again and again on a slow link.
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -17,7 +17,7 @@ pub(crate) enum AppendStream {
     #[default]
     Closed,
     Open(Box<Open>),
-    /// The follower's program does not know these streams. Separate calls are used until one fails.
+    /// The follower runs a version without append streams. Unary calls are used until one fails.
     Unary,
 }
 
@@ -31,11 +31,11 @@ impl AppendStream {
     /// Sends a call to the member that `client` reaches. If the future is dropped, the call may have had its effect.
     ///
     /// # Errors
-    /// As for a separate call.
+    /// The same errors as for a unary call.
     pub(crate) async fn ask(&mut self, mut client: RaftClient<Channel>, call: Call) -> Result<Response<Answer>, Status> {
         match std::mem::take(self) {
             Self::Closed => {}
-            // The stream may have ended since. Sending an append again is harmless.
+            // The stream may have ended since the last call. In that case, resend on a new stream: a repeated append is harmless.
             Self::Open(open) => {
                 if open.calls.send(call.clone()).await.is_ok()
                     && let Ok(answer) = self.hear(open).await
@@ -65,7 +65,8 @@ impl AppendStream {
     }
 
     async fn ask_unary(&mut self, mut client: RaftClient<Channel>, call: Call) -> Result<Response<Answer>, Status> {
-        // Set first, so that it also holds if this call times out. Asking again would take as long again.
+        // Set the state before the call, so that it is kept if the call times out. Probing for stream support again would make the next
+        // call just as slow.
         *self = Self::Unary;
         let answer = client.append(call).await;
         if answer.is_err() {

@@ -5,14 +5,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// An entry that this node should reach, and since when.
+/// A committed index that this node has not applied yet, and when the leader reported it.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
     index: u64,
     told: Instant,
 }
 
-/// The oldest committed entry that was not reached yet.
+/// Tracks the oldest reported commit index that this node has not applied yet.
 #[derive(Debug, Default)]
 pub(crate) struct ApplyLag(Mutex<Option<Mark>>);
 

@@ -1,4 +1,4 @@
-//! The calls between nodes: their kinds, the connections that carry them, and why one has no answer.
+//! Types for calls between nodes: the methods, the classes of connections, and the errors.
 use std::time::Duration;
 
 use tonic::{Code, Status};
@@ -20,7 +20,7 @@ pub enum ConnectionClass {
     OtherServices,
 }
 
-/// The calls with a single request.
+/// The unary gRPC methods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Method {
     Append,
@@ -34,7 +34,7 @@ pub(crate) enum Method {
     SnapshotAt,
 }
 
-/// Why there is no answer.
+/// Why a call got no usable response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum CallError {
     /// The call did not reach the other side.
@@ -49,7 +49,7 @@ pub(crate) enum CallError {
     /// The other side refused the call before it did anything.
     #[error(transparent)]
     Refused(Refusal),
-    /// An answer arrived but cannot be used: it is from another node than the known one, or cannot be decoded. The call may have had its
+    /// A response arrived but cannot be used, because its sender is not the known node or it cannot be decoded. The call may have had its
     /// effect.
     #[error("the answer does not count: {0}")]
     Unheard(Refusal),

@@ -1,7 +1,7 @@
 //! The connections to the other members, one for each member and purpose, and how a dead one is detected.
 //!
-//! Connections with small messages use HTTP/2 pings. On a slow link, a ping would wait behind a large message. So a connection that carries entries,
-//! proposals or snapshots is replaced when calls time out and no bytes move.
+//! Connections that carry small messages detect a dead peer with HTTP/2 pings. That does not work for entries, proposals and snapshots, because on a
+//! slow link a ping waits behind a large message. Those connections are replaced when calls time out and no bytes are transferred.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use super::dial::Dialer;
 
 /// Interval and timeout of pings on connections with small messages. The timeout covers two lost packets at a round trip of 300 ms.
 const PINGS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
-/// Interval and timeout of pings on the other connections. They keep an idle connection open through a NAT.
+/// Interval and timeout of pings on connections with large messages. These pings keep an idle connection open through a NAT.
 const BULK_PINGS: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
-/// Bytes in flight per stream and connection. Enough for 80 MB/s at a round trip of 50 ms.
+/// The HTTP/2 flow-control window of each stream and connection, in bytes. It is enough for 80 MB/s at a round trip of 50 ms.
 const WINDOW: u32 = 4 << 20;
-/// The slowest link for which timeouts allow, in bytes per second: 1 Mbit/s.
+/// The lowest link speed that the timeouts allow for, in bytes per second (1 Mbit/s).
 const SLOWEST_LINK: u64 = 125_000;
 
 /// The time that `bytes` take on a slow link.
@@ -31,7 +31,7 @@ pub(crate) fn transfer_time(bytes: usize) -> Duration {
 
 #[derive(Debug)]
 struct Connection {
-    /// Created on first use. The simulation never needs one.
+    /// The gRPC channel, created on first use. The simulation never creates one.
     channel: Option<Channel>,
     progress: Progress,
     /// The start of the first call that timed out since the last answer.
@@ -81,8 +81,8 @@ impl Connections {
         self.with(node, class, |connection| connection.unanswered_since = None);
     }
 
-    /// Notes that a call which started at `began` has timed out. After `patience` without an answer and without progress, the next call gets a new
-    /// connection. TCP alone would retry in growing intervals.
+    /// Records that a call which started at `began` has timed out. After `patience` without a response or any progress, the next call gets a new
+    /// connection. This recovers faster than TCP, which retransmits at growing intervals.
     pub(super) fn timed_out(&self, node: u64, class: ConnectionClass, began: Instant, patience: Duration) {
         self.with(node, class, |connection| {
             let unanswered = connection.unanswered_since.get_or_insert(began).elapsed();

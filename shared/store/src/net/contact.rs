@@ -1,5 +1,5 @@
-//! The last time at which this node was in contact with a majority. A leader takes it from acknowledgements, a follower from the leader's
-//! messages. The recorded time is never too late: a follower subtracts the age of the leader's own contact.
+//! Tracks when this node was last in contact with a majority. A leader learns this from acknowledgements, and a follower from the leader's
+//! messages. The recorded time is never later than the real one, because a follower subtracts the age of the leader's own contact.
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 pub struct QuorumContact(Option<Instant>);
 
 impl QuorumContact {
-    /// A group of one is always in contact with itself.
+    /// The value for a single-node group, which is always in contact with its majority.
     pub(crate) const ALWAYS: Self = Self(None);
 
     /// Time since the contact; zero in a group of one. Before the first contact it counts from the start of the store.
@@ -24,7 +24,7 @@ impl QuorumContact {
     }
 }
 
-/// Holds and publishes the contact.
+/// Stores and publishes the time of the last contact with a majority.
 #[derive(Debug)]
 pub(crate) struct Contact(watch::Sender<QuorumContact>);
 

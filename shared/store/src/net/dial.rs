@@ -1,5 +1,5 @@
-//! Connects to one member: address, TCP, TLS handshake. The connection leads to the requested node or fails. Each step has a deadline. A
-//! configuration mistake is kept with its type until a connection succeeds.
+//! Connects to one member: finds its address, opens a TCP connection and does the TLS handshake. Connecting fails unless the requested node
+//! responds, and each step has a deadline. A configuration mistake is remembered until a connection succeeds.
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const SERVER_NAME: &str = "ursa-node";
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     pub(super) problem: Option<Refusal>,
-    /// A problem was logged since the last answer.
+    /// Whether a problem was logged since the member's last response.
     told: bool,
     pub(super) unreachable: Option<String>,
     pub(super) answered: Option<Instant>,
@@ -139,7 +139,7 @@ impl Dialer {
     /// Connects to the member.
     ///
     /// # Errors
-    /// It cannot be reached, or another node answered.
+    /// The member is unreachable, or another node responded at its address.
     pub(super) async fn connect(self: Arc<Self>, node: u64, progress: Progress) -> io::Result<TokioIo<TlsStream<MeteredStream>>> {
         let address = self.addresses.read().get(&node).cloned();
         let Some(address) = address else {

@@ -1,5 +1,5 @@
-//! The members whose disks refuse writes at the moment. Each member reports this with every message that it sends. Reasons are shortened,
-//! so a member cannot fill the memory of another one.
+//! Tracks which members' disks currently refuse writes. Each member reports its disk state in every message. Reasons are truncated, so that
+//! a member cannot fill another member's memory.
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
@@ -7,13 +7,13 @@ use tokio::sync::watch;
 
 use crate::log::Refused;
 
-/// Longest stored reason, in characters.
+/// Maximum length of a stored reason, in characters.
 const MAX_REASON: usize = 300;
 
 /// State of the disks of all members.
 #[derive(Debug)]
 pub(crate) struct Disks {
-    /// Path of this node's log, and why its disk refuses writes, if it does.
+    /// The path of this node's log, for use in messages.
     place: String,
     own: watch::Receiver<Option<Refused>>,
     others: watch::Sender<BTreeMap<u64, String>>,
@@ -22,7 +22,7 @@ pub(crate) struct Disks {
 }
 
 impl Disks {
-    /// `place` is the path by which the operator knows the disk of this node.
+    /// Creates the state. `place` is the path that identifies this node's disk in messages to the operator.
     pub(crate) fn new(place: String, own: watch::Receiver<Option<Refused>>) -> Self {
         Self {
             place,
@@ -38,13 +38,14 @@ impl Disks {
         own.as_ref().map(|own| format!("{}: {}", self.place, own.reason))
     }
 
-    /// Why this node accepts no entries, if so. They would wait for the disk, and block votes behind them.
+    /// Returns the reason if this node accepts no entries. Entries are refused because they would wait for the disk, and block the votes
+    /// queued behind them.
     pub(crate) fn closed(&self) -> Option<String> {
         let closed = self.own.borrow().as_ref().is_some_and(|own| own.closed);
         if closed { self.own() } else { None }
     }
 
-    /// Why another member accepts no entries, if so.
+    /// Returns the reason if another member accepts no entries.
     pub(crate) fn closed_of(&self, node: u64) -> Option<String> {
         let closed = self.closed.lock().contains(&node);
         if closed { self.of(node) } else { None }
@@ -65,7 +66,7 @@ impl Disks {
         self.others.subscribe()
     }
 
-    /// Stores what a member reports: the reason, which is empty if its disk works, and whether it accepts no entries.
+    /// Stores the disk state that a member reports. `reason` is empty if its disk works, and `closed` is true if it accepts no entries.
     pub(crate) fn note(&self, node: u64, reason: &str, closed: bool) {
         {
             let mut all = self.closed.lock();

@@ -13,14 +13,14 @@ use ursa_runtime::lease::Deadline;
 use super::call::Method;
 use crate::level::Levels;
 
-/// What is lost on the way to a member.
+/// The fault that is injected on the link to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
-    /// Requests, and with them all answers.
+    /// Requests are lost, so there are no responses either.
     Requests,
-    /// Only the answers.
+    /// Requests arrive, but responses are lost.
     Answers,
-    /// Answers to a leader's appends and to its request to elect another leader. All other calls are answered.
+    /// Responses to a leader's appends are lost, and so are its leadership transfer requests. All other calls work.
     Appends,
     /// Nothing is lost, but answers are delayed by this time.
     Late(Duration),
@@ -32,9 +32,9 @@ pub enum Cut {
 #[derive(Debug)]
 pub(crate) struct Faults {
     cuts: watch::Sender<BTreeMap<u64, Cut>>,
-    /// Do not report where the log ended, like programs from before that was introduced.
+    /// Do not report where the log ended at startup, as older versions do not.
     pub(crate) hides_log_end: AtomicBool,
-    /// Answer like a program from before append streams ([`super::append_stream`]).
+    /// Respond like an older version that does not support append streams ([`super::append_stream`]).
     pub(crate) knows_no_append_streams: AtomicBool,
     /// Announce these feature levels.
     pub(crate) announces: Mutex<Option<Levels>>,
@@ -46,7 +46,7 @@ pub(crate) struct Faults {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stop {
     pub(crate) at: u64,
-    /// If set, the connection breaks once. Otherwise the receiver stops reading until this is lifted.
+    /// If true, the connection breaks once. Otherwise the transfer stalls until the fault is removed.
     pub(crate) breaks: bool,
 }
 

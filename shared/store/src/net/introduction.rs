@@ -1,8 +1,10 @@
-//! How a new process of this node is introduced to the other members, and what happens when they do not know it.
+//! Introduces a newly started process of this node to the other members, and handles members that do not recognise it.
 //!
-//! Before a member can note this process, this node has durably stored under which instance id the member knew it. A node that has its
-//! place is evicted in two cases: a member shows an instance id that this folder does not know, or more than half of the others report that
-//! they know the node differently. A single report is not enough, because that member may itself run on an old copy of its folder.
+//! This node durably stores the instance id under which a member knew it, before that member may record the new process.
+//!
+//! An admitted node is evicted in two cases. Either a member presents an instance id that this folder does not know, or more than half of
+//! the others report a different identity for the node. A single report is not enough, because the reporting member may itself run on an
+//! old copy of its folder.
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -13,7 +15,7 @@ use super::Refusal;
 use super::known::MAX_POSSIBLE;
 use super::peers::{Shared, malformed, sixteen};
 
-/// The instance ids that a sender lists.
+/// Parses the instance ids that a sender lists.
 ///
 /// # Errors
 /// [`Refusal::Malformed`].
@@ -36,7 +38,8 @@ impl Shared {
         }
     }
 
-    /// If `node` asked for an introduction, stores the id that it knows. The next call to it will then be accepted.
+    /// If the refusal asks for an introduction, stores the instance id under which `node` knows this node. `node` will then accept the next
+    /// call.
     pub(super) async fn introduced(&self, node: u64, refusal: Refusal) -> Refusal {
         if let Refusal::Introduce { node: it, known } = &refusal
             && *it == self.node
@@ -47,7 +50,7 @@ impl Shared {
         refusal
     }
 
-    /// Checks that the caller knows this node. On return, the caller may note the current process.
+    /// Checks that the caller knows this node under a valid identity. After a successful return, the caller may record the current process.
     ///
     /// # Errors
     /// The caller knows another folder, or a process that this folder has no record of.
@@ -69,7 +72,7 @@ impl Shared {
         match known {
             Some(known) if !possible.is_empty() && !possible.contains(&known) => {
                 if self.known.was_ours(known) {
-                    // The caller had noted a later process, so the caller itself runs on an old copy.
+                    // The caller once knew a later process of this node, so it is the caller that runs on an old copy of its folder.
                     return Err(Refusal::OlderCopy { node: caller });
                 }
                 let refusal = Refusal::OlderCopy { node: self.node };
@@ -81,21 +84,21 @@ impl Shared {
         self.known.introduce(caller, known, self.me.instance_id).await
     }
 
-    /// Handles a refusal of `by` that concerns this node's identity. A node that has no place yet stops at once if it is known with another
-    /// folder. For a node that has its place, a single such refusal is treated as the mistake of that member.
+    /// Handles a refusal from member `by` that concerns this node's identity. A node that is not admitted yet stops at once if the member
+    /// knows it with another folder. An admitted node treats a single such refusal as a mistake of that member.
     pub(super) fn told_of_me(&self, by: u64, refusal: &Refusal) {
         if !refusal.evicts(self.node) {
             return;
         }
         if let Refusal::HasLeft { history, .. } = refusal {
-            // The group decided to remove this node. Only its own group can do that.
+            // The refusal says that this node was removed. Believe it only if it comes from this node's own group.
             if self.history.read().is_none_or(|ours| ours == *history) {
                 self.evict(refusal);
             }
             return;
         }
         if matches!(refusal, Refusal::Shortened { .. } | Refusal::Level { .. }) {
-            // A member on an old copy of its folder knows less than it did, never more, so one report is enough.
+            // One report is enough here. A member on an old copy of its folder can only know a lower index or level, never a higher one.
             self.evict(refusal);
             return;
         }

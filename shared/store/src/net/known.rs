@@ -1,21 +1,24 @@
-//! Recognises the other members by their data folders, so that a node that lost its folder, or that runs on an old copy of it, is never
-//! taken for the node that it was. Such a node has forgotten votes and entries, and cannot safely rejoin (Raft dissertation, section 3.8).
-//! The state is in `peers.json` in the data folder.
+//! Recognises the other members by their data folders. A node that lost its folder, or runs on an old copy of it, must not be accepted as
+//! the same member. Such a node has forgotten votes and entries, and cannot safely rejoin (Raft dissertation, section 3.8). The state is in
+//! `peers.json` in the data folder.
 //!
-//! - Messages of a member count only after its folder was durably noted here.
-//! - A folder that was noted is never replaced by another one.
-//! - A later process of a folder is noted only if that folder knows the process that was noted before it.
+//! - A member's messages are accepted only after its folder id was durably recorded here.
+//! - A recorded folder id is never replaced.
+//! - A new process on a folder is recorded only if that folder knows the previously recorded process.
 //!
 //! Each process picks a random instance id. Counting starts is not enough, because a copy of a folder continues the count like the original.
 //!
-//! Two lists of instance ids are involved: the one that this node has noted for each member, and those under which each member may know
-//! this node. The second list is short, because a new process is introduced first: the member answers [`Refusal::Introduce`] with the id
-//! that it knows, this node stores that id and its own, and only then does the member note the new id. The list grows only by processes
-//! that died between the two steps. A process that did not get that far leaves no trace on either side, so a node that keeps failing at its
-//! start is never refused. After [`MAX_POSSIBLE`] such deaths the oldest ids are dropped.
+//! This node stores two things for each member: the member's instance id, and the list of its own instance ids that the member may know.
+//! The list is short, because a new process is introduced first:
+//! 1. The member responds with [`Refusal::Introduce`] and the id that it knows.
+//! 2. This node stores that id and its current one.
+//! 3. The member records the new id.
 //!
-//! If a member knows this node by an id that this folder never had, this node runs on an old copy. If the id is in `node.json` but was
-//! replaced long ago, the member runs on one.
+//! The list grows only when a process dies between steps 2 and 3. A process that dies earlier leaves no trace on either side, so a node in
+//! a crash loop is never refused. When the list exceeds [`MAX_POSSIBLE`] ids, the oldest are dropped.
+//!
+//! If a member knows this node by an id that this folder never had, this node runs on an old copy of its folder. If the id is in
+//! `node.json` but was replaced long ago, the member runs on an old copy of its own folder.
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -32,11 +35,11 @@ use crate::disk::{self, Disk};
 use crate::error::OpenError;
 use crate::folder::{self, Folder, WeakLock};
 
-/// Longest file in bytes. It describes a few members.
+/// Maximum size of `peers.json`, in bytes. The file describes only a few members.
 const MAX_FILE: u64 = 1 << 20;
-/// Maximum number of members that are remembered. The CA's certificates already limit the ids; this also bounds the file.
+/// Maximum number of members that are remembered, which bounds the size of the file. The CA's certificates already limit the possible ids.
 const MAX_KNOWN: usize = 1024;
-/// Most own instance ids that one member may know. Normally there are two.
+/// Maximum number of this node's instance ids that are stored for one member. Normally there are two.
 pub(crate) const MAX_POSSIBLE: usize = 16;
 
 /// One process of a node: its data folder, how often that was opened, and the random id of the process.
@@ -52,15 +55,15 @@ pub(crate) struct Instance {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PresentedIdentity {
     pub(crate) instance: Instance,
-    /// Instance ids under which the member may be known here. `None` from programs that do not store them.
+    /// The instance ids under which this node may know the member. `None` if the member runs an older version that does not store them.
     pub(crate) past: Option<Vec<Uuid>>,
 }
 
-/// Identity of a member when it was noted.
+/// The identity of a member, as this node recorded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Met {
     instance: Instance,
-    /// The member stores the instance ids under which it may be known.
+    /// Whether the member stores the instance ids under which others may know it.
     keeps: bool,
 }
 
@@ -69,7 +72,7 @@ struct Met {
 #[serde(try_from = "Written", into = "Written")]
 struct Entry {
     met: Option<Met>,
-    /// Own instance ids under which this member may know this node, oldest first.
+    /// This node's instance ids that the member may know, oldest first.
     ours: Vec<Uuid>,
     /// The part of its log that the member has acknowledged.
     acked: Option<AckedIndex>,
@@ -128,13 +131,13 @@ impl From<Entry> for Written {
     }
 }
 
-/// Result of comparing a member with what is stored.
+/// The result of comparing a member's presented identity with the recorded one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Judged {
     Same,
-    /// The member is new, or runs a later process of the same folder. Note it.
+    /// The member is new, or runs a later process on the same folder. Its identity must be recorded.
     Note,
-    /// Like `Note`, but the member must first store under which id it is known here.
+    /// Like `Note`, but the member must first store the instance id under which this node knows it.
     Introduce,
     OtherFolder,
     OlderCopy,
@@ -160,7 +163,7 @@ fn judge(known: Option<&Met>, found: &PresentedIdentity) -> Judged {
     } else if *keeps || !past.is_empty() {
         Judged::OlderCopy
     } else {
-        // It did not store instance ids when it was noted, so only the start numbers can be compared.
+        // The member did not store instance ids when it was recorded, so only the start counts can be compared.
         match instance.start.cmp(&found.instance.start) {
             Ordering::Less => later,
             Ordering::Equal => Judged::Doubled,
@@ -169,7 +172,8 @@ fn judge(known: Option<&Met>, found: &PresentedIdentity) -> Judged {
     }
 }
 
-/// Instance ids under which a member may know this node, after it reported `known` and before `instance_id` is introduced to it.
+/// Computes the new list of this node's instance ids that a member may know. `known` is the id that the member reported, and `instance_id`
+/// is the id that is about to be introduced to it.
 fn possible(before: &[Uuid], known: Option<Uuid>, instance_id: Uuid) -> Vec<Uuid> {
     let since = known.and_then(|known| before.iter().position(|at| *at == known)).unwrap_or(0);
     let mut after: Vec<Uuid> = before.get(since..).unwrap_or_default().to_vec();
@@ -195,7 +199,7 @@ pub(crate) enum Missing {
     Fine,
     /// The file is created now, so that its loss is noticed later.
     Made,
-    /// The node has its place in a group, so the file must exist.
+    /// The node was admitted to a group, so the file must exist.
     Lost,
 }
 
@@ -218,7 +222,7 @@ impl Known {
     /// Reads the file. Blocks on the disk.
     ///
     /// # Errors
-    /// It cannot be read or understood, or is missing and must exist.
+    /// The file cannot be read or parsed, or it is missing and must exist.
     pub(crate) fn open(disk: Arc<dyn Disk>, folder: &Folder, missing: Missing) -> Result<Self, OpenError> {
         let path = folder.part("peers.json");
         let entries = match disk::read_file(&*disk, &path, MAX_FILE) {
@@ -258,12 +262,12 @@ impl Known {
         })
     }
 
-    /// The process that was noted for `node`.
+    /// Returns the process that is recorded for `node`.
     pub(crate) fn instance_of(&self, node: u64) -> Option<Instance> {
         self.entries.lock().get(&node)?.met.map(|met| met.instance)
     }
 
-    /// Own instance ids under which `node` may know this node.
+    /// Returns this node's instance ids that `node` may know.
     pub(crate) fn possible(&self, node: u64) -> Vec<Uuid> {
         self.entries.lock().get(&node).map(|entry| entry.ours.clone()).unwrap_or_default()
     }
@@ -276,7 +280,7 @@ impl Known {
     /// Checks that `node` is the known member, in any of its processes.
     ///
     /// # Errors
-    /// It is another node.
+    /// The presented identity is not that of the known member.
     pub(crate) fn recognise(&self, node: u64, found: &PresentedIdentity) -> Result<(), Refusal> {
         match self.admit(node, found) {
             Ok(_) | Err(Refusal::Introduce { .. }) => Ok(()),
@@ -284,10 +288,10 @@ impl Known {
         }
     }
 
-    /// Checks whether to listen to `node`, and notes what is new about it. Durable on return.
+    /// Checks the identity of `node`, and durably records it if it is new.
     ///
     /// # Errors
-    /// It is not the known node, or it cannot be noted.
+    /// The identity is not that of the known member, or it cannot be stored.
     pub(crate) async fn meet(&self, node: u64, found: PresentedIdentity) -> Result<(), Refusal> {
         if self.admit(node, &found)? {
             return Ok(());
@@ -306,7 +310,7 @@ impl Known {
     /// Stores that `node`, which knew this node as `known`, may know it as `instance_id` from now on. Durable on return.
     ///
     /// # Errors
-    /// It cannot be stored.
+    /// `peers.json` cannot be written.
     pub(crate) async fn introduce(&self, node: u64, known: Option<Uuid>, instance_id: Uuid) -> Result<(), Refusal> {
         let writing = self.writing.clone().lock_owned().await;
         let before = self.possible(node);
@@ -326,7 +330,7 @@ impl Known {
     /// Stores what `node` has acknowledged. Durable on return.
     ///
     /// # Errors
-    /// It cannot be stored.
+    /// `peers.json` cannot be written.
     pub(crate) async fn note_acked(&self, node: u64, acked: AckedIndex) -> Result<(), Refusal> {
         let noted = || self.entries.lock().get(&node).and_then(|entry| entry.acked) == Some(acked);
         if noted() {
@@ -339,7 +343,7 @@ impl Known {
         self.change(writing, node, |entry| entry.acked = Some(acked)).await
     }
 
-    /// Changes an entry and writes the file, under the writers' lock. Both continue if the caller is gone.
+    /// Changes an entry and writes the file, under the write lock. The write completes even if the caller's future is dropped.
     async fn change(
         &self,
         writing: tokio::sync::OwnedMutexGuard<()>,

@@ -5,14 +5,13 @@
 //! - Every call has a deadline, and nothing here panics.
 //!
 //! Modules:
-//! - Calls: [`tls`] identifies the nodes in the handshake, [`dial`] connects, [`connections`] replaces dead connections.
-//!   [`call`] lists the calls, [`peers`] makes them, and
-//!   [`server`] answers them. [`wire`] encodes Raft's messages. [`append_stream`] carries a leader's appends. [`snapshot`] and
-//!   [`receiving`] transfer snapshots.
-//! - Identity: [`roster`] knows who is a member. [`known`] recognises members by their data folders, [`introduction`] makes this node known
-//!   to them. [`admission`] lets a new node take its place.
-//! - State of the members: [`acked`] has what each one acknowledged, [`disks`] whose disk refuses writes, [`apply_lag`] how far this node
-//!   is behind, [`round_trips`] how far away they are.
+//! - Calls: [`tls`] identifies the nodes in the handshake, [`dial`] connects, and [`connections`] replaces dead connections. [`call`] lists
+//!   the calls, [`peers`] makes them, and [`server`] answers them. [`wire`] encodes Raft's messages. [`append_stream`] carries a leader's
+//!   appends. [`snapshot`] and [`receiving`] transfer snapshots.
+//! - Identity: [`roster`] knows who is a member. [`known`] recognises members by their data folders, and [`introduction`] makes this node
+//!   known to them. [`admission`] admits a new node to the group.
+//! - State of the members: [`acked`] tracks what each member has acknowledged. [`disks`] tracks whose disk refuses writes. [`apply_lag`]
+//!   measures how far this node is behind. [`round_trips`] measures the latency between members.
 //! - [`refusal`]: configuration mistakes, with what to do about them.
 pub(crate) mod acked;
 pub(crate) mod admission;
@@ -56,13 +55,13 @@ pub use serve::PeerNode;
 pub(crate) use serve::{identified as serve_routes, limits as serve_limits};
 pub use tls::NodeTls;
 
-/// The group of a node.
+/// The configuration of the Raft group that a node belongs to.
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
-    /// Every member, including this node: id to `host:port` of its cluster listener. It must be the same on all nodes. The first start
-    /// founds the group with these members. Later the log decides who is a member, and this only tells how to reach them.
+    /// The `host:port` of each member's cluster listener by node id, including this node. It must be the same on all nodes. The first start
+    /// founds the group with these members. After that the log decides who is a member, and this map only provides addresses.
     pub members: BTreeMap<u64, String>,
-    /// Addresses at which this node reaches a member differently from the others, for example through a proxy. Default: none.
+    /// Addresses that only this node uses to reach a member, for example through a proxy. The default is none.
     pub dial: BTreeMap<u64, String>,
     /// Token with which this node joins a running group on its first start. Use it with [`crate::FirstStart::WaitToBeAdded`].
     pub join: Option<Secret<String>>,
@@ -71,7 +70,7 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// Members, and a certificate that is not renewed while the process runs.
+    /// Creates a configuration with a certificate that is not renewed while the process runs.
     pub fn new(members: BTreeMap<u64, String>, tls: NodeTls) -> Self {
         Self {
             members,

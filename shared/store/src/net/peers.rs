@@ -1,7 +1,7 @@
 //! The other members as this node reaches them: connections, calls and their status.
 //!
 //! - Heartbeats and votes have their own connection, so no large message delays them.
-//! - An answer counts only after its sender was checked like a caller.
+//! - A response is accepted only after its sender has passed the same identity checks as a caller.
 //! - A call that the other side refused had no effect.
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,7 +38,7 @@ use crate::level::Levels;
 use crate::log::EntryId;
 use crate::raft::{ScaledClock, Timings};
 
-/// Leases without an answer and without progress after which a connection counts as dead.
+/// A connection counts as dead after this many leases without a response or any progress.
 const DEAD_AFTER: u32 = 3;
 
 /// One member as this node sees it.
@@ -59,7 +59,7 @@ pub struct PeerStatus {
     pub disk_refuses: Option<String>,
 }
 
-/// What the members know about each other. Shared by callers and server.
+/// This node's state for communicating with the other members. Outgoing calls and the server share it.
 pub(crate) struct Shared {
     pub(crate) node: u64,
     pub(crate) me: Instance,
@@ -67,25 +67,26 @@ pub(crate) struct Shared {
     pub(crate) known: Known,
     /// Last entry of this node's log when it was opened.
     log_end: Option<EntryId>,
-    /// The feature levels: those of this node, that of the group as far as known, and those that the other members have announced.
+    /// The feature levels that this node supports. `level` is the group's level as far as this node knows, and `announced` holds the levels
+    /// that the other members support.
     levels: Levels,
     level: watch::Receiver<u32>,
     pub(crate) announced: watch::Sender<BTreeMap<u64, Levels>>,
     pub(crate) acked: AckedIndexes,
     pub(crate) roster: Roster,
-    /// This node has been admitted, so it may vote and accept entries.
+    /// Whether this node has been admitted, so that it may vote and accept entries.
     pub(crate) admitted: AtomicBool,
     pub(crate) contact: Contact,
     /// When this node last accepted a message of a leader.
     pub(crate) leader_heard: Mutex<Option<Instant>>,
     pub(crate) apply_lag: ApplyLag,
-    /// Nothing is sent as a leader, see `background::check_quorum`.
+    /// Whether this leader is muted, so that it sends no leader messages. See `background::check_quorum`.
     pub(crate) muted: AtomicBool,
-    /// This leader has given up the lead, and stays muted until another node has it.
+    /// Whether this leader has started a leadership transfer. It then stays muted until another node leads.
     pub(crate) replaced: AtomicBool,
     pub(crate) disks: Disks,
-    /// Newest entry that a follower was told is committed. The follower may show it at once, even while this node's log has no room to note
-    /// it.
+    /// The newest entry that this leader has reported to a follower as committed. The follower may serve that entry at once, even while
+    /// this node's log has no space to record the commit.
     told_committed: Mutex<Option<EntryId>>,
     /// Set when the group has reported that it does not know this node as a member.
     pub(crate) evicted: watch::Sender<Option<Refusal>>,
@@ -96,9 +97,9 @@ pub(crate) struct Shared {
     dial: Arc<Dialer>,
     pub(super) connections: Connections,
     pub(crate) round_trips: Mutex<RoundTrips>,
-    /// The clock of the Raft core, which knows the timings that apply now.
+    /// The clock of the Raft core. It provides the current, scaled timings.
     pub(crate) clock: ScaledClock,
-    /// Since when this leader has had uncommitted entries without committing any.
+    /// The time since which this leader has had uncommitted entries and has committed none of them.
     pub(crate) uncommitted_since: Mutex<Option<Instant>>,
     #[cfg(any(test, feature = "testing"))]
     pub(crate) faults: super::faults::Faults,
@@ -313,7 +314,7 @@ impl Peers {
         payload: Bytes,
     ) -> Result<Bytes, CallError> {
         self.shared.may_lead()?;
-        // After the last write, the end of the message is still on its way, and a forwarder in between may hold all of it.
+        // Allow time for the transfer. After the last write, the message may still be in transit, or fully buffered by a proxy in between.
         let limit = self.shared.lease() + transfer_time(payload.len());
         #[cfg(any(test, feature = "testing"))]
         if self.shared.transport.is_some() {
@@ -361,12 +362,12 @@ impl Peers {
 }
 
 impl Shared {
-    /// The leader's lease at the current distance between the members.
+    /// Returns the leader's lease duration, scaled to the current round-trip times.
     pub(crate) fn lease(&self) -> Duration {
         self.clock.timings().election_max
     }
 
-    /// Notes the committed entry that a follower is about to be told.
+    /// Records the commit index that is about to be sent to a follower.
     pub(crate) fn tell_committed(&self, committed: Option<EntryId>) {
         let mut told = self.told_committed.lock();
         *told = committed.max(*told);
@@ -376,7 +377,7 @@ impl Shared {
         *self.told_committed.lock()
     }
 
-    /// Notes the feature levels that `node` has announced.
+    /// Records the feature levels that `node` has announced. Refuses the node if it does not support the group's level.
     fn check_levels(&self, node: u64, theirs: Levels) -> Result<(), Refusal> {
         let level = *self.level.borrow();
         if !theirs.know(level) {
@@ -517,7 +518,7 @@ impl Shared {
         self.check_sender(&sender).await
     }
 
-    /// Checks the history and the data folder of a sender. What is new about it is durable on return.
+    /// Checks the history id and the data folder of a sender. Any new identity of the sender is stored durably before this returns.
     pub(crate) async fn check_sender(&self, sender: &peer::Sender) -> Result<(), Refusal> {
         let node = sender.node;
         let theirs = match sender.history.len() {

@@ -8,7 +8,7 @@ use uuid::Uuid;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "refusal", rename_all = "snake_case")]
 pub enum Refusal {
-    /// The configured address of one member leads to another one.
+    /// A different member responds at the configured address of a member.
     #[error("at the address of node {asked} node {is} answers: correct the address of node {asked} in the list of members")]
     OtherNode { asked: u64, is: u64 },
     /// The caller's node id differs from the one in its certificate.
@@ -63,11 +63,12 @@ pub enum Refusal {
     /// Two processes run on copies of one data folder.
     #[error("node {node} runs twice, on copies of one data folder: stop one of them for good")]
     Doubled { node: u64 },
-    /// The node has just started, or was never seen. It must store under which instance id it is known here before it is noted.
+    /// The node has just started, or is new. It must store the instance id under which it is known here, before its new process is
+    /// recorded.
     #[error("node {node} has just started and introduces itself")]
     Introduce {
         node: u64,
-        /// The known instance id.
+        /// The instance id under which the refusing member knows the node.
         known: Option<Uuid>,
     },
     /// The node has a certificate of the cluster but is not a member of the group.
@@ -132,7 +133,7 @@ impl Refusal {
             | Self::Shortened { node: it, .. }
             | Self::Doubled { node: it }
             | Self::HasLeft { node: it, .. } => *it == node,
-            // In the opposite case the node that reports it may be the outdated one.
+            // Evict only a node that is too old. If it is too new for the reported level, the reporting node may be the outdated one.
             Self::Level { node: it, level, max, .. } => *it == node && level > max,
             _ => false,
         }

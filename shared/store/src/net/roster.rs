@@ -22,14 +22,14 @@ pub(crate) struct Roster {
 
 #[derive(Debug, Default)]
 struct State {
-    /// From the newest list of members in the log, committed or not.
+    /// The members in the newest membership entry of the log, committed or not.
     effective: BTreeSet<u64>,
-    /// Nodes that have left the group, and the history of the group. They count as removed once the list in the log no longer has them.
+    /// The nodes that have left the group. They count as removed once the membership in the log no longer lists them.
     left: BTreeSet<u64>,
     history: HistoryId,
     /// Members reported by each other member.
     told: BTreeMap<u64, BTreeSet<u64>>,
-    /// Members that do not accept this node as the one they know.
+    /// The members that reject this node's identity.
     evicted_by: BTreeSet<u64>,
 }
 

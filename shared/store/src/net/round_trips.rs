@@ -1,4 +1,5 @@
-//! Measures the round trips between the members, and decides by how much the Raft timings must grow for them. Pure: the caller gives the time.
+//! Measures the round-trip times between the members, and computes the factor by which the Raft timings must be scaled. It reads no clock: the
+//! caller passes the time.
 //!
 //! Each node reports its longest round trip in every message. So all nodes choose the same scale without a leader, and without an entry in the log.
 use std::collections::{BTreeMap, VecDeque};
@@ -6,16 +7,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A round trip is the shortest of this many consecutive calls. A lost packet, a new connection or a paused process delays fewer.
+/// The round-trip time is the shortest of this many consecutive calls. A lost packet, a new connection or a paused process delays fewer
+/// calls than that.
 const SAMPLES: usize = 3;
-/// How long a measurement counts, and how long the scale stays after it was last needed. Members exchange hellos every 2 s.
+/// How long a measurement stays valid, and how long a higher scale is kept after it was last needed. Members exchange hellos every 2 s.
 const MEMORY: Duration = Duration::from_secs(10);
-/// Number of round trips that a lease must cover. The last acknowledged heartbeat is up to two round trips old, a lost packet adds one, and a
-/// follower learns of it two later.
+/// Number of round trips that a lease must cover. The last acknowledged heartbeat is up to two round trips old, and a lost packet adds one. A
+/// follower learns of the acknowledgement two round trips later.
 const ROUND_TRIPS_PER_LEASE: u32 = 5;
 /// The part of a lease that does not depend on distance: Linux waits at least 200 ms before it sends a lost packet again (`TCP_RTO_MIN`).
 const RETRANSMISSION: Duration = Duration::from_millis(250);
-/// Largest scale. With the default timings it suits a round trip of 850 ms.
+/// The maximum factor by which the timings are scaled. With the default timings, it is enough for a round trip of 850 ms.
 const MAX_SCALE: u32 = 10;
 
 #[derive(Debug, Default)]
@@ -23,7 +25,7 @@ struct Member {
     /// Durations of the latest calls to the member.
     samples: VecDeque<Duration>,
     sampled: Option<Instant>,
-    /// The longest round trip that the member itself has measured, and when it said so.
+    /// The longest round trip that the member itself has measured, and when it reported that.
     reported: Option<(Duration, Instant)>,
 }
 
@@ -77,7 +79,7 @@ impl RoundTrips {
         recent.map(|(longest, _)| longest).fold(self.own_longest(now), Duration::max)
     }
 
-    /// Returns the factor for timings whose lease is `lease`. It rises at once, and falls after [`MEMORY`].
+    /// Returns the factor by which to scale timings whose base lease is `lease`. The factor rises at once, but falls only after [`MEMORY`].
     pub(crate) fn scale(&mut self, lease: Duration, now: Instant) -> u32 {
         let needed = lease_for(self.longest(now));
         let needed = (1..MAX_SCALE).find(|scale| lease * *scale >= needed).unwrap_or(MAX_SCALE);
@@ -86,7 +88,7 @@ impl RoundTrips {
     }
 }
 
-/// The shortest lease, which is `election_max`, that survives a lost packet at this round trip.
+/// Returns the shortest lease (`election_max`) that survives a lost packet at this round-trip time.
 pub fn lease_for(round_trip: Duration) -> Duration {
     RETRANSMISSION + round_trip.saturating_mul(ROUND_TRIPS_PER_LEASE)
 }

@@ -18,11 +18,11 @@ use ursa_runtime::serve::{ConnectionInfo, Limits};
 use super::tls::Identity;
 use super::{Peers, Refusal};
 
-/// Concurrent streams per connection: appends, forwarded proposals, and those of other services.
+/// Maximum number of concurrent streams per connection, for appends, forwarded proposals and other services.
 const MAX_STREAMS: u32 = 4096;
-/// Concurrent connections. A few members have a few connections each.
+/// Maximum number of concurrent connections. A group has few members, with a few connections each.
 const MAX_CONNECTIONS: usize = 1024;
-/// Time for running requests when the listener ends. The store has ended by then, so nothing is worth waiting for.
+/// How long running requests may take to finish when the listener stops. It is short, because the store has already stopped by then.
 const DRAIN: Duration = Duration::from_millis(500);
 
 /// The calling node, from its certificate. It is an extension of each request.
@@ -99,7 +99,8 @@ async fn identify(State(identity): State<Arc<Identity>>, mut request: Request, n
             request.extensions_mut().insert(PeerNode { id });
             next.run(request).await
         }
-        // The TLS handshake excludes this, so the routes were mounted on another listener by mistake.
+        // The TLS handshake requires a member's certificate. So this happens only if the routes were mounted on another listener by
+        // mistake.
         _ => refused(UNAUTHENTICATED, ""),
     }
 }

@@ -24,23 +24,23 @@ use crate::raft::answers;
 use crate::store::members::{MemberCall, Newcomer};
 use crate::store::{Inner, Store};
 
-/// Longest time for which a call of another node is processed.
+/// Maximum time to process a call from another node.
 const LONGEST: Duration = Duration::from_secs(60);
-/// Longest time for which a joining node waits for its admission. It asks again after that.
+/// Maximum time for which one join request waits for admission. The joining node then asks again.
 const JOINING: Duration = Duration::from_secs(8);
 
 /// The gRPC service.
 #[derive(Clone)]
 pub(crate) struct Service {
     peers: Peers,
-    /// Does not keep the store open.
+    /// A weak reference, so that the service does not keep the store open.
     store: Weak<Inner>,
     receiving: Receiving,
     /// Cancelled when the listener ends.
     ending: CancellationToken,
 }
 
-/// What a call requires.
+/// The preconditions of a call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Needs {
     Nothing,
@@ -59,7 +59,7 @@ impl Service {
         }
     }
 
-    /// Checks a call. What is new about its sender is durable on return.
+    /// Checks a call. Any new identity of its sender is stored durably before this returns.
     async fn check(&self, certified: Option<PeerNode>, call: &Call, needs: Needs) -> Result<Store, Refusal> {
         let shared = &self.peers.shared;
         let sender = call.from.as_ref().ok_or_else(|| malformed("a call without a sender"))?;
@@ -170,7 +170,7 @@ impl RaftService for Service {
         let answers = futures::stream::try_unfold(begin, move |(service, mut calls)| async move {
             let call = tokio::select! {
                 biased;
-                // Otherwise the listener would wait for this stream when it ends.
+                // End the stream at shutdown. Otherwise the listener would wait for it.
                 () = service.ending.cancelled() => None,
                 call = calls.message() => call?,
             };

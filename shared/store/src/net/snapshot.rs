@@ -1,7 +1,7 @@
 //! Sends a snapshot file to a follower that is too far behind for the log, in chunks. [`super::receiving`] is the other end.
 //!
-//! - A transfer that broke off continues where it stopped, as long as it is the same file (`tests/group/transfer.rs`).
-//! - The rate is limited, so that most of the disk and the network is left to the log.
+//! - An interrupted transfer resumes where it stopped, if the file is the same (`tests/group/transfer.rs`).
+//! - The rate is limited, so that most of the disk and network bandwidth is left to the log.
 //! - Neither side holds more than a few chunks in memory, and only a complete file with a correct checksum is installed.
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,12 +22,12 @@ use crate::snapshot::RaftSnapshot;
 
 /// Bytes per chunk: large enough that the overhead of a message does not matter, and small compared to the window of the connection.
 const CHUNK: usize = 256 << 10;
-/// Bytes that are sent per [`PACE`] at most, which is 50 MiB/s.
+/// Maximum number of bytes that are sent per [`PACE`]. This gives 50 MiB/s.
 const BURST: usize = 1 << 20;
 const PACE: Duration = Duration::from_millis(20);
-/// Longest wait for the answer to [`arrived`].
+/// Timeout for the response to [`arrived`].
 const ASK: Duration = Duration::from_secs(30);
-/// Length of the end of a file, which has its length and checksum.
+/// Size of a snapshot file's trailer, which holds the length and the checksum.
 const TRAILER: u64 = 16;
 
 /// Reads a file from front to back as messages. If it cannot be read, the stream ends early, which the receiver notices by the size.
@@ -119,7 +119,7 @@ pub(crate) async fn arrived(peers: &Peers, node: u64, id: &str, size: u64) -> Re
             let have: SnapshotHave = wire::decode(&answer).map_err(CallError::Unheard)?;
             Ok(if have.offset < size { have.offset } else { 0 })
         }
-        // An older program that does not know this call.
+        // The follower may run an older version without this call, so start from the beginning.
         Err(CallError::Broken(_)) => Ok(0),
         Err(error) => Err(error),
     }

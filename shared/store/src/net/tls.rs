@@ -1,8 +1,8 @@
 //! Mutual TLS 1.3 between nodes. Both sides need a certificate of the cluster's CA that names a node in a URI, so rustls gets its own
 //! verifiers here. `ursa_pki::node` makes the certificates.
 //!
-//! - A connection exists only between two nodes of one cluster, and a client reaches the node that it meant or none.
-//! - A renewed certificate is used from the next handshake on. One that cannot be used never replaces a working one.
+//! - Only two nodes of the same cluster can connect, and a client accepts only the node that it meant to call.
+//! - A renewed certificate is used from the next handshake on. An invalid certificate never replaces a working one.
 use std::fmt;
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ struct Loaded {
     ends: i64,
 }
 
-/// This node in handshakes.
+/// This node's TLS identity: its node id and its certificates.
 pub(crate) struct Identity {
     node: NodeIdentity,
     source: watch::Receiver<Arc<NodeTls>>,
@@ -136,7 +136,7 @@ impl Identity {
     /// Parses the certificates.
     ///
     /// # Errors
-    /// They cannot be used, or belong to another node.
+    /// The certificates are invalid, or belong to another node.
     pub(crate) fn new(node_id: u64, source: watch::Receiver<Arc<NodeTls>>) -> Result<Self, OpenError> {
         let from = source.borrow().clone();
         let (node, loaded) = load(from).map_err(|reason| OpenError::Certificate { reason })?;
@@ -164,7 +164,7 @@ impl Identity {
             outcome => {
                 let reason = outcome.err().unwrap_or_else(|| "it is another node's".to_owned());
                 tracing::error!(reason, "the renewed node certificate cannot be used, the previous one stays in use");
-                // Marks the new ones as seen, so that they are not parsed again.
+                // Remember the invalid certificates as the source, so that they are not parsed again.
                 Arc::new(Loaded {
                     from: newest,
                     certified: current.certified.clone(),
@@ -186,7 +186,7 @@ impl Identity {
     /// The node of this cluster that a certificate names.
     ///
     /// # Errors
-    /// It names none.
+    /// The certificate names no node of this cluster.
     pub(crate) fn member(&self, certificate: &CertificateDer<'_>) -> Result<u64, Refusal> {
         let named = node::identity_of(certificate).map_err(foreign)?;
         if named.cluster != self.node.cluster {

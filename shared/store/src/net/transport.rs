@@ -22,7 +22,7 @@ use crate::Store;
 
 /// Length of the prefix of each gRPC message: a compression flag and the length.
 const FRAME: usize = 5;
-/// Longest accepted answer in bytes.
+/// Maximum size of a response, in bytes.
 const LONGEST: usize = 64 << 20;
 
 /// Why a call has no answer.

@@ -13,11 +13,11 @@ use super::Refusal;
 use super::acked::AckedIndex;
 use crate::log::{EntryId, Vote};
 
-/// Version that is written.
+/// The encoding version that this program writes.
 const VERSION: u8 = 1;
 /// Length of term, index and size before each entry.
 const ENTRY_HEAD: usize = 20;
-/// Most entries in one request. The leader sends 300 at most.
+/// Maximum number of entries in one request. The leader sends at most 300.
 const MAX_ENTRIES: u32 = 100_000;
 
 /// An append or heartbeat, without its entries.
@@ -26,7 +26,7 @@ pub(crate) struct AppendHead {
     pub(crate) vote: Vote,
     pub(crate) prev: Option<EntryId>,
     pub(crate) committed: Option<EntryId>,
-    /// Milliseconds since a majority last acknowledged this leader. Missing before the first time.
+    /// Milliseconds since a majority last acknowledged this leader. `None` if no majority has done so yet.
     #[serde(default)]
     pub(crate) quorum_age_ms: Option<u64>,
 }
@@ -81,7 +81,7 @@ pub(crate) enum Transferred {
     },
 }
 
-/// First message of a snapshot transfer. The file describes itself.
+/// The first message of a snapshot transfer. The snapshot's metadata is in the file itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHead {
     pub(crate) vote: Vote,
@@ -90,7 +90,7 @@ pub(crate) struct SnapshotHead {
     /// Identifies the content of the file. Empty if the transfer cannot be continued later.
     #[serde(default)]
     pub(crate) id: String,
-    /// Number of bytes that were sent before.
+    /// The offset at which this transfer starts. Earlier bytes were sent by an interrupted transfer.
     #[serde(default)]
     pub(crate) offset: u64,
 }
@@ -102,7 +102,7 @@ pub(crate) struct SnapshotAsk {
     pub(crate) size: u64,
 }
 
-/// Answer: the number of bytes.
+/// The response to a `SnapshotAsk`: the number of bytes that have arrived.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotHave {
     pub(crate) offset: u64,
@@ -119,7 +119,7 @@ pub(crate) struct Installed {
 pub(crate) struct ProposeHead {
     /// Milliseconds for which the caller waits.
     pub(crate) wait_ms: u64,
-    /// The caller cannot reach the leader. Forward the proposal, once.
+    /// Whether the receiver should forward the proposal, because the caller cannot reach the leader. A proposal is relayed at most once.
     #[serde(default)]
     pub(crate) relay: bool,
 }
@@ -129,7 +129,7 @@ pub(crate) struct ProposeHead {
 pub(crate) struct BarrierCall {
     /// Milliseconds for which the caller waits.
     pub(crate) wait_ms: u64,
-    /// As in [`ProposeHead`].
+    /// Whether the receiver should forward the request to the leader, as in [`ProposeHead`].
     #[serde(default)]
     pub(crate) relay: bool,
 }
@@ -138,12 +138,12 @@ pub(crate) struct BarrierCall {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "proposed", rename_all = "snake_case")]
 pub(crate) enum Proposed {
-    /// Committed at this index of the log.
+    /// The proposal was committed at this log index.
     Done {
         index: u64,
         applied: Applied,
     },
-    /// Not accepted. Nothing was changed.
+    /// The receiver is not the leader. Nothing was changed.
     NotLeader {
         leader: Option<u64>,
     },
@@ -158,7 +158,7 @@ pub(crate) enum Proposed {
     Invalid {
         reason: String,
     },
-    /// Not accepted, because no majority could store it. Nothing was changed.
+    /// The proposal was refused, because no majority could store it. Nothing was changed.
     NoSpace {
         reason: String,
     },
@@ -213,7 +213,7 @@ impl Hello {
 pub(crate) struct HelloAnswer {
     /// The node has been admitted to the group.
     pub(crate) admitted: bool,
-    /// Whether the node's log has more than the first list of members, which means that there was a leader.
+    /// Whether the node's log has entries after the initial membership, which means that the group has had a leader.
     pub(crate) founded: bool,
     /// The members in the node's log, with their addresses.
     #[serde(default)]
@@ -226,7 +226,7 @@ pub(crate) struct HelloAnswer {
 /// Encodes a message as version and JSON.
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
     let mut bytes = vec![VERSION];
-    // Structs of numbers and strings always have a JSON form. If one had not, the receiver would refuse the message as malformed.
+    // Encoding cannot fail for structs of numbers and strings. If it did, the receiver would refuse the message as malformed.
     if let Err(error) = serde_json::to_writer(&mut bytes, message) {
         tracing::error!(%error, "a message between nodes cannot be encoded");
     }
@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(decode::<T>(&bytes).unwrap(), message);
     }
 
-    /// Consecutive versions must understand each other. Texts may be added here, never changed.
+    /// Consecutive versions must understand each other. Add new cases here, but never change an existing one.
     #[test]
     fn golden_messages() {
         let vote = r#"{"term":3,"node_id":2,"committed":true}"#;

@@ -1,5 +1,4 @@
-//! Passes the calls of other nodes to the Raft core. If the core has stopped, the call is refused and never answered as if the core had
-//! decided it.
+//! Passes the calls of other nodes to the Raft core. If the core has stopped, a call gets a refusal, and never a made-up Raft response.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,9 +27,11 @@ fn malformed(reason: impl std::fmt::Display) -> Refusal {
     }
 }
 
-/// Handles an append or heartbeat. If the leader is accepted, this node counts as in contact with the majority that the leader is in
-/// contact with. `closed` is the reason why this node accepts no entries, if so. They are refused here, because in the core they would wait
-/// for the disk and block votes behind them.
+/// Handles an append or heartbeat. If the Raft core accepts the leader, this node takes over the leader's time of last contact with a
+/// majority.
+///
+/// If `closed` is set, the disk has no space for entries. They are then refused here, because in the core they would wait for the disk and
+/// block the votes queued behind them.
 pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String>, payload: &Bytes) -> Result<Bytes, Refusal> {
     let raft = &store.inner().raft;
     let (head, rest) = wire::decode_with::<AppendHead>(payload)?;
@@ -94,7 +95,8 @@ pub(crate) async fn vote(raft: &Raft, payload: &Bytes, pre: bool) -> Result<Byte
     }))
 }
 
-/// Takes over from the leader, or drops the leader's lease if another node should take over.
+/// Handles a leadership transfer. This node takes over if it is the target. Otherwise it drops the leader's lease, so that it can vote for
+/// the target.
 pub(crate) async fn transfer(raft: &Raft, payload: &Bytes) -> Result<Bytes, Refusal> {
     let call: Transfer = wire::decode(payload)?;
     let request = TransferLeaderRequest::new(to_vote(call.from), call.to, call.last.map(log_id));

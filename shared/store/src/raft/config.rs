@@ -4,30 +4,38 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-/// Least number of heartbeats in the shortest election timeout. One may be lost and one late without causing an election.
+/// Minimum number of heartbeats in the shortest election timeout. One heartbeat may be lost and one may be late without causing an
+/// election.
 const MIN_HEARTBEATS: u32 = 3;
-/// Shortest heartbeat period. The thread has other work as well.
+/// Minimum heartbeat period. Shorter periods are not reliable, because the thread has other work as well.
 const MIN_HEARTBEAT: Duration = Duration::from_millis(10);
 
 /// Time intervals of the group. They must be the same on all nodes.
 ///
-/// A fail-over takes the leader's lease (`election_max`), an election timeout (`election_min..election_max`), a vote and an entry: 0.7 to
-/// 0.95 s with the defaults. No node stands for election before the lease has expired, so a pause of half a second (a slow sync, a busy
-/// machine) has no effect. A slow disk triggers no election, because heartbeats are sent and answered without waiting for it.
+/// A fail-over takes the leader's lease (`election_max`), an election timeout (`election_min..election_max`), a vote and one committed
+/// entry. That is 0.7 to 0.95 s with the defaults. No node starts an election before the lease has expired, so a pause of half a second (a
+/// slow sync, a busy machine) has no effect. A slow disk triggers no election, because heartbeats and their responses do not wait for the
+/// disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
-    /// Heartbeat period of the leader. Default 80 ms. The leader sends the next heartbeat to a member only after its answer.
+    /// The leader's heartbeat period. The default is 80 ms. The leader sends a member the next heartbeat only after the member has
+    /// responded.
     pub heartbeat: Duration,
-    /// Shortest time without a leader after which a follower stands for election. Default 240 ms, at least three heartbeats.
+    /// The minimum election timeout: how long a follower waits without a leader before it starts an election. The default is 240 ms. It is
+    /// at least three heartbeat periods.
     pub election_min: Duration,
-    /// Longest such time, and the duration of the leader's lease. Default 450 ms. Two followers rarely stand at the same time, because the
-    /// range of 210 ms has many of openraft's ticks. A tie costs one more timeout. A node also waits this long for the answer to a
-    /// heartbeat, a vote or a small append.
+    /// The maximum election timeout, which is also the duration of the leader's lease. The default is 450 ms. A node also waits this long
+    /// for the response to a heartbeat, a vote or a small append.
+    ///
+    /// Two followers rarely start an election at the same time, because the 210 ms between minimum and maximum span many of openraft's
+    /// ticks. A split vote costs one more timeout.
     pub election_max: Duration,
-    /// Whether the three periods above grow with the round trips between the members (`net::round_trips`). Default true.
+    /// Whether `heartbeat`, `election_min` and `election_max` grow with the round-trip times between the members (`net::round_trips`). The
+    /// default is true.
     pub adaptive: bool,
-    /// Entries between two snapshots. Default 20,000: with 1 KiB each that is about 20 MiB of log, which are applied in a second at start.
-    /// Up to five times as many if the last snapshot was more than half as long as the log after it.
+    /// Number of entries between two snapshots. The default is 20,000. At 1 KiB each, that is about 20 MiB of log, which takes a second to
+    /// replay at startup. The interval can be up to five times as long while the last snapshot is more than half the size of the log after
+    /// it.
     pub snapshot_every: u64,
 }
 
@@ -48,7 +56,7 @@ impl Timings {
     pub(crate) fn sane(self) -> Self {
         let heartbeat = self.heartbeat.max(MIN_HEARTBEAT);
         let election_min = self.election_min.max(heartbeat * MIN_HEARTBEATS);
-        // The range must not be empty. Otherwise nodes that start together would always stand for election at the same time.
+        // The range must not be empty. Otherwise nodes that start together would always start their elections at the same time.
         let election_max = self.election_max.max(election_min + heartbeat);
         Self {
             heartbeat,
@@ -74,7 +82,7 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The configuration of openraft. It is always valid.
+/// Builds openraft's configuration. Invalid timings are corrected first, so the result is always valid.
 pub(crate) fn config(timings: &Timings) -> Config {
     let timings = timings.sane();
     let config = Config {
@@ -82,19 +90,20 @@ pub(crate) fn config(timings: &Timings) -> Config {
         heartbeat_interval: ms(timings.heartbeat),
         election_timeout_min: ms(timings.election_min),
         election_timeout_max: ms(timings.election_max),
-        // Without pre-vote, a node that was cut off deposes a healthy leader when it returns: in 24 of 24 measured cases, and in none of 54 with it.
+        // Without pre-vote, a partitioned node deposes a healthy leader when it reconnects. That happened in 24 of 24 measured cases without
+        // pre-vote, and in 0 of 54 with it.
         enable_pre_vote: Some(true),
-        // A leader may count an entry as committed when two followers have it, before its own disk has. If it lost that entry in a power
-        // loss and continued to lead in the same term, it would write another entry at its index. A new term costs one vote. A group of one
-        // takes it at once (see `store`).
+        // A restarted leader must win a new term. It may have committed an entry that two followers had stored before its own disk did. If
+        // it lost that entry in a power loss and went on leading in the same term, it would write a different entry at that index. A new
+        // term costs one election, which a single-node group starts at once (see `store`).
         enable_leader_restore: Some(false),
-        // Counted from the last byte that was sent (`net::snapshot`). The default of 200 ms suits only tests.
+        // This timeout counts from the last byte that was sent (`net::snapshot`). The default of 200 ms is only suitable for tests.
         install_snapshot_timeout: 120_000,
         max_payload_entries: 300,
-        // Short and constant. A longer backoff costs up to 1.7 s after a network heals.
+        // Keep the backoff short and constant. A longer one delays recovery by up to 1.7 s after a network partition ends.
         backoff: "100ms 100ms 100ms".to_owned(),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(timings.snapshot_every),
-        // Lag up to which a new member counts as caught up.
+        // A new member counts as caught up when it lags by at most this many entries.
         replication_lag_threshold: timings.snapshot_every.saturating_mul(2),
         // openraft would purge up to the newest snapshot. The store purges up to the previous one itself (see `background`).
         max_in_snapshot_log_to_keep: u64::MAX,

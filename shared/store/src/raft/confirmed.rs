@@ -1,13 +1,14 @@
-//! Detects a log that was cut short. A node notes outside of the log what it has confirmed to others, and refuses to start if the log has
-//! less. The note is the file `confirmed` in the data folder.
+//! Detects a log that has lost its end. A node records outside of the log what it has confirmed to others, and refuses to start if the log
+//! has less. This record, the *note*, is the file `confirmed` in the data folder.
 //!
-//! - The note never claims more than the log had durably when it was written.
-//! - Before the log is truncated on purpose, the note is lowered, durably.
-//! - Writes of the note are not synced, so it costs almost nothing.
+//! - The note never claims more than the log had durably when the note was written.
+//! - Before Raft truncates the log, the note is durably set back to the new end of the log.
+//! - Other writes of the note are not synced, so they cost almost nothing.
 //!
-//! The file has two slots that are written in turn, each with a number and a checksum, so a torn write loses only the newest note. The note
-//! survives the death of the process. A power loss may take what was noted since its last sync. That alone removes nothing from the log,
-//! because the log itself was synced before anything was confirmed. What such a note has missed, the other members know, see `net::acked`.
+//! The file has two slots that are written alternately. Each has a sequence number and a checksum, so a torn write loses only the newest
+//! note. The note survives a crash of the process, but a power loss may undo the updates since its last sync. The log loses nothing in that
+//! case, because it was synced before anything was confirmed. The other members remember what an outdated note has missed, see
+//! `net::acked`.
 //!
 //! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018) explains why a lost tail must be told from one that was never written.
 use std::io::{self, ErrorKind};
@@ -29,10 +30,10 @@ const SLOT: usize = 64;
 const SLOTS: [u64; 2] = [0, 4096];
 const MAX_FILE: u64 = 64 << 10;
 
-/// What this node has confirmed.
+/// The content of the `confirmed` file: the last entry and the vote that this node has confirmed to others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Note {
-    /// Increases with every note.
+    /// A sequence number that increases with every write of the note.
     number: u64,
     last: Option<EntryId>,
     vote: Option<Vote>,
@@ -82,14 +83,14 @@ impl Note {
         })
     }
 
-    /// What a log with this state lacks, if anything.
+    /// Describes the confirmed entries or vote that are missing from this log. Returns `None` if nothing is missing.
     fn lacking(&self, log: &LogState) -> Option<String> {
         let name = |last: Option<EntryId>| last.map_or_else(|| "none".to_owned(), |id| format!("those up to {id}"));
         if self.last > log.last {
             return Some(format!("of the entries it has {}, and it had {}", name(log.last), name(self.last)));
         }
         let vote = self.vote?;
-        // In a term in which it voted or was a candidate, a node may still follow another elected leader.
+        // The vote may change within a term: a node that voted for a losing candidate, or was one, later follows the elected leader.
         let kept = log.vote.is_some_and(|log| {
             let same = log.node_id == vote.node_id || log.committed && !vote.committed;
             log.term > vote.term || log.term == vote.term && same
@@ -101,11 +102,11 @@ impl Note {
 #[derive(Debug)]
 struct State {
     note: Note,
-    /// Increases when the log is truncated on purpose. Entries submitted before that are not noted any more.
+    /// Increases whenever Raft truncates the log. Entries that were submitted in an earlier epoch are no longer recorded in the note.
     epoch: u64,
 }
 
-/// The note in the data folder.
+/// The file `confirmed` in the data folder. It records the end of the log and the vote, so that a shortened log is detected at startup.
 #[derive(Debug)]
 pub(crate) struct Confirmed {
     path: PathBuf,
@@ -115,10 +116,10 @@ pub(crate) struct Confirmed {
 }
 
 impl Confirmed {
-    /// Compares the note in `folder` with the log, and writes a new one. Blocks on the disk.
+    /// Checks the log against the `confirmed` file in `folder`, and updates that file. Blocks on the disk.
     ///
     /// # Errors
-    /// [`OpenError::Shortened`]; the note cannot be read or written.
+    /// [`OpenError::Shortened`] if the log has less than the note, or another error if the note cannot be read or written.
     pub(crate) fn open(disk: &dyn Disk, folder: &Path, log: &LogState) -> Result<Self, OpenError> {
         let path = folder.join(NAME);
         let io = |action| {
@@ -156,10 +157,10 @@ impl Confirmed {
         Ok(confirmed)
     }
 
-    /// Deletes the note, because no other node relies on this one any more. Blocks on the disk.
+    /// Deletes the `confirmed` file. Call it only when no other node relies on this node any more. Blocks on the disk.
     ///
     /// # Errors
-    /// The note still exists, or may exist again after a power loss.
+    /// After an error, the file still exists, or may reappear after a power loss.
     pub(crate) fn forget(disk: &dyn Disk, folder: &Path) -> Result<(), OpenError> {
         let path = folder.join(NAME);
         let removed = disk.remove(&path).and_then(|()| disk.sync_dir(folder));
@@ -177,7 +178,7 @@ impl Confirmed {
         note.number += 1;
         let slot = SLOTS[usize::from(note.number % 2 == 1)];
         self.file.write_at(slot, &note.encode())?;
-        // Set only after a successful write. After a failed one, the next note goes into the same slot.
+        // Update the state only after a successful write, so that the next attempt after a failure uses the same slot.
         state.note = note;
         Ok(())
     }
@@ -187,7 +188,8 @@ impl Confirmed {
         self.state.lock().epoch
     }
 
-    /// Notes that the log durably has the entries up to `last`, which were submitted at `epoch`. Fast, because the write stays in the page cache.
+    /// Records that the log durably has the entries up to `last`, which were submitted at `epoch`. This is fast, because the write stays in the
+    /// page cache.
     pub(crate) fn has(&self, epoch: u64, last: EntryId) {
         let mut state = self.state.lock();
         if state.epoch == epoch && state.note.last < Some(last) {
@@ -196,13 +198,14 @@ impl Confirmed {
         }
     }
 
-    /// Notes that the log durably has this vote.
+    /// Records that the log durably has this vote.
     pub(crate) fn voted(&self, vote: Vote) {
         let written = self.change(|note| note.vote = Some(vote));
         self.noted(written);
     }
 
-    /// A note that could not be written claims less than the log has, which is no reason to stop.
+    /// Handles the result of writing the note. A failure is only logged, because an outdated note claims less than the log has, which is
+    /// safe.
     fn noted(&self, written: io::Result<()>) {
         match written {
             Ok(()) => self.failed.store(false, Ordering::Relaxed),
@@ -213,10 +216,10 @@ impl Confirmed {
         }
     }
 
-    /// Lowers the note before the log is truncated after `to`. Durable on return. Blocks on the disk.
+    /// Durably sets the recorded end of the log back to `to`. Call it before the log is truncated after `to`. Blocks on the disk.
     ///
     /// # Errors
-    /// The log must not be truncated. If the disk refused ([`disk::is_refusal`]), try again later.
+    /// After an error, the log must not be truncated. If the disk refused the write ([`disk::is_refusal`]), try again later.
     pub(crate) fn lower(&self, to: Option<EntryId>) -> io::Result<()> {
         let mut state = self.state.lock();
         state.epoch += 1;
@@ -225,11 +228,11 @@ impl Confirmed {
         }
         self.write(&mut state, |note| note.last = to)?;
         drop(state);
-        // A failed sync must not be repeated, so the error is not passed on as a refusal.
+        // Hide the error kind, so that the caller does not retry it as a full disk. A failed sync must never be retried.
         self.file.sync_data().map_err(io::Error::other)
     }
 
-    /// Makes the note durable. Blocks on the disk.
+    /// Syncs the `confirmed` file. Blocks on the disk.
     pub(crate) fn settle(&self) {
         self.noted(self.file.sync_data());
     }

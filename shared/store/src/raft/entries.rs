@@ -16,9 +16,10 @@ use crate::defects::{self, Defect};
 use crate::disk::{self, Disk};
 use crate::log::Log;
 
-/// Pause before the log is truncated again, if the disk refused. File systems do not report free space.
+/// Minimum and maximum backoff before a truncation is retried on a full disk. This must poll, because file systems send no event when space
+/// becomes free.
 const NO_SPACE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
-/// Encoded bytes of one replication request. Together with its overhead it stays below gRPC's default limit of 4 MiB.
+/// Maximum encoded size of one replication request, in bytes. Including overhead, a request stays below gRPC's default limit of 4 MiB.
 const MAX_REQUEST: usize = 2 << 20;
 
 /// Handle to the log. openraft's readers are clones of it.
@@ -125,7 +126,7 @@ impl RaftLogStorage<TypeConfig> for Entries {
             let confirmed = self.confirmed.clone();
             match disk::run(&*self.disk, move || confirmed.lower(to)).await {
                 Ok(()) => break,
-                // An error would stop the Raft core, and the log would wait for the disk as well.
+                // Retry instead of returning the error, which would stop the Raft core. The log could not be written now anyway.
                 Err(error) if disk::is_refusal(&error) => tracing::warn!(%error, "the log cannot be cut yet"),
                 Err(error) => return Err(error),
             }

@@ -2,7 +2,7 @@
 //!
 //! - Proposals are answered after the new [`View`] was published, so a caller finds the effect of its write in the newest view.
 //! - There is one view per batch of entries, and never one with half of a changeset.
-//! - A snapshot is built from a clone of the persistent maps, beside the running store. [`SnapshotPolicy`] decides when.
+//! - A snapshot is built from a clone of the persistent maps, while the store keeps running. [`SnapshotPolicy`] decides when.
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -27,10 +27,11 @@ use crate::level::{self, Noted};
 use crate::log::EntryId;
 use crate::snapshot::{self, Loaded, Meta, RaftSnapshot, Snapshots};
 
-/// Entries that are applied before the view is published and the proposals are answered. Publishing wakes every watcher, so under load many
-/// entries share it.
+/// Maximum number of entries that are applied before the view is published and the proposals are answered. Publishing wakes every watcher,
+/// so it is batched under load.
 const BATCH: usize = 256;
-/// Pause before a snapshot is written again, if the disk refused. File systems do not report free space.
+/// Minimum and maximum backoff before a snapshot write is retried on a full disk. This must poll, because file systems send no event when
+/// space becomes free.
 const NO_SPACE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 
 /// The state machine.
@@ -49,7 +50,7 @@ pub(crate) struct Machine {
     policy: SnapshotPolicy,
     snapshot_requests: Arc<SnapshotRequests>,
     ended: Ended,
-    /// Nothing was applied since the start.
+    /// Whether nothing has been applied since the start.
     #[cfg(feature = "defects")]
     fresh: bool,
 }
@@ -74,7 +75,7 @@ impl Machine {
     /// A state machine with the content of a snapshot, or an empty one.
     ///
     /// # Errors
-    /// The members in the snapshot are invalid, or this program does not know its feature level.
+    /// The members in the snapshot are invalid, or this program does not support the snapshot's feature level.
     pub(crate) fn new(
         disk: Arc<dyn disk::Disk>,
         snapshots: Arc<Snapshots>,
@@ -138,7 +139,7 @@ impl Machine {
         Ok(())
     }
 
-    /// Stores a new feature level. If the disk refuses, it tries again, as for snapshots.
+    /// Stores a new feature level. Retries with backoff while the disk refuses writes.
     async fn rise(&mut self, level: u32) -> io::Result<()> {
         let (mut backoff, ended) = (Backoff::new(NO_SPACE.0, NO_SPACE.1), self.ended.token());
         loop {
@@ -155,7 +156,7 @@ impl Machine {
     /// Stores the feature level of data that is about to be written without going through the log.
     ///
     /// # Errors
-    /// This program does not know it; or a disk error.
+    /// Fails if this program does not support the level, or on a disk error.
     pub(crate) async fn note_level(&mut self, level: u32) -> io::Result<()> {
         self.noted.rise(level).await
     }
@@ -179,7 +180,8 @@ impl Machine {
 
 #[cfg(feature = "defects")]
 impl Machine {
-    /// Whether to skip an entry. Otherwise notes the entries that are applied a second time.
+    /// Injects seeded defects. Returns whether to skip the entry. If not, adds it to `twice`, the entries that a defect may apply a second
+    /// time.
     fn wrong_from_the_start(&mut self, entry: &super::Entry, twice: &mut Vec<(u64, ursa_state::Command)>) -> bool {
         let EntryPayload::Normal(proposal) = &entry.payload else {
             return false;
@@ -340,7 +342,7 @@ enum Priority {
     Low,
 }
 
-/// Stores a snapshot. If the disk refuses, it tries again, because an error would stop the Raft core.
+/// Stores a snapshot. Retries while the disk refuses writes, because an error would stop the Raft core.
 async fn stored<T, W>(disk: &dyn disk::Disk, ended: &CancellationToken, priority: Priority, work: impl Fn() -> W) -> io::Result<T>
 where
     T: Send + 'static,

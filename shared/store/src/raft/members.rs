@@ -11,7 +11,7 @@ use ursa_runtime::lease::{self, Deadline};
 use super::{Raft, TypeConfig};
 use crate::codec::MemberAddress;
 
-/// The group as one node sees it. Who answers, and how far the members are, is known only to the leader.
+/// The state of the group as one node sees it. Only the leader knows which members respond and how far their logs are.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupState {
     /// Voters and learners, with addresses.
@@ -19,7 +19,7 @@ pub(crate) struct GroupState {
     pub(crate) voters: BTreeSet<u64>,
     /// Members that answered recently, including this node.
     pub(crate) answering: BTreeSet<u64>,
-    /// Voters that have not answered since this node leads.
+    /// The voters that have not responded since this node became leader.
     pub(crate) unheard: BTreeSet<u64>,
     /// Index up to which each member's log is known to match.
     pub(crate) matched: BTreeMap<u64, u64>,
@@ -35,7 +35,7 @@ pub(crate) enum Failed {
     Unknown(String),
 }
 
-/// A change of the list.
+/// One change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     AddLearner(u64, MemberAddress),

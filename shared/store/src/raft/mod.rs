@@ -36,8 +36,8 @@ use crate::log::{EntryId, Item, Vote};
 use crate::net::Peers;
 
 openraft::declare_raft_types!(
-    /// Leader ids in standard form: one leader per term, so the term alone orders leaders. Terms are used outside of the store as fencing
-    /// tokens of streams, and this choice is part of the stored data. It can never be changed.
+    /// The Raft types. Leader ids have the standard form: there is one leader per term, so the term alone orders leaders. Never change
+    /// this. It is part of the stored data, and code outside of the store uses terms as fencing tokens of streams.
     pub TypeConfig:
         D = Proposal,
         R = Option<Applied>,
@@ -159,7 +159,8 @@ impl Item for Entry {
     }
 }
 
-/// Time since the last answer of a majority for which a leader may lead, and for which followers reject other candidates.
+/// The duration of the leader's lease. A leader may lead for this long after the last response of a majority, and followers reject other
+/// candidates for the same time.
 pub(crate) fn lease(timings: &Timings) -> std::time::Duration {
     timings.sane().election_max
 }

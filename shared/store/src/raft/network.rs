@@ -1,5 +1,5 @@
-//! Sends openraft's requests to the other nodes. An error is never turned into an answer, so no vote or acknowledgement counts that its
-//! node did not give. In a group of one there are no calls.
+//! Sends openraft's requests to the other nodes. A failed call is always reported as an error, so a vote or acknowledgement counts only if
+//! the node really gave it. A single-node group makes no calls.
 //!
 //! openraft waits before it retries after `openraft::errors::Unreachable`, and may retry at once after `NetworkError`.
 use std::future::Future;
@@ -30,7 +30,7 @@ use crate::snapshot::{RaftSnapshot, Snapshots};
 /// Makes the connections, one per member and purpose.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Factory {
-    /// `None` in a group of one.
+    /// The other members, or `None` in a single-node group.
     pub(crate) peers: Option<Peers>,
     pub(crate) snapshots: Option<Arc<Snapshots>>,
 }
@@ -71,7 +71,7 @@ pub(crate) struct Connection {
     factory: Factory,
     target: u64,
     class: ConnectionClass,
-    /// Used for appends, of which one runs at a time.
+    /// The stream for appends. Only one append runs at a time.
     stream: AppendStream,
 }
 
@@ -95,7 +95,8 @@ impl Connection {
             CallError::Unreachable(reason) => RPCError::Unreachable(Unreachable::from_string(reason)),
             CallError::Broken(reason) => RPCError::Network(NetworkError::from_string(reason)),
             CallError::Timeout(limit) => RPCError::Timeout(self.timeout(action, limit)),
-            // An operator must correct the configuration, so a retry can wait.
+            // Report the member as unreachable, so that openraft backs off. A fast retry is useless until an operator corrects the
+            // configuration.
             CallError::Refused(refusal) | CallError::Unheard(refusal) => RPCError::Unreachable(Unreachable::from_string(refusal)),
         }
     }
@@ -143,7 +144,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let vote = from_vote(&request.vote);
         let committed = request.leader_commit.as_ref().map(entry_id);
         shared.tell_committed(committed);
-        // Read before the request is sent. Everything acknowledged by then must still be there when the member answers.
+        // Read this before the request is sent. The member must still have all of these entries when it responds.
         let acked = shared.acked.acked(self.target, vote);
         let head = AppendHead {
             vote,
@@ -175,7 +176,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         Ok(match answer {
             Appended::Success => AppendEntriesResponse::Success,
             Appended::Partial { upto } => AppendEntriesResponse::PartialSuccess(upto.map(log_id)),
-            // openraft assumes that a follower keeps what it acknowledged. Otherwise it would panic, or count entries that are gone.
+            // The follower has lost entries that it acknowledged. Hide this from openraft, which would panic or count entries that are
+            // gone.
             Appended::Conflict
                 if let (Some(had), Some(prev)) = (acked, head.prev)
                     && prev <= had =>
@@ -183,7 +185,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 let refusal = shared.found_short(self.target, had, prev);
                 return Err(RPCError::Unreachable(Unreachable::from_string(refusal)));
             }
-            // openraft assumes that a conflict refers to an entry that was named.
+            // Reject a conflict if the request named no previous entry, because openraft assumes that this cannot happen.
             Appended::Conflict if request.prev_log_id.is_none() => {
                 return Err(RPCError::Network(NetworkError::from_string("a conflict before the first entry")));
             }
@@ -275,7 +277,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     }
 }
 
-/// Keeps a snapshot file while it is being sent.
+/// A guard that keeps a snapshot file from being deleted while it is being sent.
 struct Sending {
     snapshots: Arc<Snapshots>,
     target: u64,

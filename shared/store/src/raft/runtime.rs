@@ -1,10 +1,11 @@
 //! The async runtime for openraft: tokio on a [`ScaledClock`], except for very short sleeps.
 //!
-//! openraft collects reports of finished I/O for a microsecond. tokio's timers have a resolution of a millisecond, so this would delay each
-//! write by one or two milliseconds, many times its own duration. Here a sleep below that resolution first yields to the other tasks.
+//! openraft sleeps for a microsecond to batch I/O completions. tokio's timers have a resolution of a millisecond, so that sleep would delay
+//! each write by one or two milliseconds, far longer than the write itself. So a sleep below the timer resolution first yields to other
+//! tasks instead of using a timer.
 //!
-//! The sleep before a tick must not end early. Otherwise openraft repeats the tick until the deadline has passed. On simulated time, which stands still
-//! while a task runs, that never ends.
+//! The sleep before a tick must not end early, or openraft repeats the tick until the deadline has passed. That loop never ends in a simulation, where
+//! time stands still while a task runs.
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -18,12 +19,12 @@ use super::scaled_clock::{ScaledClock, ScaledInstant as Instant, to_real};
 
 /// Resolution of tokio's timers.
 const RESOLUTION: Duration = Duration::from_millis(1);
-/// How long openraft collects reports of I/O (`BATCH_INTERVAL` in its `io_completion_forwarder`).
+/// How long openraft sleeps to batch I/O completions (`BATCH_INTERVAL` in its `io_completion_forwarder`).
 const COLLECTING: Duration = Duration::from_micros(1);
-/// Most yields before a timer is used. They take several microseconds, even if no other task runs.
+/// Maximum number of yields before a timer is used. This many yields take several microseconds, even if no other task runs.
 const YIELDS: u8 = 64;
 
-/// The runtime.
+/// The async runtime that openraft uses: tokio with a scaled clock.
 #[allow(deprecated, reason = "as above")]
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
@@ -40,7 +41,7 @@ fn until(deadline: Instant) -> Duration {
     to_real(deadline - now())
 }
 
-/// A sleep, or yields until a deadline that is very near.
+/// A future that sleeps, or that only yields if the deadline is very near.
 pub enum SleepOrYield {
     Yield { deadline: Instant, done: u8 },
     Sleep(Pin<Box<<Tokio as AsyncRuntime>::Sleep>>),
@@ -104,7 +105,7 @@ impl AsyncRuntime for Runtime {
     fn sleep_until(deadline: Self::Instant) -> SleepOrYield {
         let now = now();
         if deadline == now + COLLECTING {
-            // Simulated time stands still while tasks yield, and a write must not wait for a timer there either.
+            // Yield only once. Simulated time stands still while tasks yield, and a write must not wait for a timer in a simulation either.
             SleepOrYield::Yield { deadline: now, done: 0 }
         } else if deadline < now + RESOLUTION {
             SleepOrYield::Yield { deadline, done: 0 }
@@ -114,8 +115,9 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + openraft::OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        // The core uses this only for heartbeats, votes and leadership transfers, and gives a heartbeat a single period. `network` waits a lease
-        // for these answers, so that a node can measure a round trip that has just become longer.
+        // Raise the timeout to more than a lease, so that a node can measure a round trip that has just become longer. The core uses this
+        // function only for heartbeats, votes and leadership transfers, and would allow a heartbeat only one period. `network` waits for a lease
+        // for these responses.
         let least = ScaledClock::current().map_or(Duration::ZERO, |clock| clock.timings().election_max * 3 / 2);
         Tokio::timeout(to_real(duration).max(least), future)
     }

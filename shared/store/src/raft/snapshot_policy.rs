@@ -1,6 +1,6 @@
-//! Decides when a snapshot is made. openraft decides by the number of entries alone. With a large state, snapshots would then be written
-//! almost without a break, and the cost of a change would grow with everything that is stored. With large entries, the log would fill the
-//! disk before there are enough of them.
+//! Decides when to take a snapshot. openraft alone would only count entries, which has two problems. With a large state, snapshots would be
+//! written almost continuously, so the cost of a change would grow with the size of the state. With large entries, the log would fill the
+//! disk before the count is reached.
 //!
 //! So a snapshot is made when the log since the last one is large compared to that snapshot. It is made at the latest after [`MOST`] + 1 times the
 //! usual number of entries, or [`MOST`] pieces of [`PIECE`] bytes. This limits the log that a start has to replay. Snapshots are written by a thread
@@ -9,23 +9,23 @@ use std::sync::atomic::AtomicBool;
 
 use tokio::sync::Notify;
 
-/// If the last snapshot was at most this long in bytes, a new one is always made. It takes a second to write.
+/// A requested snapshot is never postponed if the last one was at most this many bytes. Such a snapshot takes a second to write.
 const SMALL: u64 = 16 << 20;
-/// After this many bytes of log a snapshot is requested, no matter how few entries they are.
+/// A snapshot is requested after this many bytes of log, regardless of the number of entries.
 const PIECE: u64 = 128 << 20;
-/// How many times a snapshot may be postponed, in usual numbers of entries or in pieces.
+/// Maximum number of times that a snapshot is postponed. Each time is either the usual number of entries or [`PIECE`] bytes.
 const MOST: u64 = 4;
 
 /// Requests between the state machine and the store.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotRequests {
-    /// The log has become large. The store asks openraft for a snapshot.
+    /// Notified when the log has become large. The store then asks openraft for a snapshot.
     pub(crate) long: Notify,
-    /// The next snapshot must be made, whatever it costs.
+    /// Whether the next snapshot must be taken without being postponed.
     pub(crate) now: AtomicBool,
 }
 
-/// What was applied since the last snapshot.
+/// Counts the entries and bytes that were applied since the last snapshot, to decide when the next one is due.
 #[derive(Debug)]
 pub(super) struct SnapshotPolicy {
     /// Usual number of entries between snapshots.

@@ -12,7 +12,7 @@ use crate::level::{Levels, Noted};
 use crate::log::{Log, Options};
 use crate::snapshot::Snapshots;
 
-/// Small files and almost no cache, so that the suite covers both.
+/// Options with small files and almost no cache, so that the suite covers file rollover and reads from disk.
 fn options() -> Options {
     Options {
         segment_bytes: 4096,

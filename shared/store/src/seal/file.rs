@@ -28,9 +28,10 @@ const END: &[u8; 4] = b"SEAL";
 const FORMAT: u32 = 1;
 const HEADER: u64 = 48;
 const TRAILER: u64 = 16;
-/// Bytes of content per block: small enough to decrypt a block for a few bytes of it, large enough that the overhead does not matter.
+/// Bytes of content per block. A block is small enough to decrypt for a read of a few bytes, and large enough that its overhead does not
+/// matter.
 const BLOCK: usize = 64 << 10;
-/// Largest block size that is accepted.
+/// The maximum block size that is accepted, in bytes.
 const MAX_BLOCK: u32 = 16 << 20;
 /// Bytes per read when the checksum is verified.
 const CHUNK: usize = 1 << 20;
@@ -71,7 +72,7 @@ impl Header {
         parts.concat()
     }
 
-    /// `None`: the file is not encrypted.
+    /// Reads the header. Returns `None` if the file is not encrypted.
     fn read(file: &dyn DiskFile) -> Result<Option<Self>, Unopened> {
         let mut bytes = [0; 48];
         let read = file.read_at(0, &mut bytes)?;
@@ -95,7 +96,7 @@ impl Header {
 /// Id of the key with which a file is encrypted; `None` if it is not.
 ///
 /// # Errors
-/// It cannot be read.
+/// The file's header cannot be read.
 pub(crate) fn key_of(file: &dyn DiskFile) -> io::Result<Option<KeyId>> {
     match Header::read(file) {
         Ok(header) => Ok(header.map(|header| header.key)),
@@ -143,7 +144,7 @@ pub(crate) fn open(file: Arc<dyn DiskFile>, keys: &Keys) -> Result<Arc<dyn DiskF
     }))
 }
 
-/// Length of all blocks.
+/// Returns the total encrypted size of the blocks for `len` bytes of content.
 fn sealed_len(len: u64, block: u64) -> u64 {
     len.saturating_add(blocks(len, block).saturating_mul(OVERHEAD as u64))
 }
@@ -186,7 +187,7 @@ fn open_block(file: &dyn DiskFile, key: &DataKey, header: &Header, number: u64, 
     Ok(key.open(&place, &sealed)?)
 }
 
-/// Copies the part of a block that belongs to `to`. Returns the number of bytes.
+/// Copies bytes from a block into `to`, starting at offset `skip`. Returns the number of bytes copied.
 fn copy(block: &[u8], skip: usize, to: &mut [u8]) -> usize {
     let from = block.get(skip..).unwrap_or_default();
     let count = from.len().min(to.len());
@@ -203,7 +204,7 @@ struct Reader {
     header: Header,
     /// Length of the content.
     len: u64,
-    /// The last decrypted block, because reads are usually consecutive.
+    /// A cache of the most recently decrypted block, because reads are usually sequential.
     last: Mutex<Option<(u64, Vec<u8>)>>,
 }
 
@@ -319,7 +320,7 @@ impl Writer {
     /// Writes the last block and the trailer. Does not sync.
     ///
     /// # Errors
-    /// The file is incomplete.
+    /// After an error, the file is incomplete.
     pub(crate) fn finish(self) -> io::Result<()> {
         let mut state = std::mem::take(&mut *self.state.lock());
         let len = Self::len(&state);
@@ -367,7 +368,7 @@ impl DiskFile for Writer {
             return Err(read_only());
         }
         state.tail.extend_from_slice(data);
-        // A block is written only when more content follows, because the last block is marked.
+        // Write a full block only when more content follows, because the last block is encrypted with a special marker.
         let whole = state.tail.len().saturating_sub(1) / BLOCK;
         if whole == 0 {
             return Ok(());

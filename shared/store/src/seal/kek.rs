@@ -74,13 +74,13 @@ impl Kek {
     /// Makes a new key, and the text that [`Kek::parse`] accepts.
     ///
     /// # Errors
-    /// The machine has no randomness.
+    /// The operating system provides no random numbers.
     pub(super) fn make() -> io::Result<(Self, Zeroizing<String>)> {
         let key = random::<KEY>()?;
         Ok((Self::new(&key), Zeroizing::new(BASE64.encode(&key[..]) + "\n")))
     }
 
-    /// Identifies the key without revealing anything about it.
+    /// Returns an id that identifies the key without revealing it.
     pub fn id(&self) -> &str {
         &self.id
     }

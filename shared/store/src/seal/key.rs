@@ -115,7 +115,7 @@ impl Cipher {
         Self(LessSafeKey::new(key))
     }
 
-    /// Returns nonce, ciphertext and tag.
+    /// Encrypts `content`, and returns the nonce, the ciphertext and the tag.
     ///
     /// # Errors
     /// The content exceeds the cipher's limit of 64 GiB.
@@ -168,10 +168,10 @@ impl DataKey {
         }
     }
 
-    /// A key that exists only in this process, for files that are not read after it.
+    /// Creates a key that is never stored, for temporary files that no later process reads.
     ///
     /// # Errors
-    /// The machine has no randomness.
+    /// The operating system provides no random numbers.
     pub(crate) fn ephemeral() -> io::Result<Self> {
         Ok(Self::new(KeyId(*random()?), &*random()?))
     }
@@ -180,7 +180,7 @@ impl DataKey {
         self.id
     }
 
-    /// Returns nonce, ciphertext and tag, which are [`OVERHEAD`] bytes longer than the content.
+    /// Encrypts `content`, and returns the nonce, the ciphertext and the tag. The result is [`OVERHEAD`] bytes longer than the content.
     ///
     /// # Errors
     /// The content exceeds the cipher's limit of 64 GiB.

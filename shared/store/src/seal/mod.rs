@@ -1,9 +1,9 @@
-//! Encryption at rest. Everything that the store writes is encrypted with a data key of the node's folder, below Raft.
+//! Encryption at rest. Everything that the store writes is encrypted with a data key of the node's folder. This happens in the storage
+//! layer, so Raft sees only plaintext.
 //!
-//! - **Nothing of a resource is readable on the disk.** Every log entry, every block of a snapshot and every value of the node's own
-//!   database is encrypted, whatever kind of resource it has, so no kind can be forgotten. `tests/encryption.rs` of the store searches all
-//!   files and cuts the power at any call while keys change. `tests/it/encryption.rs` of `global-cp` and `zone-cp` search every byte of
-//!   real data folders for their Secrets.
+//! - **No part of a resource is readable on the disk.** Every log entry, snapshot block and value of the local database is encrypted,
+//!   regardless of the resource kind. `tests/encryption.rs` of the store searches all files for plaintext, and cuts the power at every call
+//!   during a key rotation. `tests/it/encryption.rs` of `global-cp` and `zone-cp` search every byte of real data folders for their Secrets.
 //! - **A torn tail, damage and a wrong key are told apart**, because the checksums cover the encrypted bytes. A wrong key never leads to a
 //!   truncation.
 //! - **A key is stored before it is used**, and deleted only when all data that it encrypts is durably gone.
@@ -41,7 +41,7 @@ pub use ring::Keys;
 /// How the data keys of a folder are wrapped.
 #[derive(Clone, Debug, Default)]
 pub struct Encryption {
-    /// The key-encryption key. `None`: one is made at the first start and kept in the folder as [`KEK_FILE`].
+    /// The key-encryption key. With `None`, a key is generated at the first start and kept in the data folder as [`KEK_FILE`].
     pub kek: Option<Kek>,
     /// Earlier key-encryption keys. Data keys that they wrap are wrapped again with the current one when the store is opened.
     pub previous: Vec<Kek>,
@@ -52,7 +52,7 @@ pub const KEK_FILE: &str = "encryption.key";
 /// File of the wrapped data keys.
 pub const RING_FILE: &str = "keys.json";
 
-/// Why the data cannot be decrypted. Each text says what to do. Nothing was changed.
+/// Why the data cannot be decrypted. Each message tells the operator what to do. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot {action} {}", path.display())]
@@ -106,7 +106,7 @@ pub enum Error {
          together what belongs together, or remove the folder and let the node join the group as a new member, or restore a backup"
     )]
     UnknownKey { id: KeyId },
-    /// Too many rotations at once.
+    /// Too many key rotations are in progress.
     #[error(
         "{keys} data keys are in use and rotations under way: wait until the older ones are dropped, `global-cp encryption status` shows it"
     )]

@@ -1,7 +1,7 @@
-//! The data keys of a folder: the active one, which encrypts everything new, and older ones, until nothing is encrypted with them any more.
+//! The data keys of a folder. The active key encrypts all new data. Older keys are kept until nothing is encrypted with them any more.
 //!
-//! A key is durably in `keys.json` before anything is encrypted with it, and is removed only after the last byte under it is durably gone.
-//! The file is always replaced as a whole.
+//! A key is stored durably in `keys.json` before anything is encrypted with it. It is removed only after all data that it encrypts is
+//! durably deleted. The file is always replaced as a whole.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -21,9 +21,9 @@ use crate::folder::{Folder, WeakLock};
 
 /// Format of `keys.json`.
 const FORMAT: u32 = 1;
-/// Longest `keys.json` or `encryption.key` in bytes.
+/// Maximum size of `keys.json` or `encryption.key`, in bytes.
 const MAX_FILE: u64 = 64 << 10;
-/// Most keys at a time. Further rotations wait until older data has been re-encrypted.
+/// Maximum number of data keys. Further rotations are refused until older data has been re-encrypted.
 const MAX_KEYS: usize = 8;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,7 +38,7 @@ struct File {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Wrapped {
     id: KeyId,
-    /// Base64.
+    /// The wrapped key, in base64.
     wrapped: String,
 }
 
@@ -51,7 +51,7 @@ struct Ring {
     path: PathBuf,
     lock: WeakLock,
     kek: Kek,
-    /// Held while the file changes. Reading a key does not wait for it.
+    /// Held while `keys.json` is changed. Reading a key does not wait for this lock.
     writing: Mutex<()>,
     state: Mutex<State>,
 }
@@ -120,7 +120,7 @@ impl Keys {
         Ok(Self(Some(Arc::new(ring))))
     }
 
-    /// The key for new data. `None`: encryption is off.
+    /// Returns the key for new data, or `None` if encryption is off.
     pub(crate) fn active(&self) -> Option<Arc<DataKey>> {
         self.0.as_ref().map(|ring| ring.state.lock().active.clone())
     }
@@ -155,7 +155,7 @@ impl Keys {
     /// Makes a new active key, durably. Blocks on the disk.
     ///
     /// # Errors
-    /// Nothing was changed.
+    /// After an error, nothing was changed.
     pub(crate) fn rotate(&self) -> Result<KeyId, Error> {
         let ring = self.0.as_ref().ok_or(Error::Off)?;
         let io = |source| Error::Io {
@@ -183,11 +183,11 @@ impl Keys {
         Ok(key.id())
     }
 
-    /// Removes all other keys, durably, because nothing is encrypted with them any more. Does nothing if this key is no longer the active
-    /// one. Returns the number of removed keys.
+    /// Durably removes all keys except `id`. Call it when no data is encrypted with them any more. Does nothing if `id` is no longer the
+    /// active key. Returns the number of removed keys.
     ///
     /// # Errors
-    /// The keys are still there.
+    /// After an error, the old keys are still stored.
     pub(crate) fn keep_only(&self, id: KeyId) -> io::Result<usize> {
         let Some(ring) = &self.0 else { return Ok(0) };
         let _writing = ring.writing.lock();
@@ -330,7 +330,7 @@ fn make_own(disk: &dyn Disk, path: &Path) -> Result<Kek, Error> {
     Ok(kek)
 }
 
-/// Unwraps the data keys, and wraps them with the first key from now on.
+/// Unwraps the data keys, and wraps them again with `keks.first` if that is a different key.
 fn unwrap(mut file: File, keks: &Keks, path: &Path) -> Result<State, Error> {
     let damaged = |reason: String| Error::RingDamaged {
         ring: path.to_owned(),

@@ -176,7 +176,7 @@ fn rotations_do_not_pile_up() {
 fn another_key_encryption_key_takes_over() {
     let disk = SimDisk::new(1);
     let ids = ring(&disk, Some(&Encryption::default())).unwrap().ids();
-    // From the key in the folder to a configured one. The first is deleted once it is not needed.
+    // Switch from the key in the folder to a configured key. The key in the folder is deleted once it is not needed.
     let moved = ring(&disk, Some(&given(&kek(1)))).unwrap();
     assert_eq!((moved.ids(), moved.kek_id().unwrap()), (ids.clone(), kek(1).id().to_owned()));
     assert_eq!(content(&disk, KEK_FILE), None);
@@ -388,12 +388,12 @@ fn a_file_that_is_not_what_was_written_does_not_open() {
         }
     }
     disk.damage(&path, |bytes| *bytes = whole.clone()).unwrap();
-    // Intact, but the key is missing.
+    // The file is intact, but its key is missing.
     let other = ring(&SimDisk::new(2), Some(&Encryption::default())).unwrap();
     assert!(
         matches!(open_file(file.clone(), &other).unwrap_err(), Unopened::Key(Error::UnknownKey { id }) if Some(id) == keys.active_id())
     );
-    // Swapped blocks with a matching checksum.
+    // Swap two blocks and fix the checksum. Decryption must fail.
     let sealed = BLOCK + OVERHEAD;
     disk.damage(&path, |bytes| {
         let (first, second) = bytes[48..].split_at_mut(sealed);
@@ -405,7 +405,7 @@ fn a_file_that_is_not_what_was_written_does_not_open() {
     .unwrap();
     let error = all(&*open_file(file.clone(), &keys).unwrap()).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{error}");
-    // Cut after a block, with a new trailer.
+    // Truncate the file after a block and add a valid trailer.
     disk.damage(&path, |bytes| {
         *bytes = whole[..48 + sealed].to_vec();
         bytes.extend_from_slice(&(BLOCK as u64).to_le_bytes());

@@ -27,12 +27,12 @@ use crate::seal::{self, Keys};
 
 const MAGIC: &[u8; 8] = b"URSASNAP";
 const END: &[u8; 4] = b"END\n";
-/// Format that is written. In format 2 the content is a document of format 2, which programs that know only format 1 would take for damage.
-/// Format 1 can still be read.
+/// The format version that this program writes. Format 2 contains a state document of format 2, which older programs would otherwise
+/// mistake for damage. Format 1 can still be read.
 const FORMAT: u32 = 2;
 const HEADER: usize = 16;
 const TRAILER: usize = 16;
-/// Longest meta in bytes. It has the addresses of a few nodes.
+/// Maximum size of the metadata, in bytes. It holds only the addresses of a few nodes.
 const MAX_META: usize = 1 << 20;
 /// Bytes per write and read.
 const CHUNK: usize = 1 << 20;
@@ -143,7 +143,7 @@ impl Intact {
     /// Checks the whole file.
     pub(super) fn check(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, Error> {
         let io = |source: io::Error| match source.kind() {
-            // The file is intact but was moved from another place.
+            // The checksum is correct but decryption failed, so the data was copied from somewhere else.
             io::ErrorKind::InvalidData => Error::Damaged {
                 path: path.to_owned(),
                 reason: source.to_string(),

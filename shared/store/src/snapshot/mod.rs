@@ -1,10 +1,11 @@
-//! Snapshots of the state, written beside the running store and kept in two generations.
+//! Snapshots of the state. They are written while the store keeps running, and the two newest generations are kept.
 //!
 //! - A file gets its final name only when its content is durable.
 //! - The previous generation is kept until the next snapshot is durable, and the log is purged only up to that generation
 //!   ([`Snapshots::purgeable`]). So one damaged file loses nothing.
-//! - For a snapshot from the leader there is no earlier log on this node. It is stored twice until the next snapshot.
-//! - A file that is being sent to another node is kept until it has arrived, and the log after it for a while longer ([`transfers`]).
+//! - A snapshot from the leader is stored twice until the next snapshot, because this node has no earlier log to fall back on.
+//! - A file that is being sent to another node is kept until it has arrived. The log entries after it are kept a while longer
+//!   ([`transfers`]).
 //!
 //! With encryption, each file is encrypted as a whole (`crate::seal::file`).
 mod file;
@@ -32,7 +33,7 @@ use crate::entry::EntryId;
 use crate::seal::{self, DataKey, Keys};
 
 const SUFFIX: &str = ".snap";
-/// Suffix of the second copy of a snapshot from the leader. It sorts before the first one.
+/// Suffix of the second copy of a snapshot from the leader. Its name sorts before that of the first copy.
 const AGAIN: &str = "-again.snap";
 /// Suffix of a file that is being written.
 const NEW: &str = ".new";
@@ -66,7 +67,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether another snapshot can be used instead, because this one is damaged. Otherwise it is intact but cannot be read now.
+    /// Whether the snapshot is damaged, so that an older one may be used instead. After other errors the snapshot may be intact, but cannot
+    /// be read now.
     fn is_damage(&self) -> bool {
         match self {
             Self::Damaged { .. }
@@ -86,7 +88,8 @@ impl Error {
 }
 
 impl Error {
-    /// Whether the disk refused a write. This includes syncs, because an incomplete file is deleted and written again.
+    /// Whether the disk is full or read-only. Even a failed sync can be retried here, because the incomplete file is deleted and written
+    /// again.
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Io { source, .. }
@@ -113,7 +116,7 @@ pub struct RaftSnapshot {
     keys: Keys,
     /// Content of a file that is not complete yet.
     content: Option<Arc<dyn DiskFile>>,
-    /// Set for a file that is deleted together with this value and its clones.
+    /// Set for a temporary file, which is deleted when the last clone of this value is dropped.
     _aside: Option<Arc<Aside>>,
 }
 
@@ -126,7 +129,7 @@ struct Aside {
 
 impl Drop for Aside {
     fn drop(&mut self) {
-        // If that fails, the next start deletes it.
+        // If the removal fails, the next start deletes the file.
         if let Err(error) = self.disk.remove(&self.path) {
             tracing::debug!(path = %self.path.display(), %error, "cannot remove a received snapshot");
         }
@@ -134,7 +137,7 @@ impl Drop for Aside {
 }
 
 impl RaftSnapshot {
-    /// A file of [`Snapshots::receiving`]. It is deleted with the last clone.
+    /// Wraps a temporary file from [`Snapshots::receiving`]. The file is deleted when the last clone is dropped.
     pub fn aside(disk: Arc<dyn Disk>, path: PathBuf, content: Arc<dyn DiskFile>) -> Self {
         let aside = Aside {
             disk: disk.clone(),
@@ -152,7 +155,7 @@ impl RaftSnapshot {
     /// Checks the whole file and returns its description. Blocks on the disk.
     ///
     /// # Errors
-    /// It is damaged or cannot be read.
+    /// The file is damaged or cannot be read.
     pub fn check(&self) -> Result<Meta, Error> {
         Ok(Intact::check(self.open()?, &self.path)?.meta)
     }
@@ -160,7 +163,7 @@ impl RaftSnapshot {
     /// Opens its content, which is decrypted while it is read. Blocks on the disk.
     ///
     /// # Errors
-    /// It is damaged or cannot be read.
+    /// The file is damaged or cannot be read.
     pub fn open(&self) -> Result<Arc<dyn DiskFile>, Error> {
         match &self.content {
             Some(content) => Ok(content.clone()),
@@ -198,7 +201,7 @@ impl Snapshots {
     /// The caller checks whether the log reaches far enough back without them.
     ///
     /// # Errors
-    /// See [`Error`]. Damage is no error.
+    /// See [`Error`]. A damaged snapshot is returned in the result, and is not an error.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, keys: &Keys) -> Result<(Self, Option<Loaded>, Vec<Error>), Error> {
         let io = |action| {
             move |source| Error::Io {
@@ -258,7 +261,8 @@ impl Snapshots {
         Ok((snapshots, loaded, damaged))
     }
 
-    /// The entry up to which the log may be purged, which is what the older of the two generations covers. `None` before there are two.
+    /// Returns a watch of the entry up to which the log may be purged: the last entry of the older snapshot generation. It is `None` until
+    /// there are two generations.
     pub fn purgeable(&self) -> watch::Receiver<Option<EntryId>> {
         self.purgeable.subscribe()
     }
@@ -287,7 +291,8 @@ impl Snapshots {
         }
     }
 
-    /// The snapshot to send to a node: one whose transfer has not finished, so that it can continue, or else the newest.
+    /// Returns the snapshot to send to a node. It prefers a snapshot with an unfinished transfer, so that the transfer can resume.
+    /// Otherwise it returns the newest.
     pub(crate) fn to_send(&self) -> Option<(Meta, RaftSnapshot)> {
         let under_way = self.transfers.lock().under_way().map(Path::to_owned);
         let known = under_way.and_then(|path| self.known.lock().iter().find(|(_, have)| *have == path).cloned());
@@ -297,7 +302,7 @@ impl Snapshots {
         }
     }
 
-    /// Keeps this snapshot while it is being sent to `node`.
+    /// Protects this snapshot from deletion while it is being sent to `node`.
     pub(crate) fn begin_sending(&self, node: u64, snapshot: &RaftSnapshot) {
         let known = self.known.lock();
         let meta = known.iter().find(|(_, path)| *path == snapshot.path);
@@ -317,15 +322,15 @@ impl Snapshots {
     /// Saves a snapshot durably, and deletes generations that are no longer needed.
     ///
     /// # Errors
-    /// It was not saved. The earlier ones still exist.
+    /// The snapshot was not saved. The earlier snapshots still exist.
     pub fn save(&self, meta: &Meta, state: &State) -> Result<RaftSnapshot, Error> {
         self.place(meta, SUFFIX, |file, path| file::write(file, path, meta, state))
     }
 
-    /// Stores two copies of a snapshot from the leader, durably, and loads it. A snapshot that this node made is only loaded.
+    /// Loads a snapshot from the leader, and durably stores two copies of it. A snapshot that this node made itself is only loaded.
     ///
     /// # Errors
-    /// It is damaged or cannot be copied.
+    /// The snapshot is damaged or cannot be copied.
     pub fn adopt(&self, from: &RaftSnapshot) -> Result<Loaded, Error> {
         let intact = Intact::check(from.open()?, &from.path)?;
         let state = intact.state(&from.path)?;
@@ -351,11 +356,11 @@ impl Snapshots {
         })
     }
 
-    /// Creates an empty file for a snapshot from the leader, to be written from front to back. Such files are deleted at the next start.
-    /// They could not be read then, because their key exists only in this process.
+    /// Creates an empty temporary file for a snapshot from the leader, to be written sequentially. Leftover files are deleted at the next
+    /// start. They could not be read then, because their key exists only in this process.
     ///
     /// # Errors
-    /// It cannot be created.
+    /// The file cannot be created.
     pub fn receiving(&self) -> Result<(Arc<dyn crate::disk::DiskFile>, PathBuf), Error> {
         let number = self.received.fetch_add(1, Ordering::Relaxed);
         let path = self.dir.join(format!("received-{number}{NEW}"));
@@ -412,7 +417,7 @@ impl Snapshots {
             false => file.sync_data().map_err(io("sync")),
         });
         if let Err(error) = synced {
-            // Remove the unfinished file, because it may use the space that is missing. If that fails, the next attempt removes it.
+            // Remove the unfinished file, to free its space on a disk that may be full. If that fails, the next attempt removes it.
             let _ = self.disk.remove(&aside);
             return Err(error);
         }
@@ -464,7 +469,7 @@ fn behind_oldest(known: &[(Meta, PathBuf)]) -> Option<EntryId> {
     known.get(if newest { 0 } else { GENERATIONS - 1 })?.0.last
 }
 
-/// Names sort like the entries: by index, then by term.
+/// Returns the file name of a snapshot. Names sort like the entries: by index, then by term.
 fn name(last: Option<EntryId>, suffix: &str) -> String {
     let last = last.unwrap_or(EntryId { term: 0, index: 0 });
     format!("{:020}-{:020}{suffix}", last.index, last.term)

@@ -1,5 +1,4 @@
-//! Re-encrypts the snapshots with another key, one file after the other. Each file is complete under its name at any time, and its content
-//! does not change.
+//! Re-encrypts the snapshots with another key, one file at a time. Each file is replaced atomically, and its plaintext does not change.
 use std::path::PathBuf;
 
 use super::file::Intact;
@@ -16,7 +15,7 @@ impl Snapshots {
             return Ok(Vec::new());
         };
         let failed = |action, path: PathBuf| move |source| Error::Io { action, path, source };
-        // A snapshot that is being written may have started with the previous key. The lock waits until it is there.
+        // Wait for a snapshot that is being written, because it may use the previous key.
         let _files = self.files.lock();
         let mut foreign = Vec::new();
         for name in self.disk.list(&self.dir).map_err(failed("list", self.dir.clone()))? {
@@ -27,7 +26,7 @@ impl Snapshots {
             }
             let key = match self.disk.open(&path).and_then(|file| seal::file::key_of(&*file)) {
                 Ok(key) => key,
-                // It was replaced by a newer one in the meantime.
+                // A newer snapshot has replaced this file in the meantime.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                 Err(error) if error.kind() == std::io::ErrorKind::InvalidData => None,
                 Err(error) => return Err(failed("read", path)(error)),
@@ -43,7 +42,7 @@ impl Snapshots {
     /// more. Blocks on the disk.
     ///
     /// # Errors
-    /// Some files may be left. Nothing is lost.
+    /// After an error, some files may still use an old key. No data is lost.
     pub(crate) fn reseal(&self) -> Result<(), Error> {
         for path in self.foreign()? {
             let _files = self.files.lock();
@@ -60,7 +59,7 @@ impl Snapshots {
             if path.to_string_lossy().ends_with(DAMAGED) {
                 tracing::warn!(path = %path.display(), "a damaged snapshot is removed: the key that encrypts it is being deleted");
             }
-            // Any other unknown file was replaced by newer ones.
+            // Any other unknown file is an old snapshot that newer ones have replaced.
             match self.disk.remove(&path) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed("remove")(error)),
                 _ => {}

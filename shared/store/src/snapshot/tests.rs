@@ -112,7 +112,7 @@ fn a_damaged_newest_gives_way_to_the_older() {
     let files = original.files(Path::new(DIR)).unwrap();
     for bit in 0..8 {
         for at in 0..files[newest.file_name().unwrap().to_str().unwrap()].len() {
-            // A copy, so that each byte is damaged on its own.
+            // Work on a copy, so that only one byte is damaged at a time.
             let disk = SimDisk::new(1);
             disk.create_dir(Path::new(DIR)).unwrap();
             for (name, bytes) in &files {
@@ -236,7 +236,7 @@ fn sealed_ones_are_found_again_and_damage_is_noticed_as_ever() {
         assert!(same(&loaded.unwrap().state, &old), "byte {at}");
         assert!(matches!(&damaged[..], [Error::Damaged { .. }]), "byte {at}: {damaged:?}");
     }
-    // Intact, but encrypted with another folder's keys. It is refused and left alone.
+    // The snapshot is intact, but encrypted with another folder's keys. It is refused and not changed.
     let (disk, _) = filled();
     let before = disk.files(Path::new(DIR)).unwrap();
     let error = Snapshots::open(Arc::new(disk.clone()), Path::new(DIR), &Keys::default()).unwrap_err();
@@ -251,7 +251,7 @@ fn a_new_key_can_be_cut_short_anywhere() {
     for seed in 0..200 {
         let (disk, keys) = (SimDisk::new(seed), keys());
         let first = keys.active_id().unwrap();
-        // The older one is not encrypted, as before encryption was introduced.
+        // The older snapshot is not encrypted, as if it was written before encryption was turned on.
         let (snapshots, ..) = open(&disk);
         snapshots.save(&meta(&old), &old).unwrap();
         let disk = disk.power_loss();

@@ -1,5 +1,5 @@
-//! Snapshots that are being sent to other nodes. The file, and the log after it, must be kept until the receiver has both. Transfers that
-//! do not continue are dropped after [`GRACE`], and those that do not end after [`LONGEST`], so nothing is kept permanently.
+//! Tracks snapshots that are being sent to other nodes. The file and the log entries after it must be kept until the receiver has both. An
+//! interrupted transfer is dropped after [`GRACE`], and any transfer after [`LONGEST`], so nothing is kept forever.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -8,10 +8,11 @@ use ursa_runtime::lease::Deadline;
 
 use crate::entry::EntryId;
 
-/// How long an interrupted transfer may take to continue, and how long the log is kept after a transfer for the receiver to catch up.
+/// How long an interrupted transfer can be resumed. After a complete transfer, the log is also kept for this long, so that the receiver can
+/// catch up.
 const GRACE: Duration = Duration::from_secs(60);
-/// Maximum duration of a transfer. A file of 64 GiB can take hours over a slow link between regions. After this time, the log that is kept for it is
-/// larger than the file.
+/// Maximum duration of a transfer. A file of 64 GiB could take hours over a slow link between regions. The limit exists because the log that is kept
+/// for the transfer would by then be larger than the file.
 const LONGEST: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug)]
@@ -74,7 +75,7 @@ impl Transfers {
         open.min_by_key(|transfer| transfer.last).map(|transfer| &*transfer.path)
     }
 
-    /// The log after this entry must be kept.
+    /// Returns the entry after which the log must be kept for the transfers.
     pub(super) fn floor(&self) -> Option<EntryId> {
         self.0.values().map(|transfer| transfer.last).min()
     }

@@ -1,4 +1,4 @@
-//! Closes a store. This always ends, also while the disk refuses writes. Acknowledged data is safe in any case.
+//! Closes a store. Closing always finishes, even while the disk refuses writes. Acknowledged data is safe in any case.
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -8,7 +8,7 @@ use ursa_runtime::lease;
 use super::Store;
 use crate::error::Error;
 
-/// Longest wait for the end of the core if the disk refuses writes.
+/// How long to wait for the Raft core to stop while the disk refuses writes.
 const CORE_ENDS: Duration = Duration::from_secs(1);
 
 impl Store {
@@ -32,7 +32,7 @@ impl Store {
                 true => match lease::within(CORE_ENDS, &mut core).await {
                     Ok(ended) => ended,
                     Err(_) => {
-                        // The core waits for the log, and the log for the disk.
+                        // The core is waiting for the log, which is waiting for the disk. Close the log to release the core.
                         if let Err(error) = self.inner.log.close().await {
                             tracing::warn!(error = %Chain(&error), "writes that the disk refused are lost; none of them was acknowledged");
                         }
@@ -60,7 +60,7 @@ impl Store {
             if let Err(error) = settled.await {
                 tracing::debug!(%error, "the note of confirmed entries could not be synced at the end");
             }
-            // Last, because this also releases the lock of the data folder.
+            // Close the log last, because that also releases the lock of the data folder.
             self.inner
                 .log
                 .close()

@@ -1,5 +1,5 @@
-//! The group around a store: its listener, the leader, contact with the majority, and handing over the lead. Everything here also works in
-//! a group of one, where most of it does nothing.
+//! The cluster functions of a store: the peer listener, the current leader, contact with the majority, and leadership transfer. They can
+//! also be called in a single-node group, where most of them do nothing.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,9 +31,11 @@ use crate::net::tls::Identity;
 use crate::net::{Peers, QuorumContact, admission, serve_limits, serve_routes};
 use crate::raft::{Entry, Machine, Timings};
 
-/// Room for the largest proposal, or for the entries of one request, in a message.
+/// Bytes that a message between nodes may have in addition to the maximum size of a changeset. This leaves room for the entries of one
+/// request.
 const MESSAGE_OVERHEAD: usize = 4 << 20;
-/// Number of leases that outlast a fail-over. A fail-over takes a lease, an election timeout, two votes and an entry.
+/// An upper bound for the duration of a fail-over, in leases. A fail-over takes a lease, an election timeout, two rounds of votes and one
+/// committed entry.
 const FAILOVER_LEASES: u32 = 4;
 
 /// The certificate of this node, if it has other members.
@@ -55,7 +57,7 @@ pub(crate) fn is_address(address: &str) -> bool {
         .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0))
 }
 
-/// Builds what the calls to and from other members need.
+/// Builds the handle for calls to and from the other members.
 pub(super) fn peers(
     config: &StoreConfig,
     identity: Arc<Identity>,
@@ -115,7 +117,8 @@ impl Store {
             let grows = voters == [inner.config.node_id];
             if grows && cluster.members.len() > 1 {
                 tracing::info!("this node is a group of one, which grows as soon as all configured members are there");
-            // Some of the members are enough: the log has the others.
+            // Warn only about configured members that are not voters. The configuration may list just some members, because the log has the
+            // others.
             } else if !voters.is_empty() && cluster.members.keys().any(|id| !voters.contains(id)) {
                 tracing::warn!(
                     group = ?voters,
@@ -132,8 +135,8 @@ impl Store {
         let mut metrics = inner.raft.metrics();
         tasks.spawn("store-recovery", OnExit::Ignore, |cancel| {
             let recovery = async move {
-                // Like `wait_recovered`, but it does not keep the core alive for longer than a read. The read is needed because this node
-                // may have led, and shown entries that the others had stored and it had not.
+                // Wait until the node has caught up. Unlike `wait_recovered`, this keeps the store alive only during the read. The read is
+                // needed because this node may have been the leader, and may have served entries that only the others had stored.
                 loop {
                     let reached = {
                         let now = metrics.borrow_watched();
@@ -200,7 +203,8 @@ impl Store {
         self.inner.applied.borrow().map_or(0, |applied| applied.index)
     }
 
-    /// The routes for calls of other nodes. They do not keep the store open. Empty in a group of one. Their streams end with `ending`.
+    /// Returns the routes for calls from other nodes, which are empty in a single-node group. The routes do not keep the store open. Their
+    /// streams end when `ending` is cancelled.
     pub(crate) fn peer_routes(&self, ending: &CancellationToken) -> Router {
         let Some(peers) = &self.inner.peers else { return Router::new() };
         let service = RaftServer::new(Service::new(peers.clone(), Arc::downgrade(&self.inner), ending.clone()))
@@ -223,8 +227,8 @@ impl Store {
         });
     }
 
-    /// Waits until everything is applied that was acknowledged or shown before the start of this node. From then on its view is never older
-    /// than one that it showed earlier. This needs a majority of the members.
+    /// Waits until this node has applied everything that was acknowledged or served before it started. From then on its view is never older
+    /// than a view that it served earlier. This needs a majority of the members.
     ///
     /// # Errors
     /// [`Error::Unavailable`] at the deadline, [`Error::Stopped`].
@@ -243,8 +247,8 @@ impl Store {
         })
     }
 
-    /// Hands the lead to the member with the newest entries before this node is stopped, so that no write has to wait for a fail-over.
-    /// Returns the new leader. Returns at once if this node does not lead.
+    /// Transfers leadership to the member with the newest entries. Call it before this node stops, so that no write has to wait for a
+    /// fail-over. Returns the new leader. Returns at once if this node does not lead.
     ///
     /// # Errors
     /// [`Error::Unavailable`]: nobody took over in time, or nobody can because a majority cannot be reached. This node still refuses writes
@@ -253,7 +257,7 @@ impl Store {
         Box::pin(async move { self.hand_over_to(None, deadline).await })
     }
 
-    /// Like [`Store::hand_over`], to this voter if one is given.
+    /// Like [`Store::hand_over`], but transfers leadership to the voter `to` if it is given.
     pub(crate) fn hand_over_to(&self, to: Option<u64>, deadline: Deadline) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
             let me = self.inner.config.node_id;
@@ -272,7 +276,8 @@ impl Store {
                     if tried.is_empty() {
                         return Ok(leader); // a group of one
                     }
-                    // For example when all nodes are stopped at once. No write is waiting then, because none can be accepted.
+                    // Give up if no majority responds, for example when all nodes are stopped at once. No write can be accepted then, so
+                    // none is delayed.
                     if !self.majority_answers(deadline).await {
                         self.mute_until_replaced();
                         return Err(Error::Unavailable(
@@ -289,7 +294,7 @@ impl Store {
                 let other = leads.wait_for(|now| now.is_some_and(|now| now != me));
                 let _ = lease::within(try_for.min(deadline.remaining()), other).await;
                 if deadline.has_passed() && self.is_leader() {
-                    // The core accepts no more writes after a hand-over has started. Muting this leader lets the others elect one.
+                    // The core accepts no more writes once a transfer has started. Mute this leader, so that the others elect a new one.
                     self.mute_until_replaced();
                     return Err(Error::Unavailable("no other member took over the lead in time".to_owned()));
                 }
@@ -331,7 +336,7 @@ impl Store {
         candidates.max_by_key(|id| matched(id))
     }
 
-    /// The members with which this node founds a group, if it is to found one.
+    /// Returns the configured members if this node may found a group with them.
     pub(crate) fn founders(&self) -> Option<&BTreeMap<u64, String>> {
         let config = &self.inner.config;
         let cluster = config.cluster.as_ref().filter(|_| config.first_start == FirstStart::Found)?;
@@ -346,7 +351,7 @@ impl Store {
         nodes.map(|(id, peer)| (*id, peer.address.clone())).collect()
     }
 
-    /// Whether the log has more than the first list of members.
+    /// Whether the log has entries after the initial membership, which means that the group has had a leader.
     pub(crate) fn is_founded(&self) -> bool {
         let state = self.inner.log.state();
         state.last.is_some_and(|last| last.index > 0) || state.purged.is_some() || self.inner.snapshots.newest().is_some()

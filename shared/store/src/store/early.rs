@@ -1,19 +1,20 @@
-//! Writes that the leader decides on its own view, without a read barrier first.
+//! Lets the leader validate a write against its local view, without a read barrier first.
 //!
-//! A write is decided on a view: which version it replaces, whether its mesh exists, whether its token is valid. That view must contain
-//! everything that was acknowledged before the write was requested. A read barrier guarantees this, at the price of a round trip to a
-//! majority. The leader can do without, because a commit in the same term proves afterwards that it still led:
+//! A write is validated against a view: which version it replaces, whether its mesh exists, whether its token is valid. That view must
+//! contain everything that was acknowledged before the write was requested. A read barrier guarantees this, but costs a round trip to a
+//! majority. The leader can skip the barrier, because a commit in the same term proves afterwards that it was still the leader:
 //!
 //! - If an entry of term T is committed, a majority accepted it after the view was read. So no later leader had been elected by then, and
 //!   everything acknowledged so far was acknowledged by the leader of T or an earlier one.
-//! - The leader of T has its own acknowledged writes in its view, and those of earlier leaders once it has applied an entry of T.
-//! - A follower may already show an entry that this leader has committed and not yet applied. So the view is read only after everything
-//!   committed is applied. Raft tells the followers what is committed before it notes that in the leader's log, whose queue may be full
-//!   while a disk stalls. So the larger of the two indexes counts.
+//! - The view of the leader of T contains its own acknowledged writes. Once it has applied an entry of T, the view also contains the writes
+//!   of earlier leaders.
+//! - A follower may already serve an entry that this leader has committed but not yet applied. So the view is read only after all committed
+//!   entries are applied. Raft sends the commit index to the followers before it records it in the leader's log, whose queue may be full
+//!   while a disk stalls. So the larger of the two commit indexes is used.
 //!
-//! A changeset that was decided this way is committed in its term by this call, or not at all. An answer that commits nothing (a refusal,
-//! "not found") proves nothing and must be decided again after a read barrier. `tests/group/early.rs` has a deposed leader that does not
-//! know it, and `src/tests/early.rs` of `ursa-rest` such a node behind the REST API.
+//! A changeset that was validated this way is committed in the same term or not at all. A result that commits nothing, such as a refusal or
+//! "not found", proves nothing. The caller must compute such a result again after a read barrier. `tests/group/early.rs` tests a leader
+//! that does not know that it was deposed, and `src/tests/early.rs` of `ursa-rest` tests such a node behind the REST API.
 use futures::future::BoxFuture;
 use ursa_runtime::lease::Deadline;
 use ursa_state::{Applied, Changeset, Command, View};
@@ -27,19 +28,21 @@ use crate::net::wire::Proposed;
 /// Why [`Store::propose_in`] did not commit a changeset, or cannot confirm that it did.
 #[derive(Debug)]
 pub enum NotEarly {
-    /// This node no longer leads in that term. Nothing was changed. Decide again, after a read barrier.
+    /// This node no longer leads in that term. Nothing was changed. Validate the write again after a read barrier.
     Deposed,
-    /// The changeset may have been accepted, and another leader may still commit it. Like [`Error::Unknown`], but it is worth sending it
-    /// again.
+    /// The changeset may have been accepted, and another leader may still commit it. This is like [`Error::Unknown`], but there is still
+    /// time to send the changeset again.
     Doubt(String),
     /// The error that [`Store::propose`] would have returned.
     Failed(Error),
 }
 
 impl Store {
-    /// Returns the term and the view if this node leads, as far as it knows, and has applied everything that its predecessors committed.
-    /// Waits until everything that it has committed is applied. If [`Store::propose_in`] then succeeds in that term, the view contained
-    /// everything that was acknowledged, or shown by a linearizable read, before this call.
+    /// Returns the term and the current view if this node believes that it leads, and has applied everything that earlier leaders
+    /// committed. It first waits until its own committed entries are applied.
+    ///
+    /// If [`Store::propose_in`] then succeeds in that term, the view was up to date. It contained everything that was acknowledged, or
+    /// returned by a linearizable read, before this call.
     pub fn lead(&self) -> BoxFuture<'_, Option<(u64, View)>> {
         Box::pin(async move {
             let term = self.inner.raft.as_leader().ok()?.term();
@@ -62,7 +65,7 @@ impl Store {
         self.inner.applied.borrow().map(|applied| applied.term)
     }
 
-    /// Like [`Store::propose`], if this node leads in `term`. The changeset should have a request id, by which it can be sent again.
+    /// Like [`Store::propose`], but only if this node leads in `term`. Give the changeset a request id, so that it can be retried safely.
     ///
     /// # Errors
     /// See [`NotEarly`].
@@ -80,7 +83,7 @@ impl Store {
                     tokio::select! {
                         biased;
                         proposed = here => proposed,
-                        // The deposed leader would not answer before the deadline.
+                        // Stop waiting when the leader changes, because a deposed leader would not answer before the deadline.
                         () = replaced(&mut leads, peers.node_id()) => return Err(NotEarly::Doubt("the leader changed".to_owned())),
                     }
                 }

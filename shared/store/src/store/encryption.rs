@@ -1,8 +1,8 @@
-//! Rotates the data key beside the running store: re-encrypts everything on the disk, part by part, and deletes the old keys. Encrypting a
-//! folder that was not encrypted before works the same way.
+//! Rotates the data key while the store runs. It re-encrypts everything on the disk, file by file, and then deletes the old keys.
+//! Encrypting a previously unencrypted folder works the same way.
 //!
-//! The new key is durably stored before anything is encrypted with it. An old key is deleted only after the last byte under it is durably
-//! gone. If the process ends in between, the next one continues. Each node does this for its own folder only.
+//! The new key is stored durably before anything is encrypted with it. An old key is deleted only after all data that it encrypts is
+//! durably deleted. An interrupted rotation continues after a restart. Each node rotates only the key of its own folder.
 use std::io;
 use std::sync::Weak;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use super::{Inner, Store};
 use crate::seal::{self, KeyId, Keys};
 use crate::{disk, local, log, snapshot};
 
-/// Pause before a failed step is repeated.
+/// Minimum and maximum backoff before a failed step is retried.
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(30));
 
 /// State of the encryption of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EncryptionStatus {
-    /// Id of the active key. `None`: encryption is off.
+    /// The id of the active key, or `None` if encryption is off.
     pub key: Option<KeyId>,
     /// Older keys that some data is still encrypted with.
     pub old_keys: Vec<KeyId>,
@@ -32,13 +32,13 @@ pub struct EncryptionStatus {
     pub log_files: u64,
     /// Number of snapshot files that must still be re-encrypted.
     pub snapshots: u64,
-    /// Everything is encrypted with the active key.
+    /// Whether everything is encrypted with the active key.
     pub settled: bool,
-    /// Why the rotation does not progress at the moment. It is tried again.
+    /// Why the rotation is stuck at the moment. It is retried automatically.
     pub problem: Option<String>,
 }
 
-/// What a pass has left undone.
+/// Why a re-encryption pass did not finish.
 #[derive(Debug, thiserror::Error)]
 enum Unfinished {
     #[error(transparent)]
@@ -149,7 +149,7 @@ pub(crate) async fn run(inner: Weak<Inner>, closing: CancellationToken) {
     }
 }
 
-/// Goes through all data once.
+/// Makes one re-encryption pass over the log, the snapshots and the local database.
 async fn pass(inner: &Inner) -> Result<(), Unfinished> {
     let Some(key) = inner.keys.active_id() else { return Ok(()) };
     let before = inner.left().await?;
@@ -209,7 +209,7 @@ impl Inner {
         let foreign = foreign.ok().and_then(Result::ok).map(|foreign| foreign.len());
         let log_files = self.log.foreign().len();
         let old_keys: Vec<KeyId> = self.keys.ids().into_iter().filter(|id| Some(*id) != key).collect();
-        // If the database does not answer, it may be encrypted with another key.
+        // If the database does not respond, assume that it still uses another key.
         let local = key.is_some() && self.is_local_foreign().await.unwrap_or(true);
         let settled = old_keys.is_empty() && log_files == 0 && foreign == Some(0) && !local && problem.is_none();
         self.encryption.told.send_replace(EncryptionStatus {

@@ -9,8 +9,8 @@ use crate::net::connections::transfer_time;
 use crate::net::wire::{self, Barrier, BarrierCall, ProposeHead, Proposed};
 use crate::net::{ConnectionClass, Peers};
 
-/// Longest wait for a leader that may be unreachable, before the request is sent through another member. A working leader answers far
-/// sooner, and a request that arrives twice has its effect once.
+/// How long to wait for the leader before the request is sent through another member. A working leader responds much sooner. Resending is
+/// safe, because a duplicate request takes effect only once.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// How the leader is reached.
@@ -21,7 +21,8 @@ pub(super) struct Route {
     pub(super) via: u64,
 }
 
-/// Chooses the way to the leader: first directly, and after a failure in turn through another member and directly again.
+/// Chooses the route to the leader. The first attempt is direct. After a failure, attempts alternate between another member and the direct
+/// route.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     leader: Option<u64>,
@@ -73,7 +74,8 @@ pub(super) async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline)
     answer.unwrap_or_else(|error| Barrier::NoQuorum { reason: error.to_string() })
 }
 
-/// Returns [`PATIENCE`], or more if the members are far apart: a read barrier takes up to four round trips, and a lease is five.
+/// Returns [`PATIENCE`], or more if the members are far apart. A read barrier takes up to four round trips, and a lease is five round trips
+/// long.
 pub(super) fn patience(peers: &Peers) -> Duration {
     match peers.shared.clock.scale() {
         1 => PATIENCE,
@@ -81,7 +83,7 @@ pub(super) fn patience(peers: &Peers) -> Duration {
     }
 }
 
-/// The time that a proposal takes to the leader and from there to the followers, on slow links.
+/// Returns the time that a proposal needs on slow links to reach the leader, and from there the followers.
 pub(super) fn upload_time(proposal: &Proposal) -> Duration {
     transfer_time(proposal.size()) * 2
 }

@@ -9,7 +9,7 @@ use ursa_runtime::lease::{self, Deadline};
 use super::Store;
 use crate::raft::members::group_state;
 
-/// A member counts as answering if it was heard within this time. It is long compared to a heartbeat, and to a pause of a busy machine.
+/// A member counts as reachable if it responded within this time. It is much longer than a heartbeat period, or a pause on a busy machine.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// Where a write can be stored.
@@ -20,11 +20,11 @@ pub(crate) enum Room {
     Elsewhere(BTreeSet<u64>),
     /// No majority can store the write. Lists the disks that refuse, with the reasons.
     Nowhere(String),
-    /// Unknown, because some voters have not had the time to answer since this node leads.
+    /// The answer is not known yet, because this node has only just become leader and some voters have not had time to respond.
     NotKnown(Deadline),
 }
 
-/// The decision of a leader, without I/O.
+/// Decides where a write can be stored, from the leader's point of view. It does no I/O.
 fn judge(me: u64, full: &BTreeMap<u64, String>, voters: &BTreeSet<u64>, answering: &BTreeSet<u64>) -> Room {
     let well: BTreeSet<u64> = voters
         .iter()
@@ -51,7 +51,7 @@ impl Store {
         refused.map(|refused| format!("{}: {}", self.inner.config.data_dir.display(), refused.reason))
     }
 
-    /// Whether a proposal to this node can be stored, if it leads.
+    /// Returns whether a majority can store a proposal. The result is meaningful only on the leader.
     pub(crate) fn room(&self) -> Room {
         let Some(peers) = &self.inner.peers else {
             return self.refusing().map_or(Room::Enough, Room::Nowhere);
@@ -83,13 +83,13 @@ impl Store {
             let room = self.room();
             let Room::NotKnown(until) = room else { return room };
             if let Ok(Err(_)) = lease::within(until.remaining(), metrics.changed()).await {
-                // The core has ended and reports that itself.
+                // The Raft core has stopped. Let the proposal go ahead, so that it gets the core's error.
                 return Room::Enough;
             }
         }
     }
 
-    /// When all followers have had the time to answer this leader. Counts from the first call in its term.
+    /// Returns the deadline by which all followers should have responded to this leader. It counts from the first call in the current term.
     fn all_had_time(&self) -> Deadline {
         let term = self.inner.raft.as_leader().map(|leader| leader.term()).unwrap_or_default();
         let mut known = self.inner.all_had_time.lock();

@@ -8,7 +8,7 @@ use futures::future::{BoxFuture, Shared};
 
 type Answer<T> = Shared<BoxFuture<'static, T>>;
 
-/// One kind of request, of which one runs at a time.
+/// Combines concurrent requests of one kind, so that only one request runs at a time.
 pub(super) struct Share<T: Clone> {
     turn: tokio::sync::Mutex<()>,
     /// The next request. It was not sent yet and can still be joined.
@@ -25,8 +25,8 @@ impl<T: Clone> Default for Share<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Share<T> {
-    /// Returns the answer to the next request. `ask` is called if nobody is waiting for that yet. If a caller is dropped, the others
-    /// continue the request.
+    /// Returns the response to the next request. Calls `ask` only if no other caller is waiting for that request yet. If a caller is
+    /// dropped, the other callers continue the request.
     pub(super) fn join<F>(self: &Arc<Self>, ask: impl FnOnce() -> F) -> Answer<T>
     where
         F: Future<Output = T> + Send + 'static,
@@ -56,7 +56,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers with the number of the request, as often as the semaphore allows.
+    /// A fake request that waits for a permit, and then returns its own sequence number.
     fn asked(count: &Arc<AtomicU32>, let_go: &Arc<Semaphore>) -> impl Future<Output = u32> + Send + use<> {
         let (count, let_go) = (count.clone(), let_go.clone());
         async move {

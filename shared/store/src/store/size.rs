@@ -18,7 +18,7 @@ use crate::error::Error;
 /// Size of all resources, without history.
 #[derive(Debug, Default)]
 pub(crate) struct Size {
-    /// Read for every proposal.
+    /// The total size in bytes. It is an atomic, because every proposal reads it.
     bytes: AtomicU64,
     kinds: Mutex<BTreeMap<Kind, u64>>,
 }
@@ -52,7 +52,7 @@ impl Counted {
     }
 }
 
-/// Upper limit of the bytes that a changeset adds. Resources that are deleted as a consequence are not subtracted.
+/// Returns an upper bound for the bytes that a changeset adds. Resources that are deleted with their owner are not subtracted.
 fn growth(view: &View, set: &Changeset) -> u64 {
     let (mut more, mut less) = (0_u64, 0_u64);
     for op in &set.ops {
@@ -66,7 +66,7 @@ fn growth(view: &View, set: &Changeset) -> u64 {
 }
 
 impl Store {
-    /// Number of resources of each kind. Slightly behind while many are changing.
+    /// Returns the number of resources of each kind. The counts may lag slightly while many resources change.
     pub fn counts(&self) -> BTreeMap<Kind, u64> {
         self.inner.size.kinds.lock().clone()
     }
@@ -121,7 +121,7 @@ pub(crate) fn recount(view: &View, mut counted: Counted) -> Counted {
     match later {
         Some(changes) => {
             for change in changes.flat_map(|revision| revision.changes.iter()) {
-                // First adds what is new, because the old versions were counted before.
+                // Add the new version before subtracting the old one, which an earlier pass has counted.
                 change.after.iter().for_each(|after| counted.add(after));
                 change.before.iter().for_each(|before| counted.take(before));
             }

@@ -14,13 +14,13 @@ use crate::raft::{Confirmed, Entry, Machine};
 use crate::seal::Keys;
 use crate::snapshot::Snapshots;
 
-/// Cache size for the newest log entries in a group of one, in encoded bytes. They take ten times as much memory. It is small, because no follower
-/// asks for them.
+/// Size of the cache of the newest log entries in a single-node group, in encoded bytes. Decoded entries take ten times as much memory. The cache
+/// is small, because there are no followers that read from it.
 const CACHE_ALONE: usize = 1 << 20;
 
 /// The opened parts of the folder.
 pub(crate) struct Stored {
-    /// What the log once had and lacks now. Only set with [`Opening::Alone`].
+    /// Describes the confirmed entries that are missing from the log. It is set only with [`Opening::Alone`].
     pub(crate) lacking: Option<String>,
     pub(crate) folder: Folder,
     pub(super) keys: Keys,
@@ -34,16 +34,16 @@ pub(crate) struct Stored {
 /// Purpose of opening a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Opening {
-    /// To take part in the group. Everything that the node confirmed to others must be there.
+    /// The folder is opened to take part in the group. Everything that the node confirmed to others must be there.
     Member,
-    /// To inspect it, or to continue without the other members, so nobody relies on what the node confirmed.
+    /// The folder is opened for inspection, or to continue without the other members. No other node relies on what this node confirmed.
     Alone,
 }
 
 /// Opens all parts, and repairs what a power loss may have left. Blocks on the disk.
 ///
 /// # Errors
-/// See [`OpenError`]. Each text says what to do.
+/// See [`OpenError`]. Each message tells the operator what to do.
 pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: Opening) -> Result<Stored, OpenError> {
     let (mut folder, lock) = Folder::open(disk.clone(), &config.data_dir, config.node_id)?;
     let keys = Keys::open(&mut folder, config.encryption.as_ref())?;
@@ -75,7 +75,7 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     };
     let log: Log<Entry> = Log::open(disk.clone(), &folder.part("log"), sizes, &keys, guard)?;
     let state = log.state();
-    // A node with a history has voted, and a founder has the list of the first members.
+    // Detect a lost log. A node with a history must have a vote, and a founder must have the initial membership entry.
     let founder = folder.is_founder() && state.last.is_none();
     // A snapshot may have been made before there was any entry.
     let covered = loaded.as_ref().and_then(|loaded| loaded.meta.last);
@@ -87,7 +87,8 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     }
     let (confirmed, lacking) = match (Confirmed::open(&**disk, &config.data_dir, &state), opening) {
         (Err(OpenError::Shortened { lacking, .. }), Opening::Alone) => {
-            // The file on disk stays. Until the folder has a new history it belongs to a member of the old one.
+            // Remove the note only in an overlay. The real file must stay, because the folder belongs to the old group until it has a new
+            // history.
             let aside = backup::Overlay::new(disk.clone());
             Confirmed::forget(&aside, &config.data_dir)?;
             (Confirmed::open(&aside, &config.data_dir, &state)?, Some(lacking))

@@ -1,13 +1,12 @@
 //! Proposals and linearizable reads on any node. If this node does not lead, they are forwarded to the leader.
 //!
-//! - When the leader changes, they are sent again, up to their deadline. So clients of a running node do not notice the change. This is
-//!   safe, because a changeset has a request id by which a repeat gets the first result, and every other command has the same effect twice
-//!   as once.
-//! - An answer is returned only when its effect is in this node's own view.
-//! - Nothing is written before the history has a name, because a revision has no meaning without it. The command that names it is the first
-//!   one in any log.
+//! - When the leader changes, requests are retried until their deadline, so clients of a running node do not notice the change. Retries are
+//!   safe: a repeated changeset gets the first result by its request id, and all other commands are idempotent.
+//! - A proposal returns only when its effect is in this node's own view.
+//! - Nothing is written before the history has an id, because a revision has no meaning without it. The command that sets the id is the
+//!   first one in every log.
 //!
-//! `tests/group/usual.rs` and `tests/group/faults.rs` show this with groups over real TLS, whose nodes die, are cut off, or hear nothing.
+//! `tests/group/usual.rs` and `tests/group/faults.rs` test this over real TLS, with nodes that crash, are partitioned, or get no responses.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,13 +31,13 @@ use crate::net::call::CallError;
 use crate::net::wire::{Barrier, Proposed};
 use crate::raft::TypeConfig;
 
-/// Pause before a request is sent again. A change of leader is usually noticed through a watch. This covers the moments in which a new
-/// leader cannot write yet.
+/// Minimum and maximum backoff before a request is retried. A watch usually reports a change of leader sooner. The backoff covers the short
+/// time in which a new leader cannot write yet.
 const RETRY: (Duration, Duration) = (Duration::from_millis(3), Duration::from_millis(50));
 
 /// Why a request must be sent again.
 enum Retry {
-    /// Nothing was changed. Has the node to ask next, if known.
+    /// Nothing was changed. The value is the node to ask next, if known.
     Elsewhere(Option<u64>),
     /// The request may have been accepted.
     Doubt(String),
@@ -47,9 +46,11 @@ enum Retry {
 }
 
 impl Store {
-    /// Proposes a changeset through the leader. When this returns, it is committed and applied on this node. Concurrent proposals share a
-    /// sync. A changeset without a request id gets one, so that it can be sent again when the leader changes. If the future is dropped, the
-    /// outcome is unknown to the caller.
+    /// Proposes a changeset through the leader. When this returns, the changeset is committed, and applied on this node. Concurrent
+    /// proposals share a disk sync.
+    ///
+    /// A changeset without a request id gets one, so that it can be retried when the leader changes. If the future is dropped, the
+    /// changeset may or may not be committed.
     ///
     /// # Errors
     /// See [`Error`].
@@ -73,7 +74,7 @@ impl Store {
     /// Deletes the history below `floor`, on all nodes.
     ///
     /// # Errors
-    /// As for [`Store::propose`].
+    /// The same errors as for [`Store::propose`].
     pub fn compact(&self, floor: Revision) -> BoxFuture<'_, Result<Applied, Error>> {
         Box::pin(async move { self.submit(&Command::Compact { floor }).await })
     }
@@ -92,7 +93,7 @@ impl Store {
         })
     }
 
-    /// Encodes a command for proposing, if it is allowed, this node is running, and there is space for it.
+    /// Encodes a command as a proposal. Fails if the command is invalid or too large, if this node has stopped, or if there is no space.
     pub(super) fn proposal(&self, command: &Command) -> Result<Proposal, Error> {
         let proposal = Proposal::at(command, self.feature_level()).map_err(|error| Error::Invalid(error.to_string()))?;
         let (bytes, limit) = (proposal.size(), self.inner.config.max_changeset_bytes);
@@ -143,7 +144,7 @@ impl Store {
             let retry = match leader {
                 None => Retry::Elsewhere(None),
                 Some(leader) => {
-                    // A deposed leader would not answer before the deadline.
+                    // Abandon the attempt when the leader changes, because a deposed leader would not answer before the deadline.
                     let route = routes.route(peers, leader);
                     #[cfg(feature = "defects")]
                     let proposal = match (&doubt, defects::on(Defect::ResentUnderNewId)) {
@@ -176,15 +177,14 @@ impl Store {
                     (None, None) => self.not_leader(*leads.borrow()),
                 });
             }
-            // Only one hint is followed at once. Two nodes that each take the other for the leader would otherwise be asked in turn without
-            // end.
+            // Follow only one redirect without a pause. Otherwise two nodes that each name the other as leader would cause a busy loop.
             if hint.is_none() || hinted {
                 self.pause(&mut leads, &mut backoff, deadline).await;
             }
         }
     }
 
-    /// A single attempt. The error is either a reason to try again, or final.
+    /// Makes one attempt to commit a proposal. The inner result of the error is `Ok` with a reason to retry, or `Err` with a final error.
     async fn attempt(
         &self,
         peers: &Peers,
@@ -208,7 +208,8 @@ impl Store {
         }
     }
 
-    /// Proposes for a node that forwarded a proposal. With `relay`, that node cannot reach the leader, but this one may.
+    /// Handles a proposal that another node has forwarded. If `relay` is set, that node cannot reach the leader, and this node passes the
+    /// proposal on.
     pub(crate) async fn submit_for(&self, proposal: Proposal, deadline: Deadline, relay: bool) -> Proposed {
         let (bytes, limit) = (proposal.size(), self.inner.config.max_changeset_bytes);
         if bytes > limit {
@@ -224,7 +225,7 @@ impl Store {
         }
     }
 
-    /// Like [`Store::barrier`], for another node.
+    /// Like [`Store::barrier`], but handles a request from another node.
     pub(crate) async fn barrier_for(&self, deadline: Deadline, relay: bool) -> Barrier {
         match self.onward(relay) {
             Some((peers, route)) => ask_barrier(&peers, route, deadline).await,
@@ -241,7 +242,8 @@ impl Store {
         }
     }
 
-    /// Where to forward a request that another node asks to have forwarded.
+    /// Returns the route on which to relay another node's request to the leader. Returns `None` if this node should handle the request
+    /// itself.
     fn onward(&self, relay: bool) -> Option<(Peers, Route)> {
         let peers = self.inner.peers.clone().filter(|_| relay)?;
         let leader = *self.inner.leader.borrow();
@@ -249,7 +251,7 @@ impl Store {
         Some((peers, Route { leader, via: leader }))
     }
 
-    /// Proposes to the Raft core of this node, with a term only as the leader of that term.
+    /// Proposes to the Raft core of this node. If `term` is given, the proposal is accepted only if this node leads in that term.
     pub(super) async fn submit_here(
         &self,
         proposal: Proposal,
@@ -262,7 +264,7 @@ impl Store {
         }
         match self.room_known().await {
             Room::Enough | Room::NotKnown(_) => {}
-            // This leader is giving up the lead because of its disk, see `background::space`.
+            // This leader is about to transfer leadership because of its disk, see `background::space`.
             Room::Elsewhere(_) => return Ok(Proposed::NotLeader { leader: None }),
             Room::Nowhere(reason) => return Ok(Proposed::NoSpace { reason }),
         }
@@ -313,7 +315,7 @@ impl Store {
         })
     }
 
-    /// Waits until the name of the history is committed. Returns `false` if that does not happen in time, or if another node leads.
+    /// Waits until the history id is committed. Returns `false` if that does not happen in time, or if another node leads.
     async fn is_named(&self, proposal: &Proposal, deadline: Deadline) -> bool {
         let named = |view: &View| view.history_id() != HistoryId::default();
         if named(&self.inner.views.borrow()) || matches!(proposal.command(), Command::Init { .. }) {
@@ -347,7 +349,8 @@ impl Store {
             tokio::select! {
                 biased;
                 reached = applied.wait_for(|applied| applied.is_some_and(|applied| applied.index >= index)) => reached.is_ok(),
-                // Nothing is applied any more, and an orderly shutdown waits for this caller.
+                // Stop waiting when the log fails or closes. Nothing is applied after that, and a graceful shutdown would wait for this
+                // caller.
                 _ = failure.wait_for(Option::is_some) => false,
             }
         };
@@ -422,7 +425,7 @@ impl Store {
                         None => self.not_leader(*leads.borrow()),
                     });
                 }
-                // Only one hint is followed at once, as for proposals.
+                // Follow only one redirect without a pause, as for proposals.
                 if hint.is_none() || hinted {
                     self.pause(&mut leads, &mut backoff, deadline).await;
                 }
@@ -430,7 +433,7 @@ impl Store {
         })
     }
 
-    /// Requests a read barrier after this call, together with other callers that need one.
+    /// Returns a read barrier that was requested after this call began. Concurrent callers share one request.
     async fn barrier_by(&self, peers: &Peers, route: Route, deadline: Deadline) -> Barrier {
         let share = self.inner.barriers.lock().entry((route.leader, route.via)).or_default().clone();
         let shared = share.join(|| {
@@ -450,14 +453,15 @@ impl Store {
         lease::within(deadline.remaining(), shared).await.unwrap_or_else(expired)
     }
 
-    /// The index that a node must have applied to read everything acknowledged so far, if this node leads. It uses a read index and not the
-    /// leader's lease, because a lease depends on clocks. In a group of one it costs nothing.
+    /// Returns the index that a node must have applied to read everything acknowledged so far. This node must be the leader. It uses Raft's
+    /// read index instead of the leader's lease, because a lease depends on clocks. In a single-node group it costs nothing.
     pub(crate) async fn barrier(&self) -> Barrier {
         if defects::on(Defect::DeposedLeaderReads) && self.inner.raft.is_leader() {
             let index = self.inner.applied.borrow().map_or(0, |applied| applied.index);
             return Barrier::At { index };
         }
-        // The core measures this wait on its own clock, which runs slower at a distance.
+        // Use the unscaled lease, because the core measures this wait on its own clock. That clock already runs slower when members are far
+        // apart.
         let lease = crate::raft::lease(&self.inner.config.timings);
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(lease);
         match self.inner.raft.get_read_linearizer(option).await {
@@ -492,7 +496,7 @@ fn expired(reason: impl ToString) -> Barrier {
     }
 }
 
-/// Returns when another node than `leader` leads.
+/// Returns when a node other than `leader` leads.
 pub(super) async fn replaced(leads: &mut watch::Receiver<Option<u64>>, leader: u64) {
     loop {
         if leads.changed().await.is_err() {
@@ -504,7 +508,7 @@ pub(super) async fn replaced(leads: &mut watch::Receiver<Option<u64>>, leader: u
     }
 }
 
-/// The node that leads instead, if the core knows it.
+/// Returns the id of the current leader, if the Raft core knows it.
 fn elsewhere(to: &ForwardToLeader<TypeConfig>) -> Option<u64> {
     to.leader_id
 }
@@ -512,7 +516,7 @@ fn elsewhere(to: &ForwardToLeader<TypeConfig>) -> Option<u64> {
 fn retry(error: CallError) -> Retry {
     match error {
         CallError::Refused(refusal) => Retry::NotNow(refusal.to_string()),
-        // This includes `Unreachable`, which tonic also reports when a connection times out during a call.
+        // `Unreachable` also leaves the outcome unknown, because tonic reports it as well when a connection times out during a call.
         error @ (CallError::Unreachable(_) | CallError::Broken(_) | CallError::Timeout(_) | CallError::Unheard(_)) => {
             Retry::Doubt(error.to_string())
         }

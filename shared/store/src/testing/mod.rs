@@ -35,7 +35,7 @@ pub fn changeset(at: u64, ops: Vec<Op>) -> Changeset {
     Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp(at), ops)
 }
 
-/// The state that results if `edit` changes the document in its snapshot. For tests of the checks that should notice it.
+/// Returns the state after `edit` has changed its snapshot document. Use it to test the checks that should detect such damage.
 ///
 /// # Errors
 /// The document is not a valid state any more.

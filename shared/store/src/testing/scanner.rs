@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Length of the part of a value that the search looks up first.
+/// Number of bytes of a value that are used as its lookup key.
 const SIGN: usize = 8;
 
 /// One encoded form of a value.
@@ -34,11 +34,12 @@ impl Scanner {
         value
     }
 
-    /// Searches for this value too. `name` may be shown. Values of less than 16 bytes are ignored.
+    /// Adds a value to search for. `name` identifies it in the results, so it must not be secret. Values of less than 16 bytes are ignored.
     pub fn search(&mut self, value: &[u8], name: &str) {
         let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
         let mut forms = vec![value.to_vec(), hex.to_uppercase().into_bytes(), hex.into_bytes()];
-        // Base64 of a text that contains the value at any offset, without the digits that depend on the surrounding text.
+        // Also search for the value inside base64 text, at each of the three alignments. Leave out the characters that depend on the
+        // surrounding bytes.
         for (shift, undecided) in [(0, 0), (1, 2), (2, 3)] {
             let text = STANDARD.encode([&vec![0; shift], value].concat()).into_bytes();
             forms.extend(text.get(undecided..text.len().saturating_sub(4)).map(<[u8]>::to_vec));
@@ -57,7 +58,7 @@ impl Scanner {
     /// # Errors
     /// Errors of the file system.
     pub fn scan(&self, dir: &Path) -> io::Result<Vec<String>> {
-        // Most places are ruled out by two bytes, without a hash: files are long, and tests not optimised.
+        // Rule out most offsets by their first two bytes, before hashing. The files are long, and tests are not optimised.
         let pair = |sign: &[u8]| usize::from(sign[0]) << 8 | usize::from(sign[1]);
         let mut begins = vec![false; 1 << 16];
         for sign in self.needles.keys() {

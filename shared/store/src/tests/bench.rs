@@ -1,6 +1,6 @@
-//! Measures durable writes beside a raw append and fdatasync of the same bytes on the same disk, and writes, reads and a fail-over in a
-//! group of three. These are measurements, not checks: `cargo test -p ursa-store --release -- --ignored --nocapture
-//! writes_beside_a_raw_probe`. The data is in TMPDIR.
+//! Benchmarks, without assertions. They compare durable writes with a raw append and fdatasync of the same bytes on the same disk. They
+//! also measure writes, reads and a fail-over in a group of three. The data is in TMPDIR. Run them with `cargo test -p ursa-store --release
+//! -- --ignored --nocapture writes_beside_a_raw_probe`.
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -65,7 +65,7 @@ async fn writes_beside_a_raw_probe() {
     let bytes = vec![b'x'; Proposal::new(&ursa_state::Command::Change(set("m1", 1))).unwrap().size() + 40];
     println!("{} bytes per entry", bytes.len());
     let mut probe = Probe::new(dir.path(), bytes);
-    // Measured in turn, because the speed of virtual machines' disks changes over seconds.
+    // Alternate the two measurements, because the speed of a virtual machine's disk changes within seconds.
     let (mut raw, mut ours, begin) = (Vec::new(), Vec::new(), Instant::now());
     while begin.elapsed() < TIME * 2 {
         raw.push(probe.once());

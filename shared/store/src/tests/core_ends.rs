@@ -15,7 +15,7 @@ use crate::raft::answers;
 use crate::snapshot::RaftSnapshot;
 use crate::{FirstStart, Role, Store, StoreConfig};
 
-/// openraft reports a fatal error, but leaves no trace of a panic.
+/// openraft reports fatal errors, but not panics. The store must detect a panic by itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_core_that_panics_stops_the_node_though_nobody_calls() {
     let mut group = Group::of_three().await;
@@ -23,7 +23,7 @@ async fn a_core_that_panics_stops_the_node_though_nobody_calls() {
     write(group.store(leader), "a", 1).await.unwrap();
     let store = group.store(leader).clone();
     let raft = store.inner().raft.clone();
-    // No call of the store waits for this.
+    // The core panics while no store call is waiting for it.
     raft.external_request(|_| panic!("a defect, made by a test")).await.unwrap();
     wait::until("the store knows", async || store.why_stopped()).await;
     assert_eq!((store.status().role, store.status().leader), (Role::Stopped, None));
@@ -39,7 +39,7 @@ async fn a_core_that_panics_stops_the_node_though_nobody_calls() {
     write(group.store(other), "a", 3).await.unwrap();
 }
 
-/// The leader's call ends by its deadline or with its connection, while the snapshot is still queued in the core.
+/// A snapshot is still installed if the leader's call times out or disconnects while the snapshot is queued in the core.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_whose_sender_has_gone_is_installed_all_the_same() {
     let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::new());

@@ -14,9 +14,9 @@ use ursa_test_kit::patience;
 use crate::disk::RealDisk;
 use crate::{OpenError, Store, StoreConfig, folder};
 
-/// Allowed memory in MiB. The measured value was half of this.
+/// The memory limit in MiB. It is twice the measured value.
 const MOST_MEMORY: u64 = 3 * 1024;
-/// Concurrent writers. They share syncs. Otherwise a million revisions would take an hour.
+/// Number of concurrent writers. They share syncs, without which a million revisions would take an hour.
 const WRITERS: u64 = 256;
 
 fn setting(name: &str, default: u64) -> u64 {

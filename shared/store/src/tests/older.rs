@@ -1,5 +1,5 @@
-//! A data folder of an earlier version must open with all its data. `fixtures/folder-1` was written by version 0.1.0 and closed in an
-//! orderly way. Never write it again: a program that cannot read it must not be released.
+//! A data folder of an earlier version must open with all its data. `fixtures/folder-1` was written and cleanly closed by version 0.1.0.
+//! Never regenerate it: a version that cannot read it must not be released.
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ async fn snapshot(store: &Store) {
     ursa_test_kit::wait::until("there is a snapshot", async || store.status().snapshot >= applied).await;
 }
 
-/// Writes such a folder, once for each new format: `cargo test -p ursa-store --lib -- --ignored a_folder_for_later_programs`.
+/// Writes a fixture folder. Run it once for each new format: `cargo test -p ursa-store --lib -- --ignored a_folder_for_later_programs`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "makes the fixture"]
 async fn a_folder_for_later_programs() {

@@ -11,7 +11,7 @@ use crate::disk::SimDisk;
 use crate::testing::changeset;
 use crate::{Error, Store, StoreConfig};
 
-/// With small files, so that little space is preallocated.
+/// Opens a store with small log files, so that little space is preallocated.
 async fn open(disk: &SimDisk, tasks: &Tasks) -> Store {
     let mut config = StoreConfig::new("/node", 1);
     (config.log.segment_bytes, config.log.room_bytes) = (16 << 10, 2 << 10);
@@ -162,7 +162,7 @@ async fn a_log_of_few_large_changes_is_shortened_too() {
         .await
         .unwrap();
     let mut n = 0;
-    // Far fewer entries than usually lead to a snapshot.
+    // A snapshot must be taken because of the log's size, long before the usual number of entries.
     while store.status().snapshot.is_none() {
         n += 1;
         assert!(n < 100, "no snapshot");

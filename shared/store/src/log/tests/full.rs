@@ -47,8 +47,8 @@ fn is_refused(log: &Log<Text>) -> bool {
     log.refused().borrow().is_some()
 }
 
-/// The disk refuses at random points, several times. What is acknowledged meanwhile is on disk, everything else follows in order once there
-/// is space, and a power loss takes nothing that was acknowledged.
+/// The disk refuses writes several times, at random points. Acknowledged entries must be on disk and survive a power loss. All other
+/// entries must follow in order once there is space.
 #[test]
 fn a_disk_that_takes_nothing_is_waited_for() {
     let (mut waited, mut rolled, mut lost) = (0, 0, 0);
@@ -126,7 +126,7 @@ fn a_full_disk_is_known_early_and_still_takes_votes_and_marks() {
     assert_eq!(Model::of(&open(&disk.power_loss()).unwrap()), expected);
 }
 
-/// Purging frees the space that is missing.
+/// Purging works on a full disk, and frees space.
 #[test]
 fn purging_works_on_a_full_disk_and_makes_room() {
     let disk = SimDisk::new(1);

@@ -86,7 +86,7 @@ fn a_log_that_was_in_the_clear_is_sealed_anew() {
     let log = open_with(&disk, &keys).unwrap();
     assert!(log.foreign().is_empty());
     assert_eq!(entries(&log), expected(0..23));
-    // Once more, over files that were already rewritten.
+    // Rotate again, so that rewritten files are rewritten once more.
     let old = keys.active_id().unwrap();
     keys.rotate().unwrap();
     now(log.reseal()).unwrap();
@@ -195,7 +195,7 @@ fn a_file_that_was_written_anew_is_checked_as_any_other() {
     disk.create(&Path::new(DIR).join(format!("{name}.new"))).unwrap();
     assert_eq!(entries(&open_with(&disk, &keys).unwrap()), expected(0..20));
     assert!(!files(&disk).keys().any(|name| name.ends_with(".new")));
-    // Cut at the end of a record, and damaged.
+    // A rewritten file is reported as damaged if it is truncated at the end of a record, or corrupted.
     let mut ends = Vec::new();
     let mut at = segment::HEADER;
     while let Ok(record) = record::decode(&bytes, 1, at) {
@@ -238,7 +238,7 @@ fn sealing_costs() {
         };
         let count = 2000;
         let sealed = key.seal(&place(7), &content).unwrap();
-        // The best of several rounds, because the machine does other things, too.
+        // Take the best of several rounds, because the machine has other load.
         let best = |work: &dyn Fn()| {
             let rounds = (0..20).map(|_| {
                 let begin = Instant::now();
@@ -256,7 +256,8 @@ fn sealing_costs() {
             rate(opening)
         );
     }
-    // The share of encryption in a synced append, alone and in batches: medians, measured in turn on the same disk.
+    // Measure the share of encryption in a synced append, for single entries and for batches. The two logs alternate on the same disk, and
+    // medians are compared.
     let dir = tempfile::tempdir().unwrap();
     for batch in [1_u64, 64] {
         let logs = [("clear", Keys::default()), ("sealed", ring.clone())].map(|(name, keys)| {

@@ -39,7 +39,7 @@ async fn a_folder_once_met_is_the_only_one_ever_after() {
     known.meet(2, shown(instance(20, 1, 1), &[1])).await.unwrap();
     let other = Err(Refusal::OtherFolder { node: 2 });
     assert_eq!(known.meet(2, shown(instance(21, 9, 5), &[1, 5])).await, other);
-    // A later process is introduced first, then noted.
+    // A later process must be introduced before it is recorded.
     assert_eq!(known.meet(2, shown(instance(20, 3, 2), &[1])).await, introduce(Some(id(1))));
     known.meet(2, shown(instance(20, 3, 2), &[1, 2])).await.unwrap();
     let known = open(&disk.power_loss());
@@ -48,7 +48,7 @@ async fn a_folder_once_met_is_the_only_one_ever_after() {
     known.meet(2, shown(instance(20, 3, 2), &[1, 2])).await.unwrap();
 }
 
-/// A full disk is not the caller's mistake, and is temporary.
+/// A full disk is reported as a temporary problem, and not as a mistake of the caller.
 #[tokio::test]
 async fn a_full_disk_is_said_to_be_one() {
     let disk = SimDisk::new(1);
@@ -78,7 +78,7 @@ async fn a_copy_is_one_however_often_it_was_started() {
             .await
             .unwrap();
     }
-    // Copied while the process with id 2 ran.
+    // The folder was copied while the process with id 2 ran.
     let copy = Err(Refusal::OlderCopy { node: 2 });
     for start in 1..20 {
         assert_eq!(
@@ -87,7 +87,7 @@ async fn a_copy_is_one_however_often_it_was_started() {
             "start {start}"
         );
     }
-    // Of two copies of the known process, the first one counts.
+    // If two copies of the folder start, only the first is accepted.
     known.meet(2, shown(instance(20, 7, 8), &[3, 8])).await.unwrap();
     assert_eq!(known.meet(2, shown(instance(20, 7, 9), &[3, 9])).await, copy);
 }
@@ -137,8 +137,8 @@ async fn a_file_of_the_first_form_is_read_and_half_an_entry_is_not() {
     assert!(!disk.files("/node".as_ref()).unwrap().contains_key("peers.json"));
 }
 
-/// Two nodes, of which one may die at any step and the other may be unreachable at any time. A node on its own folder is never refused,
-/// the list stays short, and a copy is refused once the original was noted again.
+/// One of two nodes may die at any step, and the other may be unreachable at any time. A node on its own folder is never refused, and its
+/// list of ids stays short. A copy of the folder is refused once the original has been recorded again.
 #[tokio::test]
 async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
     let mut rng = 7_u64;

@@ -1,5 +1,5 @@
-//! Keeps the known members and their addresses up to date on every node, from the list in the log and the ledger. It follows what this node
-//! has applied and decides nothing.
+//! Keeps each node's list of members and addresses up to date, from the membership in the log and from the ledger. It only mirrors what
+//! this node has applied, and makes no decisions.
 use std::collections::BTreeSet;
 
 use openraft::async_runtime::watch::WatchReceiver;

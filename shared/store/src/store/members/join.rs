@@ -1,5 +1,5 @@
-//! The part of a joining node: it presents its token to the configured members until one lets it in or refuses it for good. A refused token
-//! ends the start with the reason. If the group cannot be reached, the node keeps trying.
+//! The joining node's side of a join. The node presents its token to the configured members until one admits it or refuses it permanently.
+//! If the token is refused, startup fails with the reason. If the group is unreachable, the node keeps trying.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use super::{MemberAnswer, MemberCall, Objection};
 use crate::net::call::{CallError, Method};
 use crate::net::{ConnectionClass, Peers, wire};
 
-/// Longest wait for the answer of one member. A change of the members is committed in that time.
+/// Timeout for the response of one member. It is long enough to commit a membership change.
 const ANSWER: Duration = Duration::from_secs(10);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-/// Returns `true` once this node is let in, and `false` if it was told to stop before.
+/// Returns `true` once this node may join, or `false` if it was cancelled first.
 ///
 /// # Errors
-/// Why it will never be let in.
+/// The reason why the group permanently refuses this node.
 pub(crate) async fn run(peers: &Peers, token: &str, cancel: &CancellationToken) -> Result<bool, Objection> {
     let call = MemberCall::Join { token: token.to_owned() };
     let payload = wire::encode(&call);
@@ -41,7 +41,8 @@ pub(crate) async fn run(peers: &Peers, token: &str, cancel: &CancellationToken) 
                 }) => {}
                 Ok(MemberAnswer::Objected { objection }) => return Err(objection),
                 Ok(MemberAnswer::NotLeader { leader, address }) => {
-                    // The members may still take this node for the leader, if it led with its previous data folder.
+                    // Ignore a redirect to this node itself. The members may still think that it leads, if it led with its previous data
+                    // folder.
                     if let Some(leader) = leader.filter(|leader| *leader != peers.node_id()) {
                         peers.learn(leader, &address);
                         next.push(leader);

@@ -1,5 +1,5 @@
-//! The leader's part of membership changes. Only one change runs at a time. The ledger is written before the list of members changes, and
-//! has no effect on its own: a node that it names as removed is still a member for as long as the list has it.
+//! The leader's side of membership changes. Only one change runs at a time. The ledger is written before the Raft membership changes, but
+//! has no effect on its own. A node that the ledger marks as removed is still a member until the Raft membership drops it.
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -15,11 +15,11 @@ use crate::level::Levels;
 use crate::raft::members::{self, Failed, GroupState, Step};
 use crate::store::Store;
 
-/// Shortest and longest validity of a token, in milliseconds.
+/// Minimum and maximum lifetime of a join token, in milliseconds.
 const VALID_MS: std::ops::RangeInclusive<u64> = 1000..=30 * 24 * 60 * 60 * 1000;
-/// Time for a member to answer. Heartbeats are sent many times a second, so a member that is silent for this long counts as not answering.
+/// A member counts as unreachable if it does not respond for this long. Heartbeats are sent many times a second.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
-/// Interval of the checks for answers.
+/// Interval at which the leader checks which members have responded.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Why this node did not make a change.
@@ -39,7 +39,7 @@ impl From<Error> for NotDone {
     fn from(error: Error) -> Self {
         match error {
             Error::NotLeader { leader, .. } => Self::Leader(leader),
-            // For example because another node changed the ledger.
+            // The caller may retry other errors, such as a concurrent change of the ledger by another node.
             error => Self::Now(error.to_string()),
         }
     }
@@ -105,7 +105,7 @@ impl Store {
         }
     }
 
-    /// The group, with the members that answered since `asked`.
+    /// Returns the state of the group. Only members that responded after `asked` count as answering.
     fn group_state_since(&self, asked: Instant) -> GroupState {
         let mut group_state = members::group_state(&self.inner.raft, asked.elapsed());
         // A member that was added when this was a group of one has its address only in the configuration.
@@ -123,7 +123,8 @@ impl Store {
         self.group_state_since(Instant::now())
     }
 
-    /// Applies `judge` to the members that answer from now on. A member that answered a moment ago may be down by now.
+    /// Runs the check `judge` on the state of the group, and waits briefly for members to respond. Only responses from now on count,
+    /// because a member that responded a moment ago may be down by now.
     async fn settled<T>(&self, deadline: Deadline, judge: impl Fn(&GroupState) -> Result<T, Objection>) -> Result<T, NotDone> {
         let (asked, patience) = (Instant::now(), Deadline::after(SILENT_AFTER.min(deadline.remaining())));
         let mut metrics = self.inner.raft.metrics();
@@ -176,7 +177,7 @@ impl Store {
         let mut ledger = self.ledger().await?;
         let (address, new) = ledger.take(node, token, folder, Timestamp::now())?;
         let group_state = self.group_state();
-        // The view was read after a read barrier, and the level cannot be raised meanwhile.
+        // This level is current: the ledger was read after a read barrier, and the level cannot be raised during a membership change.
         let level = self.feature_level();
         if !levels.know(level) {
             let Levels { min, max } = levels;
@@ -208,7 +209,7 @@ impl Store {
             return Err(Objection::NoMember { node }.into());
         }
         let raft = &self.inner.raft;
-        // The target is fixed. New entries do not move it, so a node can catch up with a busy group.
+        // The node must catch up to this fixed index. New entries do not move the target, so a node can catch up even in a busy group.
         let mark = group_state.last;
         let enough = Deadline::after(deadline.remaining() * 3 / 4);
         if !group_state.voters.contains(&node) && !members::caught_up(raft, node, mark, enough).await {
@@ -290,12 +291,12 @@ impl Store {
         }
         match self.hand_over_to(to, deadline).await? {
             Some(node) if to.is_none_or(|to| to == node) => Ok(MemberDone::Leads { node }),
-            // Another node was elected meanwhile and must hand over itself.
+            // Another node was elected meanwhile, so that node must do the transfer.
             leader => Err(NotDone::Leader(leader)),
         }
     }
 
-    /// Hands over the lead of a leader that is to be removed. The next leader removes it.
+    /// Transfers leadership away from this node, because it is to be removed. The next leader then removes it.
     async fn pass_lead(&self, deadline: Deadline) -> NotDone {
         match self.hand_over(deadline).await {
             Ok(leader) => NotDone::Leader(leader),
@@ -303,7 +304,7 @@ impl Store {
         }
     }
 
-    /// Notes durably that `node` is leaving, before it does.
+    /// Records in the ledger that `node` has left. Call it before the node is removed from the Raft membership.
     async fn says_left(&self, node: u64) -> Result<(), NotDone> {
         let mut ledger = self.ledger().await?;
         let invited = ledger.invited.remove(&node).is_some();

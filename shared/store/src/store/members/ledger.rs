@@ -1,5 +1,5 @@
 //! The ledger of the group: who was given a join token, and who has left. It is stored as a resource that no API shows, so it is replicated
-//! and included in snapshots, backups and histories. Of a token only the digest is stored. The id of a node that has left is never deleted
+//! and included in snapshots, backups and histories. Only the digest of a token is stored. The id of a node that has left is never deleted
 //! from the ledger.
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use super::Objection;
 use crate::error::Error;
 use crate::store::Store;
 
-/// Name of the resource.
+/// Name of the resource that stores the ledger.
 pub(crate) const NAME: &str = "ursa-members";
 /// How long a used or expired token is remembered, so that a node that presents it is told what is wrong.
 const REMEMBERED_MS: u64 = 30 * 24 * 60 * 60 * 1000;
@@ -24,7 +24,7 @@ pub(super) struct Invitation {
     digest: String,
     pub(super) address: String,
     until: Timestamp,
-    /// The data folder of the node that used it.
+    /// The id of the data folder of the node that used this token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     used_by: Option<Uuid>,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Ledger {
     pub(super) invited: BTreeMap<u64, Invitation>,
     #[serde(default)]
     pub(super) left: BTreeSet<u64>,
-    /// Version of the resource; missing before the first.
+    /// The version of the resource, or `None` if the ledger was never stored.
     #[serde(skip)]
     version: Option<u64>,
 }
@@ -49,7 +49,7 @@ impl Ledger {
     /// Reads the ledger from a view.
     ///
     /// # Errors
-    /// It cannot be read, or was written by a newer program.
+    /// The ledger cannot be parsed, for example because a newer version wrote it.
     pub(crate) fn of(view: &View) -> Result<Self, String> {
         let key = key()?;
         let Some(resource) = view.get(&key) else {
@@ -66,13 +66,13 @@ impl Ledger {
         &self.left
     }
 
-    /// An id that was never used, by a member, a node that has left, or one that was invited.
+    /// Returns a node id that no current, former or invited member has used.
     pub(super) fn next_id(&self, members: impl Iterator<Item = u64>) -> u64 {
         let used = members.chain(self.left.iter().copied()).chain(self.invited.keys().copied());
         used.max().unwrap_or_default().saturating_add(1)
     }
 
-    /// Makes a token for a node. It replaces an earlier one.
+    /// Creates a join token for a node. It replaces any earlier token for that node.
     pub(super) fn invite(&mut self, node: u64, address: String, now: Timestamp, valid_ms: u64) -> (String, Timestamp) {
         self.invited.retain(|_, one| one.until.0.saturating_add(REMEMBERED_MS) > now.0);
         let token = format!("{node}.{}{}", Uuid::new_v4().simple(), Uuid::new_v4().simple());

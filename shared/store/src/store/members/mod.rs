@@ -1,13 +1,13 @@
-//! Membership changes of a running group. A node joins with a one-time token, learns until it has caught up, and is promoted to a voter. It
-//! can move to another address, take the lead, and leave.
+//! Membership changes of a running group. A node joins as a learner with a one-time token, and is promoted to a voter once it has caught
+//! up. A member can also move to another address, become the leader, and leave.
 //!
 //! - The leader makes one change at a time.
 //! - No change leaves fewer answering voters than a majority needs.
 //! - An id that has left is never used again.
 //! - Every request can be repeated. A change that is already made is reported as done.
 //!
-//! [`ledger`] has the tokens and the removed nodes, [`rules`] the rules, [`leader`] the leader's part, [`follow`] that of every node, and
-//! [`join`] that of a joining node. `tests/group/membership.rs` covers the whole life of a group.
+//! [`ledger`] stores the tokens and the removed nodes, and [`rules`] checks whether a change is allowed. [`leader`] runs on the leader,
+//! [`follow`] on every node, and [`join`] on a joining node. `tests/group/membership.rs` covers the whole life of a group.
 mod follow;
 mod join;
 mod leader;
@@ -35,7 +35,7 @@ use crate::level::Levels;
 use crate::net::call::{CallError, Method};
 use crate::net::{ConnectionClass, wire};
 
-/// Pause before a request is sent again when there is no leader.
+/// Minimum and maximum backoff before a request is sent again while there is no leader.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(300));
 
 /// A change that an operator requests.
@@ -44,7 +44,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 pub enum MemberChange {
     /// Allow a new node to join. The answer contains its token. An earlier token for this node becomes void.
     Invite {
-        /// An id that was never used. `None`: the leader chooses one.
+        /// The id of the new node, which must never have been used. With `None`, the leader chooses an id.
         node: Option<u64>,
         /// `host:port` at which the other members will reach the new node.
         address: String,
@@ -57,11 +57,11 @@ pub enum MemberChange {
         #[serde(default)]
         instead_of: Option<u64>,
     },
-    /// Remove a node for good.
+    /// Remove a node permanently.
     Remove { node: u64 },
     /// Change the address of a member.
     Move { node: u64, address: String },
-    /// Hand the lead to this voter, or without one to the voter with the newest entries.
+    /// Transfer leadership to the voter `to`. If `to` is `None`, the voter with the newest entries takes over.
     Transfer { to: Option<u64> },
 }
 
@@ -73,7 +73,7 @@ pub enum MemberDone {
         /// The id of the new node. A leader of an older version, which does not choose ids, leaves it out.
         #[serde(default)]
         node: u64,
-        /// For the new node only. It is not stored anywhere.
+        /// The join token. Give it only to the new node. The group stores only its digest.
         token: String,
         until: Timestamp,
     },
@@ -101,7 +101,7 @@ impl std::fmt::Debug for MemberDone {
     }
 }
 
-/// Why a change is not made. Nothing was changed. Each text says what to do.
+/// Why a membership change is refused. Nothing was changed. Each message tells the operator what to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(tag = "objection", rename_all = "snake_case")]
 pub enum Objection {
@@ -187,7 +187,7 @@ pub(crate) enum MemberCall {
         /// Milliseconds for which the caller waits.
         wait_ms: u64,
     },
-    /// From a node that is not a member yet.
+    /// A join request from a node that is not a member yet.
     Join { token: String },
 }
 
@@ -213,7 +213,7 @@ pub(crate) enum MemberAnswer {
 }
 
 impl Store {
-    /// The configured members without those that have left. `None` while that cannot be read.
+    /// Returns the configured members, except those that have left the group. Returns `None` if the ledger cannot be read now.
     pub(crate) async fn without_left(&self, members: &BTreeMap<u64, String>) -> Option<BTreeMap<u64, String>> {
         let ledger = Ledger::of(&self.read().await.ok()?).ok()?;
         let members = members.iter().filter(|(id, _)| !ledger.left().contains(id));

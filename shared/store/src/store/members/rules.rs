@@ -1,5 +1,5 @@
-//! The rules for membership changes, as pure functions of the group's state. After every change a majority of the voters must answer the
-//! leader, so a change never costs the quorum.
+//! The rules for membership changes, as pure functions of the group's state. A change is allowed only if a majority of the new voters
+//! responds to the leader, so a change never loses the quorum.
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Objection;
@@ -65,7 +65,7 @@ pub(super) fn with_voter(group_state: &GroupState, node: u64, instead_of: Option
 /// The voters after `node` has left.
 ///
 /// # Errors
-/// As for [`with_voter`]; or it is the only voter.
+/// The same errors as for [`with_voter`]. It also fails if `node` is the only voter.
 pub(super) fn without(group_state: &GroupState, node: u64) -> Result<BTreeSet<u64>, Objection> {
     if !group_state.nodes.contains_key(&node) {
         return Err(Objection::NoMember { node });
@@ -85,7 +85,7 @@ pub(super) fn without(group_state: &GroupState, node: u64) -> Result<BTreeSet<u6
 /// # Errors
 /// [`Objection::LosesQuorum`].
 pub(super) fn may_be_away(group_state: &GroupState, node: u64) -> Result<(), Objection> {
-    // With one or two voters, any move loses the quorum, so it is allowed.
+    // With one or two voters, every move interrupts the quorum. Allow it anyway, because such a group could otherwise never move a node.
     if !group_state.voters.contains(&node) || group_state.voters.len() <= 2 {
         return Ok(());
     }

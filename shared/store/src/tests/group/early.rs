@@ -71,7 +71,7 @@ async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
     group.level().await;
 }
 
-/// Raft tells the followers what is committed before it notes that in its own log, where it may wait for a stalled disk.
+/// Raft sends the commit index to the followers before it records it in the leader's own log, where the write may wait for a stalled disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_decided_before_what_followers_may_show_is_applied() {
     let group = Group::of_three().await;

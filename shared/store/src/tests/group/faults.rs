@@ -22,7 +22,7 @@ async fn the_next_write_after_the_leader_died_is_taken() {
         let leader = group.leader().await;
         write(group.store(leader), "a", round).await.unwrap();
         group.node(leader).kill().await;
-        // The test does not wait here. The store must do that.
+        // Write at once, without waiting for a new leader. The store must wait for one.
         for id in group.running() {
             write(group.store(id), "b", round * 10 + id).await.unwrap();
         }
@@ -76,7 +76,7 @@ async fn an_isolated_leader_is_replaced_and_takes_nothing() {
     write(group.store(old), "a", 1).await.unwrap();
     group.isolate(old, Some(Cut::Requests));
     let alone = group.store(old).clone();
-    // The outcome of this write is open at first. Afterwards all nodes must agree on it.
+    // The outcome of this write is unknown at first. Afterwards all nodes must agree on it.
     let unsure = tokio::spawn({
         let alone = alone.clone();
         async move { write(&alone, "unsure", 1).await }
@@ -104,7 +104,7 @@ async fn replace_the_leader(group: &Group, cut: Cut, n: u64) -> Duration {
         group.cut(old, *id, Some(cut));
     }
     let begin = Instant::now();
-    // There is always something to send.
+    // Keep a write pending, so that the old leader always has something to send.
     let deaf = group.store(old).clone();
     let load = tokio::spawn(async move { write(&deaf, "load", n).await });
     write(group.store(others[0]), "b", n).await.unwrap();
@@ -128,8 +128,8 @@ async fn a_leader_that_hears_nothing_is_muted_and_replaced() {
     }
 }
 
-/// Hellos that are answered meanwhile must not unmute the leader before the others could elect a new one. Its request to elect one does not
-/// reach them.
+/// Responses to hellos must not unmute the leader before the others have had time to elect a new one. In this test, its leadership transfer
+/// does not reach them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_hears_only_hellos_is_replaced() {
     let group = Group::of_three_with(timings()).await;
@@ -139,7 +139,8 @@ async fn a_leader_that_hears_only_hellos_is_replaced() {
     }
 }
 
-/// Nobody else can be elected, because of the two connected nodes one has a longer log. So answers that come late must be enough.
+/// The muted leader has the longer log of the two connected nodes, so no other node can be elected. It must lead again even though its
+/// responses come late.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_muted_leader_with_the_longest_log_leads_again() {
     let mut group = Group::new(3, timings());
@@ -277,7 +278,7 @@ async fn a_node_that_was_away_beyond_the_log_gets_a_snapshot() {
     assert_eq!((value(&view, "before"), value(&view, "m0")), (Some(1), Some(119)));
     group.level().await;
     let snapshots = group.folder(away).join("snapshots");
-    // It may be writing its own snapshot.
+    // Wait, because the node may still be writing its own snapshot.
     wait::until("nothing is left aside", async || {
         let left = std::fs::read_dir(&snapshots)
             .unwrap()
@@ -285,7 +286,7 @@ async fn a_node_that_was_away_beyond_the_log_gets_a_snapshot() {
         left.into_iter().all(|name| name.ends_with(".snap")).then_some(())
     })
     .await;
-    // The node is complete: it can lead, and starts again by itself.
+    // The node has fully recovered: it can restart from its own data, and can lead.
     group.node(away).kill().await;
     group.node(away).start().await.unwrap();
     group.node(leader).kill().await;
@@ -328,7 +329,7 @@ async fn a_slow_sync_causes_no_election() {
         let written = write(group.store(leader), "a", id).await;
         written.expect("the two others are a majority while the sync is blocked");
         wait::until("the sync is blocked", async || slots[&id].lock().is_none()).await;
-        // Longer than the lease and the election timeout together.
+        // Wait for longer than the lease and the election timeout together.
         Deadline::after(patient().election_max * 2 + Duration::from_millis(200))
             .passed()
             .await;

@@ -41,7 +41,7 @@ impl Disks {
             now.insert(*id, its.clone());
             node.disk = Arc::new(Hooked::new(move |doing, path| answer(its.load(Ordering::SeqCst), doing, path)));
             (node.config.log.segment_bytes, node.config.log.room_bytes) = (32 << 10, 4 << 10);
-            // Any answer before that counts as immediate.
+            // Use a very long timeout, so that no answer in this test is caused by it.
             node.config.propose_timeout = Duration::from_secs(600);
         }
         group.start_all().await;
@@ -144,7 +144,7 @@ async fn a_follower_whose_disk_is_full_stays_part_of_the_group() {
         disks.write(leader, n).await.unwrap();
     }
     assert!(matches!(disks.write(full, 9).await, Err(Error::NoSpace(_))));
-    // A readiness check of this node is told that it cannot answer reads.
+    // The node reports that it is behind, so its readiness check fails.
     let late = |id| group.store(id).behind() > Duration::from_millis(500);
     let deadline = Deadline::after(patience::deadline());
     // Entries that fit into the preallocated space are still stored.
@@ -161,7 +161,7 @@ async fn a_follower_whose_disk_is_full_stays_part_of_the_group() {
             group.store(full).status().quorum.then_some(())
         })
         .await;
-    // Nobody can lead without its vote.
+    // No new leader can be elected without the vote of the node with the full disk.
     group.isolate(leader, Some(Cut::Requests));
     group.leader_other_than(leader).await;
     assert!(disks.refuses(full));

@@ -14,7 +14,7 @@ use crate::{FirstStart, MemberChange, MemberDone, MemberError, Objection, Refusa
 const HOUR_MS: u64 = 3_600_000;
 
 impl Group {
-    /// Nodes 1 to `size` are running. The next one has a certificate and a configuration with all of them, but no member knows it.
+    /// Starts nodes 1 to `size`. One more node gets a certificate and a configuration that lists them all, but no member knows it.
     async fn with_newcomer(size: u64) -> (Self, u64) {
         let new = size + 1;
         let mut group = Self::new(new, patient());
@@ -98,7 +98,7 @@ async fn a_node_joins_catches_up_votes_and_another_leaves() {
     group.join(follower, new).await;
     assert_eq!(group.voters(leader).len(), 3, "it has no vote yet");
     assert_eq!(value(&group.store(new).read().await.unwrap(), "a"), Some(49));
-    // Requested through the node itself, and twice.
+    // Request the promotion through the new node itself, and do it twice.
     for _ in 0..2 {
         assert_eq!(group.promote(new, new, None).await, Ok(MemberDone::Promoted));
     }
@@ -118,13 +118,13 @@ async fn a_node_joins_catches_up_votes_and_another_leaves() {
     }
     group.has_left(leaves).await;
     group.node(leaves).kill().await;
-    // Its vote counts: with one more node down, two of three are left.
+    // The new node's vote counts: with one more node down, two of three voters are left.
     group.node(follower).kill().await;
     write(group.store(new), "a", 51).await.unwrap();
     group.node(follower).start().await.unwrap();
     group.level().await;
 
-    // A removed node stays out, with its folder, without it, and with a token.
+    // A removed node is refused: with its old folder, with an empty folder, and with a token.
     group.node(leaves).start().await.unwrap();
     group.has_left(leaves).await;
     group.node(leaves).kill().await;
@@ -153,7 +153,7 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     };
     // The node was not invited.
     refused(&mut group, "4.abc", "an administrator adds it first").await;
-    // A token of another node, and a guessed one.
+    // A token of another node and a guessed token are both refused.
     group.invite(1, new).await;
     refused(&mut group, "4.abc", "not the one that node 4 was given last").await;
     // An expired token.
@@ -194,7 +194,7 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     lose(&group.folder(new));
     group.node(new).start().await.unwrap();
     let text = stopped(&group.nodes[&new]).await;
-    // The members still call the node that they know. That may be the first message it gets.
+    // Either error is possible, because the members still call the node with its old folder id, and that call may arrive first.
     assert!(text.contains("was used already") || text.contains("another data folder"), "{text}");
     // Invalid invitations are refused.
     let invite = |node, address: &str, valid_ms| MemberChange::Invite {
@@ -322,7 +322,7 @@ async fn a_member_moves_to_another_address() {
     group.node(3).start().await.unwrap();
     write(group.store(3), "a", 2).await.unwrap();
     group.level().await;
-    // Members that start with an older configuration also reach it there.
+    // Members that start with an older configuration also reach the node at its new address.
     for id in [1, 2] {
         group.node(id).kill().await;
         group.node(id).start().await.unwrap();
@@ -369,7 +369,7 @@ async fn one_that_was_away_while_the_others_changed_finds_them_again() {
     group.node(3).kill().await;
     group.join(1, new).await;
     group.promote(1, new, None).await.unwrap();
-    // When it returns, the leader is a member that it has never heard of.
+    // When node 3 returns, the leader is a member that node 3 has never heard of.
     let done = group.change(1, MemberChange::Transfer { to: Some(new) }).await;
     assert_eq!(done, Ok(MemberDone::Leads { node: new }));
     write(group.store(1), "a", 2).await.unwrap();
@@ -399,7 +399,7 @@ async fn one_that_was_away_while_the_others_changed_finds_them_again() {
     stranger.kill().await;
 }
 
-/// Requests of other services on the cluster listener.
+/// Streams of other services on the cluster listener end when their node leaves the group.
 #[tokio::test(flavor = "multi_thread")]
 async fn streams_to_a_node_that_leaves_are_cut() {
     use axum::body::{Body, Bytes};
@@ -451,7 +451,7 @@ async fn a_store_that_closes_says_so_to_whoever_changes_the_members() {
     assert!(matches!(answer, Err(MemberError::Store(_))), "{answer:?}");
 }
 
-/// The members still name the joining node as the leader. It must not forward the request to itself and conclude that it runs twice.
+/// The members still name the joining node as the leader. The node must not follow that redirect to itself and conclude that it runs twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_lost_its_folder_and_comes_with_its_old_token_is_told_what_is_wrong() {
     let (mut group, new) = Group::with_newcomer(3).await;

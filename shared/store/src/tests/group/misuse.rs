@@ -31,7 +31,7 @@ pub(super) async fn stopped(node: &Node) -> String {
 pub(in crate::tests) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     let mut entries: Vec<_> = std::fs::read_dir(from).unwrap().map(Result::unwrap).collect();
-    // Files come before folders. If the node is running, `confirmed` must not be newer than the log: the store would refuse such a copy.
+    // Copy files before folders. If the node is running, `confirmed` must not be newer than the log, or the store would refuse the copy.
     entries.sort_by_cached_key(|entry| entry.path().is_dir());
     for entry in entries {
         let to = to.join(entry.file_name());
@@ -116,7 +116,7 @@ async fn a_node_of_another_history() {
     group.node(3).kill().await;
     lose(&group.folder(3));
     copy(&second.folder(3), &group.folder(3));
-    // No member here has noted a folder of node 3, so only the history can tell.
+    // Remove the members' record of node 3's folder, so that only the history id shows the mistake.
     for id in [1, 2] {
         group.node(id).kill().await;
         let peers = group.folder(id).join("peers.json");
@@ -156,7 +156,7 @@ async fn a_wiped_node_takes_no_part() {
         matches!(&error, Error::Stopped(why) if why.contains("another data folder")),
         "{error}"
     );
-    // It gives no vote to a node that was away meanwhile either, so nothing acknowledged is lost.
+    // The wiped node does not vote for the node that missed the write, so no acknowledged write is lost.
     group.node(leader).kill().await;
     group.node(wiped).kill().await;
     group.node(other).config.propose_timeout = patient().election_max * 9 / 2;

@@ -122,7 +122,7 @@ pub(super) struct Group {
     _dir: TempDir,
 }
 
-/// The timers of the product, for tests of fail-over. Such a test must accept an election at any time.
+/// The default timings, for tests of fail-over. Such a test must accept an election at any time.
 pub(super) fn timings() -> Timings {
     Timings {
         snapshot_every: 1_000_000,
@@ -220,7 +220,7 @@ impl Group {
         }
     }
 
-    /// A node that leads, that most running nodes take for the leader, and that can write.
+    /// Waits for a leader that most running nodes accept and that can write, and returns its id.
     pub(super) async fn leader(&self) -> u64 {
         self.leader_other_than(0).await
     }
@@ -249,7 +249,7 @@ impl Group {
         self.wait("all nodes show the same", || {
             let newest = running.iter().map(|id| self.store(*id).status().applied).max().unwrap();
             let level = running.iter().all(|id| self.store(*id).status().applied == newest);
-            // One of them may have gone on meanwhile.
+            // Compare the content too, because a node may have applied more entries meanwhile.
             let same = || {
                 let first = picture(&self.store(running[0]).view());
                 running.iter().all(|id| picture(&self.store(*id).view()) == first)

@@ -1,7 +1,7 @@
 //! The disk as one run of a node sees it. After the node is killed, it can no longer create, rename or remove files.
 //!
-//! A killed process does nothing more, but in a test its threads go on. A thread that still writes a snapshot would otherwise
-//! rename the file that the node's next run is writing under the same name.
+//! A killed process does nothing more, but in a test its threads keep running. Without this disk, a thread that still writes a snapshot
+//! could rename the file that the node's next run is writing under the same name.
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

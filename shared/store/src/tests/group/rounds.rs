@@ -106,7 +106,7 @@ async fn nothing_acknowledged_is_lost_over_many_deaths() {
         } else {
             group.isolate(victim, None);
         }
-        // A node that returns must read everything that was acknowledged before the question.
+        // A node that returns must read everything that was acknowledged before the read began.
         let floor = acknowledged.lock().clone();
         let view = wait_read(group.store(victim)).await;
         for (name, n) in floor {

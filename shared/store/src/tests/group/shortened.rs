@@ -1,5 +1,5 @@
-//! Tests of a node whose log was cut while it was down. It takes no part, because of its own note or because of what the others know, and
-//! the other nodes are not affected.
+//! Tests of a node whose log was truncated while it was down. Its own `confirmed` file or the other members must keep it out of the group.
+//! The other nodes must not be affected.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ async fn a_node_notices_by_itself_that_its_log_was_cut() {
         let term = group.term();
         write(group.store(leader), "a", 100).await.unwrap();
         assert_eq!((group.term(), group.store(leader).is_leader()), (term, true));
-        // With the original files it takes part again.
+        // With its original files, the node takes part again.
         std::fs::rename(&folder, folder.with_extension("cut")).unwrap();
         std::fs::rename(&aside, &folder).unwrap();
         group.node(cut_one).start().await.unwrap();
@@ -100,7 +100,7 @@ async fn the_others_know_what_a_node_had_that_has_lost_its_note_too() {
         fill(&group, leader).await;
         group.level().await;
         group.node(cut_one).kill().await;
-        // The leader loses contact with it.
+        // The leader loses contact with the follower, and records what the follower had acknowledged.
         write(group.store(leader), "a", 100).await.unwrap();
         let noted = group.folder(leader).join("peers.json");
         wait::until("it is written down what the follower had", async || {
@@ -126,13 +126,13 @@ async fn the_others_know_what_a_node_had_that_has_lost_its_note_too() {
     }
 }
 
-/// This also holds if the member that knows most is down by then.
+/// A node with a truncated log gives no vote, even if the leader that knows most about it is down by then.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     let (mut group, leader, cut_one, other) = with_follower().await;
     group.level().await;
     group.node(other).kill().await;
-    // Acknowledged only by the leader and by the node whose log is cut afterwards.
+    // These writes are acknowledged only by the leader and by the node whose log is truncated afterwards.
     fill(&group, leader).await;
     write(group.store(leader), "b", 7).await.unwrap();
     group.node(cut_one).kill().await;
@@ -141,7 +141,7 @@ async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     super::misuse::copy(&folder, &aside);
     cut_file(&folder);
     std::fs::remove_file(folder.join("confirmed")).unwrap();
-    // The other node returns, hears about it, and has no entries itself yet.
+    // The third node returns and learns of the truncated log. It does not have the missing entries itself.
     group.node(leader).config.propose_timeout = Duration::from_millis(1);
     group.node(other).config.propose_timeout = patient().election_max * 9 / 2;
     let members = group.node(other).config.cluster.clone().unwrap().members;
@@ -163,7 +163,8 @@ async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     assert_eq!(value(&group.store(other).read().await.unwrap(), "b"), Some(7));
 }
 
-/// Only the leader's Raft core remembers, and it assumes that no follower ever lacks what it acknowledged.
+/// Here only the leader's Raft core knows what the follower acknowledged. The core assumes that a follower never loses entries, and must
+/// not crash when one does.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_does_not_stop_over_a_follower_that_was_cut() {
     let (mut group, leader, cut_one, other) = with_follower().await;
@@ -173,7 +174,7 @@ async fn a_leader_does_not_stop_over_a_follower_that_was_cut() {
     let folder = group.folder(cut_one);
     cut_tail(&folder);
     std::fs::remove_file(folder.join("confirmed")).unwrap();
-    // Like a program that does not report the end of its log.
+    // Simulate an older version that does not report the end of its log.
     let silent = |store: &crate::Store| {
         let shared = &store.peers().unwrap().shared;
         shared.faults.hides_log_end.store(true, std::sync::atomic::Ordering::Release);

@@ -111,7 +111,7 @@ async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
     wait::until("the two have met", async || group.store(2).status().peers[&3].answered_ago).await;
     assert!([2, 3].iter().all(|id| !group.store(*id).is_founded()));
     group.node(1).start().await.unwrap();
-    // The group needs node 1 until the old set of voters has stopped deciding too.
+    // Wait until the joint consensus has ended, because the group needs node 1 until then.
     wait::until("the three alone decide", async || {
         (group.store(1).status().voters == [[1, 2, 3].into()]).then_some(())
     })
@@ -236,7 +236,7 @@ async fn an_answer_on_an_append_stream_belongs_to_its_call() {
     let group = Group::of_three().await;
     let peers = group.store(1).peers().unwrap();
     let (mut stream, mut given_up) = (AppendStream::default(), 0);
-    // Addressed to a node that does not exist. The refusal names it, which identifies the call.
+    // Address each call to a different node that does not exist. The refusal names that node, which identifies the call.
     let call = |to| ursa_proto::peer::Call {
         to,
         ..peers.shared.head(2, bytes::Bytes::new())
@@ -272,7 +272,7 @@ async fn nothing_is_written_before_the_history_has_its_name() {
     for _ in 0..3 {
         let mut group = Group::new(3, patient());
         group.start_all().await;
-        // Started at once, so before there is a leader.
+        // These writes start at once, before there is a leader.
         let writes = (1..=3).map(|id| {
             let store = group.store(id).clone();
             tokio::spawn(async move { write(&store, "a", id).await })
