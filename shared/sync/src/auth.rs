@@ -1,7 +1,7 @@
 //! Authenticates zones: checks a zone token with the signing keys in the store.
 //!
-//! Input: the newest view and a token. Output: the zone is accepted, or the reason why not. A token names exactly one zone; a token without a scope
-//! counts as one with scope `cp`.
+//! The check takes the newest view and a token, and either accepts the zone or returns the reason why not. A token names exactly one zone. A token
+//! without a scope counts as having the scope `cp`.
 //!
 //! Source: Kuma, `pkg/core/tokens/validator.go` and `pkg/tokens/builtin/zone`. Which secrets hold keys and revocations is decided in
 //! [`ursa_pki::token::stored`].
@@ -17,7 +17,7 @@ use ursa_state::View;
 
 use crate::ports::{Denied, ZoneAuth};
 
-/// Scope that a token needs if it names any.
+/// The scope that a token must include, if it lists any scopes.
 const SCOPE: &str = "cp";
 
 /// Checks zone tokens with the keys that are in the store at that moment.

@@ -1,17 +1,18 @@
 //! Decides which stream represents a zone, across all nodes of a global. The newest connection wins, unless two processes compete for one zone name.
 //!
-//! Input: the claims of this node's streams and those of the other nodes. Output: a stream learns that it lost its claim, and can wait until its
-//! predecessors have ended; other nodes are told this node's claims.
+//! A stream uses this module to learn that it has lost its claim, and to wait until the zone's earlier streams have ended.
 //!
 //! Invariants:
 //! - On one node, at most one stream of each kind holds the claim for a zone.
-//! - Nodes that have received each other's claims agree on the holder: the newest one ([`Claim::fence`]).
+//! - Nodes that have received each other's claims agree that the newest claim is the holder ([`Claim::fence`]).
 //! - A stream that lost its claim reads and stores nothing new.
 //!
-//! Each node sends its whole set ([`Claims::own`]) to every other node whenever it changes, and takes theirs with [`Claims::learn`].
-//! [`Claims::node_gone`] reports a node that is dead or unreachable. There is no vote: while two nodes cannot reach each other, a zone may have a
-//! stream at both, each with its own fence; once they can, the older one ends. The observed state of a zone belongs to the node that
-//! [`Claims::owner`] names. Tests: `claims/tests.rs`, and `tests/it/grpc/nodes.rs` with nodes that do not reach each other.
+//! Each node sends all its claims ([`Claims::own`]) to every other node whenever they change, and receives theirs with [`Claims::learn`].
+//! [`Claims::node_gone`] reports a node that is dead or unreachable. The observed state of a zone belongs to the node that [`Claims::owner`]
+//! names.
+//!
+//! Claims do not go through Raft. While two nodes are partitioned, a zone may have a stream to each, with different fencing tokens. When the
+//! partition heals, the older stream ends. The tests are `claims/tests.rs`, and `tests/it/grpc/nodes.rs` for partitions.
 //!
 //! How claims are transported between nodes is up to the host (`ursa-plane`, `group`).
 
@@ -27,10 +28,12 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use ursa_model::{Timestamp, ZoneName};
 
-/// A process may take the stream from another live process at most this often within [`SWAP_WINDOW`]; after that the incumbent stays.
+/// Maximum number of times that a zone's stream may pass from one live process to another within [`SWAP_WINDOW`]. After that, the current
+/// process keeps it.
 const MAX_SWAPS: usize = 3;
 const SWAP_WINDOW: Duration = Duration::from_secs(60);
-/// Most claims accepted from one node; the rest is ignored. Ten times 1,000 zones with two streams each.
+/// Maximum number of claims that are accepted from one node. Further claims are ignored. It is ten times what 1,000 zones with two streams
+/// each need.
 const MAX_CLAIMS: usize = 20_000;
 
 /// A kind of stream. Each kind has its own holder.
@@ -50,12 +53,13 @@ pub struct Claim {
     pub kind: StreamKind,
     /// The node that serves the stream.
     pub node: Arc<str>,
-    /// The zone's process; empty for stock zones.
+    /// The instance id of the zone's process. It is empty for stock Kuma zones.
     pub instance: Arc<str>,
-    /// The process's session; 0 for stock zones. A lower one of the same process is an older one that arrives late.
+    /// The session number of the zone's process, or 0 for stock Kuma zones. A claim with a lower number from the same process is an old one
+    /// that arrived late.
     pub session: u64,
-    /// Grows with every claim for the slot. It is larger than every epoch that the node knew and than its clock in milliseconds since 1970, so it is
-    /// also larger than epochs that the node did not know of.
+    /// A number that grows with every claim for the slot. It is larger than every epoch that the node knows. It is also larger than the time in
+    /// milliseconds since 1970, and so exceeds epochs that the node has not heard of.
     pub epoch: u64,
 }
 
@@ -65,7 +69,7 @@ impl Claim {
         (self.zone.clone(), self.kind)
     }
 
-    /// Orders the claims of one slot. The largest one holds the slot.
+    /// Returns the fencing token that orders the claims of one slot. The claim with the largest token holds the slot.
     pub fn fence(&self) -> (u64, u64, &str) {
         (self.epoch, self.session, &self.node)
     }
@@ -101,7 +105,7 @@ struct Table {
     swaps: BTreeMap<Slot, VecDeque<Instant>>,
 }
 
-/// A stream of this node, until it has ended.
+/// The claim of a stream on this node. It is kept until the stream has ended.
 struct Own {
     claim: Claim,
     lost: CancellationToken,
@@ -121,9 +125,9 @@ pub struct ClaimGuard {
     /// Cancelled when a newer stream took over, here or at another node.
     pub lost: CancellationToken,
     gone: CancellationToken,
-    /// Earlier streams of this node. Each is cancelled when that stream has finished storing and has ended.
+    /// One token for each earlier stream on this node. A token is cancelled when its stream has finished storing and has ended.
     pub predecessors: Vec<CancellationToken>,
-    /// Earlier streams at other nodes. Such a token may never be cancelled, because its node can be dead without this node knowing it yet.
+    /// One token for each earlier stream on another node. Such a token may never be cancelled, because that node may have died unnoticed.
     pub remote_predecessors: Vec<CancellationToken>,
 }
 
@@ -153,7 +157,7 @@ impl Table {
         own.chain(remote).max_by(|a, b| a.fence().cmp(&b.fence()))
     }
 
-    /// Counts that a process took a slot from another one. `false` when that has happened too often.
+    /// Records that one process takes a slot from another. Returns `false` if that has happened too often.
     fn swap(&mut self, slot: &Slot, now: Instant) -> bool {
         let swaps = self.swaps.entry(slot.clone()).or_default();
         swaps.retain(|at| now.duration_since(*at) < SWAP_WINDOW);
@@ -187,7 +191,8 @@ fn is_other(claim: &Claim, instance: &str) -> bool {
 }
 
 impl Claims {
-    /// `node` names this process among all nodes. It must be unique, and should change with every start.
+    /// Creates an empty table of claims. `node` identifies this process among all nodes. It must be unique, and should change with every
+    /// start.
     pub fn new(node: impl Into<Arc<str>>) -> Self {
         Self(Arc::new(Shared {
             node: node.into(),
@@ -206,16 +211,16 @@ impl Claims {
         self.0.own.subscribe()
     }
 
-    /// The holder of the stream that receives from the zone, over all known nodes. It owns the zone's observed state.
+    /// Returns the claim that holds the zone's ZoneToGlobal stream, across all known nodes. Its node owns the zone's observed state.
     pub fn owner(&self, zone: &ZoneName) -> Option<Claim> {
         self.0.table.lock().holder(&(zone.clone(), StreamKind::ZoneToGlobal)).cloned()
     }
 
-    /// Claims a stream that begins here. `instance` and `session` are what the zone sent; they are empty and 0 for stock zones, whose streams always
-    /// count as those of another process.
+    /// Claims a slot for a stream that begins on this node. Pass the `instance` and `session` that the zone sent. Stock Kuma zones send neither, so
+    /// each of their streams counts as coming from a new process.
     ///
     /// # Errors
-    /// [`Refused`]; the incumbent is not disturbed.
+    /// [`Refused`] if the current holder keeps the slot. Its stream is not disturbed.
     pub fn claim(&self, zone: &ZoneName, kind: StreamKind, instance: &str, session: u64) -> Result<ClaimGuard, Refused> {
         let mut table = self.0.table.lock();
         let slot = (zone.clone(), kind);
@@ -270,7 +275,7 @@ impl Claims {
         })
     }
 
-    /// Replaces the claims known of another node.
+    /// Replaces all known claims of another node.
     pub fn learn(&self, node: &str, claims: impl IntoIterator<Item = Claim>) {
         if node == self.0.node.as_ref() {
             return;
@@ -282,7 +287,7 @@ impl Claims {
         let mut new: BTreeMap<Slot, Remote> = BTreeMap::new();
         for claim in claims.into_iter().take(MAX_CLAIMS).filter(|c| c.node == node) {
             let slot = claim.slot();
-            // Of several claims for one slot the newest counts; the others are about to end.
+            // If a slot has several claims, keep the newest. The streams of the others are about to end.
             if new.get(&slot).is_some_and(|known| known.claim.epoch >= claim.epoch) {
                 continue;
             }
@@ -315,8 +320,8 @@ impl Claims {
         table.forget_old_swaps(now);
     }
 
-    /// Another node is dead or unreachable. New streams do not wait for its streams any more, and taking over its zones does not count as a
-    /// fight.
+    /// Records that another node is dead or unreachable. New streams no longer wait for its streams, and taking over its zones does not
+    /// count towards the limit of takeovers.
     pub fn node_gone(&self, node: &str) {
         self.learn(node, []);
     }

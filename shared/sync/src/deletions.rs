@@ -1,8 +1,8 @@
-//! Pending deletions, across streams: which resources a peer's first sets lacked, since when, when they will be deleted, and what the operator
-//! decided.
+//! Tracks pending deletions across streams. A deletion is pending when a resource is missing from a peer's first set, the complete set that a
+//! new stream begins with. This module records since when it is missing, when it will be deleted, and what the operator decided.
 //!
-//! Input: what each stream's receiver reports as missing, and the operator's `confirm` and `keep`. Output: events for the receiver, lists for people.
-//! Nothing is deleted here; which deletions have to wait is decided in [`crate::receiver::batch`].
+//! Receivers report the missing resources, and the operator calls `confirm` or `keep`. This module then tells the receiver when to delete, and lists
+//! the pending deletions for the API. It deletes nothing itself. [`crate::receiver::batch`] decides which deletions have to wait.
 //!
 //! The grace period runs only while a stream of the peer reports the resource as missing. It continues with the next stream of the same process; a
 //! different or unknown process starts a new period.
@@ -20,15 +20,14 @@ use ursa_runtime::lease::Deadline;
 
 use crate::receiver::{Event, PendingDeletions, Wait};
 
-/// The peer's name in a zone, whose only peer is the global.
+/// The peer name under which a zone tracks the global, which is its only peer.
 pub const GLOBAL: &str = "global";
 
-/// Label of a Zone. With the value [`KEEP`] no pending deletion of the zone is carried out by time alone, at any node, for as long as the label
-/// stays.
+/// A label of a Zone. While its value is [`KEEP`], no node carries out the zone's pending deletions when their grace period ends.
 pub const KEEP_LABEL: &str = "ursa.io/held-removals";
 pub const KEEP: &str = "keep";
 
-/// Whether the Zone has the label.
+/// Whether the Zone has the label that keeps its pending deletions from being carried out.
 pub fn is_kept(zone: &Resource) -> bool {
     zone.label(KEEP_LABEL) == Some(KEEP)
 }
@@ -41,10 +40,10 @@ pub struct Deletions(Arc<Mutex<BTreeMap<Arc<str>, PeerState>>>);
 struct PeerState {
     /// The peer's process that lacked the resources; empty if unknown.
     process: String,
-    /// Counts streams, so that one that ends late does not change its successor's state.
+    /// The number of the peer's current stream. It keeps an older stream that ends late from changing the state of its successor.
     streams: u64,
     open: bool,
-    /// The stream has reported at least one kind.
+    /// Whether the current stream has reported at least one kind.
     noted: bool,
     kept: bool,
     kinds: BTreeMap<Kind, OfKind>,
@@ -70,18 +69,18 @@ struct Deletion {
 /// Pending deletions of one kind for one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// Name of the zone; [`GLOBAL`] in a zone.
+    /// The name of the peer. At the global this is the zone's name, and in a zone it is [`GLOBAL`].
     pub peer: Arc<str>,
     pub kind: Kind,
     pub keys: Vec<ResourceKey>,
     pub wait: Wait,
     /// When the first of these resources was found missing.
     pub since: Timestamp,
-    /// When the first of these resources will be deleted, if a running grace period decides that.
+    /// When the first of these resources will be deleted. It is set only while their grace period runs.
     pub ends: Option<Timestamp>,
-    /// The peer has a stream. Only then does the grace period run, and only then can the deletions be confirmed.
+    /// Whether the peer has a stream. The grace period runs, and deletions can be confirmed, only while it has one.
     pub connected: bool,
-    /// The operator keeps these resources ([`Deletions::keep`]).
+    /// Whether the operator has chosen to keep these resources ([`Deletions::keep`]).
     pub kept: bool,
 }
 
@@ -119,7 +118,7 @@ impl Deletions {
         all.iter().flat_map(of).collect()
     }
 
-    /// For the operator: carries out the pending deletions of one kind or of all kinds now. Returns how many there are.
+    /// Carries out the pending deletions of one kind, or of all kinds, at the operator's request. Returns their number.
     ///
     /// # Errors
     /// [`NotConfirmed`]
@@ -140,7 +139,8 @@ impl Deletions {
         Ok(count)
     }
 
-    /// For the operator: whether resources of the peer stay when their grace period ends. Lasts as long as this process.
+    /// Sets whether the peer's resources are kept when their grace period ends, at the operator's request. The setting is lost when this
+    /// process restarts.
     pub fn keep(&self, peer: &str, keep: bool) {
         self.0.lock().entry(peer.into()).or_default().kept = keep;
     }
@@ -150,7 +150,7 @@ impl Deletions {
         self.0.lock().retain(|name, peer| peer.open || is_there(name));
     }
 
-    /// A stream of the peer begins; `grace` is its grace period. An older stream that is still open no longer counts.
+    /// Registers a new stream of the peer, with the grace period `grace`. An older stream that is still open is ignored from now on.
     pub(crate) fn open(&self, peer: &str, grace: Duration) -> Stream {
         let mut all = self.0.lock();
         let found = all.entry(peer.into()).or_default();
@@ -176,7 +176,7 @@ fn after(time: Duration) -> Timestamp {
 }
 
 impl PeerState {
-    /// Pauses the grace periods: no stream reports anything as missing.
+    /// Pauses the grace periods, because no stream currently reports these resources as missing.
     fn pause(&mut self) {
         self.open = false;
         for deletion in self.kinds.values_mut().flat_map(|of| of.keys.values_mut()) {
@@ -203,7 +203,7 @@ impl PeerState {
     }
 }
 
-/// One stream's part of the state, until it is dropped.
+/// One stream's handle to the pending deletions of its peer. Dropping it pauses the grace periods.
 #[derive(Debug)]
 pub(crate) struct Stream {
     deletions: Deletions,
@@ -219,7 +219,7 @@ impl Stream {
         Some(change(peer))
     }
 
-    /// Replaces what is missing of a kind. `process` names the peer's process; empty if unknown.
+    /// Replaces the list of missing resources of one kind. `process` is the instance id of the peer, or empty if it is unknown.
     pub(crate) fn note(&self, process: &str, kind: Kind, deletions: &PendingDeletions) {
         self.with(|peer| {
             if !std::mem::replace(&mut peer.noted, true) {
@@ -380,7 +380,7 @@ mod tests {
         assert!(matches!(stream.next(NEVER).await, Event::Confirmed(Some(Kind::MeshService))));
         assert!(stream.next(NEVER).now_or_never().is_none(), "once");
 
-        // Kept: nothing is deleted by time alone.
+        // While the resources are kept, the end of the grace period deletes nothing.
         deletions.keep("east", true);
         assert!(within(GRACE * 3, stream.next(NEVER)).await.is_err());
         deletions.keep("east", false);

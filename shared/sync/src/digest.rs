@@ -1,8 +1,8 @@
 //! Digests: an additive hash over a set of resources, so that both ends of a stream can check with a few bytes whether they have the same content.
 //!
-//! Equal sets have equal digests in any order, and one change costs one addition. The hash covers what a receiver stores: kind, mesh, name, labels
-//! and spec. The status is left out, since a zone keeps its own. Kinds that are in the observed tier at either end are left out too ([`is_covered`]):
-//! that tier has no log from which a digest could be kept up to date.
+//! Equal sets have equal digests in any order, and one change costs one addition. The hash covers kind, mesh, name, labels and spec. It leaves out
+//! the status, because a zone keeps its own. Kinds that are in the observed tier at either end have no digest ([`is_covered`]), because that tier has
+//! no log of changes to update a digest from.
 //!
 //! Digests are sent with every marker and heartbeat, and compared by the receiver ([`crate::sender`], [`crate::receiver`]). A kind that differs is
 //! counted and sent again as a complete set. Resources that a receiver refuses are left out of the comparison, and do not prevent a stream from
@@ -81,7 +81,8 @@ fn feed(hasher: &mut Sha256, value: &Value) {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
     total: Hash,
-    /// Resources that an Ursa receiver refuses, with their hashes as they are here: a receiver that accepted them earlier may still have them.
+    /// The number of resources that an Ursa receiver refuses. `as_they_stand` sums their hashes, because a receiver that accepted them earlier
+    /// may still have them.
     refused: usize,
     as_they_stand: Hash,
 }
@@ -117,7 +118,7 @@ impl Sum {
         }
     }
 
-    /// Digest of a set without a part of it.
+    /// Returns the digest of this set without the subset `part`.
     #[must_use]
     pub(crate) fn minus(self, part: Self) -> Self {
         Self {
@@ -127,13 +128,14 @@ impl Sum {
         }
     }
 
-    /// `None` if a receiver refuses part of the set, so that what it has instead is unknown.
+    /// Returns the digest that the receiver should have. Returns `None` if the receiver refuses part of the set, because its content is
+    /// then unknown.
     pub(crate) fn known(self) -> Option<Hash> {
         (self.refused == 0).then_some(self.total)
     }
 
-    /// Whether a receiver with this digest is in sync. It must have every resource that it does not refuse. Of the refused ones it must have either
-    /// none, or all unchanged (stored before it began to refuse them).
+    /// Whether a receiver with the digest `sum` is in sync. It must have every resource that it does not refuse. It must also have either none of
+    /// the refused resources, or all of them unchanged from before it began to refuse them.
     pub(crate) fn is_held_by(self, sum: Hash) -> bool {
         sum == self.total || sum == self.total.wrapping_add(self.as_they_stand)
     }
@@ -154,7 +156,7 @@ pub enum Stored {
 
 /// Formats a hash as 32 hexadecimal digits.
 pub(crate) fn format(hash: Hash) -> String {
-    // Most kinds are empty, and padding is written one character at a time.
+    // Zero has a fast path, because most kinds are empty and `format!` pads one character at a time.
     if hash == 0 { "0".repeat(32) } else { format!("{hash:032x}") }
 }
 

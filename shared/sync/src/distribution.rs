@@ -1,11 +1,11 @@
-//! Everything that one class of peers may see, as an immutable snapshot that all streams of the class share, together with what changed since earlier
-//! ones.
+//! An immutable snapshot of everything that one class of peers may see, with a log of the changes since earlier snapshots. All streams of the class
+//! share it.
 //!
-//! Input: catalogs. Output: a [`Distribution`] for each. Pure: no I/O, no clock. A changed resource is mapped and encoded once per class, however
-//! many zones are connected; a stream keeps only a clone of the snapshot that it sent last.
+//! Each catalog gives one [`Distribution`]. The code does no I/O and reads no clock. A changed resource is mapped and encoded once per class,
+//! regardless of the number of connected zones. A stream keeps only a clone of the snapshot that it sent last.
 //!
-//! While rollouts run, zones of one class see different content: [`Distribution::seen_by`]. A step of a rollout counts as a change of its resources,
-//! so sequence numbers and the log hold for every zone.
+//! While rollouts run, zones of one class see different content, see [`Distribution::seen_by`]. A step of a rollout counts as a change of its
+//! resources, so the sequence numbers and the log are valid for every zone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +31,8 @@ use crate::{
     peer::Features,
 };
 
-/// Changes that are kept. A stream that is further behind compares two snapshots instead, which is slower and gives the same result.
+/// Maximum number of changes in the log. A stream that is further behind compares two snapshots instead, which is slower but gives the same
+/// result.
 const MAX_LOG: usize = 4096;
 
 /// The digests of one kind, by the features that a peer must have to see the entries.
@@ -81,7 +82,8 @@ pub struct Distribution {
     /// Changes up to and including this sequence are forgotten.
     floor: u64,
     overlays: Arc<[Overlay]>,
-    /// The content with overlays, by the percentage of each overlay. Made when a zone needs it, and kept until the next change.
+    /// A cache of this snapshot with rollouts applied, keyed by the percentage of each rollout. An entry is built when a zone needs it, and
+    /// kept until the next change.
     overlaid: Arc<Mutex<BTreeMap<Vec<u8>, Self>>>,
 }
 
@@ -136,7 +138,7 @@ impl Distribution {
             .take_while(move |((k, _), _)| *k == kind)
     }
 
-    /// Digest of what a peer of the class sees of a kind. `None` if the peer will refuse part of it.
+    /// Returns the digest of the resources of a kind that the recipient sees. Returns `None` if the recipient will refuse some of them.
     pub fn sum(&self, kind: Kind, recipient: &Recipient) -> Option<digest::Hash> {
         self.whole_sum(kind, recipient).known()
     }
@@ -160,7 +162,7 @@ impl Distribution {
                 .iter()
                 .filter(|((kind, _), entry)| kinds.contains(kind) && matches!(entry.hash, digest::Stored::Refused(_)));
             let refused: Vec<WireKey> = refused.map(|(wire, _)| wire.clone()).collect();
-            // The log of changes does not continue from this snapshot.
+            // Use a new lineage, because the log of changes does not apply to this modified snapshot.
             held.lineage = lineage();
             refused.iter().for_each(|wire| held.set(wire, None));
         }
@@ -185,7 +187,8 @@ impl Distribution {
         }
     }
 
-    /// Names of a kind that may differ between `older` and this snapshot. Exact as far as the log of one distributor reaches.
+    /// Returns the names of a kind that may differ between `older` and this snapshot. The result is exact if both come from one distributor
+    /// and its log reaches back to `older`. Otherwise it lists all names.
     pub fn changed_since(&self, older: &Self, kind: Kind) -> BTreeSet<Arc<str>> {
         let related = older.lineage == self.lineage;
         let changed = self.kinds.get(&kind).map_or(0, |of_kind| of_kind.changed);
@@ -202,14 +205,15 @@ impl Distribution {
     }
 }
 
-/// Numbers distributors within the process.
+/// The source of unique ids for the distributors in this process.
 static LINEAGES: AtomicU64 = AtomicU64::new(1);
 
 fn lineage() -> u64 {
     LINEAGES.fetch_add(1, Ordering::Relaxed)
 }
 
-/// A Zone changes with every stream that begins at another node. What others see of the zone changes only when it is enabled or disabled.
+/// Removes Zones from `keys` unless they were enabled or disabled. A Zone changes whenever its stream moves to another node, but that does
+/// not affect what other zones see.
 fn keep_switched_zones(keys: &mut BTreeSet<ResourceKey>, old: &Catalog, new: &Catalog) {
     keys.retain(|key| key.kind() != Kind::Zone || is_enabled(old, key.name()) != is_enabled(new, key.name()));
 }
@@ -221,14 +225,15 @@ pub struct Distributor {
     catalog: Option<Catalog>,
     trust: Bindings,
     by_source: BTreeMap<ResourceKey, Arc<Entry>>,
-    /// Further resources that map to a name that is already taken. The one with the smallest source key has the name; the others wait here.
+    /// Resources whose wire name is already taken by another resource. The resource with the smallest source key gets the name, and the
+    /// others wait here.
     waiting: BTreeMap<WireKey, BTreeMap<ResourceKey, Arc<Entry>>>,
     problems: BTreeMap<ResourceKey, Problem>,
     current: Distribution,
 }
 
 impl Distributor {
-    /// Empty until the first [`Distributor::update`].
+    /// Creates a distributor. It is empty until the first [`Distributor::update`].
     pub fn new(class: Class) -> Self {
         Self {
             class,
@@ -254,14 +259,14 @@ impl Distributor {
         &self.problems
     }
 
-    /// Updates to a newer catalog. The cost depends on what changed, not on how much there is.
+    /// Updates the snapshot to a newer catalog. The cost depends on the number of changes, and not on the number of resources.
     pub fn update(&mut self, catalog: Catalog) -> Distribution {
         let suspects = self.suspects(&catalog);
         self.take(catalog, suspects)
     }
 
-    /// The snapshot at an earlier revision of the same history, with the observed tier as it is now. `None` if the changes since then are no longer
-    /// known, or are so many that sending everything is cheaper. Costs one step per change, and a copy of the index.
+    /// Rebuilds the snapshot at an earlier revision of the same history, with the current observed tier. Returns `None` if the changes since then
+    /// are no longer known, or are so many that sending everything is cheaper. It costs one step per change, plus a copy of the index.
     pub fn at(&self, at: GlobalRevision, max_changes: usize) -> Option<Distribution> {
         let catalog = self.catalog.as_ref()?;
         let newest = catalog.durable.at_global();
@@ -272,7 +277,7 @@ impl Distributor {
             return Some(self.current.clone());
         }
         let mut suspects = self.changed_keys(catalog, at.revision)?;
-        // Each zone that reconnects changes its Zone resource.
+        // Count only kinds that are sent, because every zone that reconnects changes its Zone resource.
         if suspects.iter().filter(|key| self.class.sends(key.kind())).count() > max_changes {
             return None;
         }
@@ -414,8 +419,8 @@ impl Distributor {
             .cloned()
     }
 
-    /// Adds resources that depend on a changed one: enabling or disabling a Zone changes what others see of it, and one MeshTrust can decide about
-    /// another.
+    /// Adds the resources that depend on a changed one. Enabling or disabling a Zone changes which of its resources other zones see. A MeshTrust
+    /// can decide whether another MeshTrust is sent.
     fn add_dependants(&self, out: &mut BTreeSet<ResourceKey>, catalog: &Catalog) {
         let zones: BTreeSet<String> = out.iter().filter(|k| k.kind() == Kind::Zone).map(|k| k.name().to_owned()).collect();
         if !zones.is_empty() {

@@ -7,10 +7,11 @@ use ursa_model::{Kind, Timestamp};
 use ursa_proto::peer::{EventReport, EventReports};
 use ursa_state::events::{Event, Reason, Report, Severity, Subject};
 
-/// Most reports in a request.
+/// Maximum number of reports in one request.
 pub const MAX_REPORTS: usize = 100;
 
-/// The reasons that zones report: as warnings, except the end of an alarm. The global detects by itself when a proxy connects or rejects its configuration.
+/// The reasons of the events that zones report. Only warnings are reported, except for `CallsWell`, which ends an alarm. The global detects by itself when
+/// a proxy connects or rejects its configuration.
 pub const REPORTED_REASONS: [Reason; 21] = [
     Reason::CaAging,
     Reason::CertificateExpiring,

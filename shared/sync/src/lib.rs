@@ -1,7 +1,7 @@
-//! Zone sync: Kuma's discovery service (KDS), identical on the wire, for global and zone control planes. Pure state machines, and the stream tasks
-//! around them.
+//! Zone sync for global and zone control planes. It implements Kuma's discovery service (KDS), and is identical on the wire. The protocol logic is
+//! in state machines without I/O, which the stream tasks drive.
 //!
-//! The way of a change: store -> [`Source`] -> [`distribution::Distributor`] (maps, filters and encodes once per class of peers) ->
+//! The path of a change: store -> [`Source`] -> [`distribution::Distributor`] (maps, filters and encodes once per class of peers) ->
 //! [`sender::Sender`] (one per stream) -> the wire -> [`receiver::Receiver`] -> [`Sink`] -> the other store. No step waits for a timer.
 //!
 //! - [`mapping`]: the form in which a resource is sent to a peer, and whether it is sent at all. Pure.
@@ -14,6 +14,8 @@
 //! - [`events`]: the problems that zones report to the global.
 //! - [`quotas`]: rate limits that all zones share.
 //! - [`peer`]: features and classes of peers. [`ports`]: what the host provides: content, storage, authentication.
+//!
+//! A *stock* peer is an unmodified Kuma control plane. A *first set* is the complete set of one kind that a stream begins with.
 //!
 //! Invariants:
 //! - The end of a stream deletes nothing, neither at the global nor in a zone.
@@ -60,16 +62,17 @@ pub use metrics::Metrics;
 pub use ports::{Alone, Denied, Quorum, Sink, SinkError, Source, ZoneAuth};
 pub use server::{Group, KdsServer, ServerConfig, ServerParts};
 
-/// `type_url` of a progress marker: everything for the receiver up to the revision in `system_version_info` was sent before it. Sent only to peers
-/// that subscribed to it, which a stock peer never does.
+/// The `type_url` of a progress marker. A marker says that all changes up to the revision in `system_version_info` were sent before it. It is sent
+/// only to peers that subscribed to it, which Kuma never does.
 pub const PROGRESS_TYPE_URL: &str = "ursa.io/progress";
-/// `type_url` of the first message on a stream that resumes: no first sets follow, only what changed since the revision in `system_version_info`.
-/// Sent only to peers that asked for it ([`peer::RESUME_HEADER`]).
+/// The `type_url` of the first message on a resumed stream. Only the changes since the revision in `system_version_info` follow, instead of
+/// complete sets. It is sent only to peers that asked to resume ([`peer::RESUME_HEADER`]).
 pub const RESUMED_TYPE_URL: &str = "ursa.io/resumed";
-/// `type_url` of a message that announces a complete set: the next response of the kind in `system_version_info` is one. Sent only to peers that
-/// subscribed to a kind a second time.
+/// The `type_url` of a message which announces that the next response of a kind is a complete set. `system_version_info` names the kind. It is
+/// sent only to peers that subscribed to a kind a second time.
 pub const FULL_SET_TYPE_URL: &str = "ursa.io/full-set";
-/// Largest message that is sent, in bytes: Kuma's default limit for received messages in both directions.
+/// Maximum size of a sent message, in bytes. This is Kuma's default limit for received messages, in both directions.
 pub const MAX_MESSAGE_BYTES: usize = 10 * 1024 * 1024;
-/// Largest message that is accepted, in bytes after decompression: a stock peer may be configured to send more than its default.
+/// Maximum size of a received message, in bytes after decompression. It is higher than the limit for sending, because Kuma may be
+/// configured to send more than its default.
 pub const MAX_DECODED_BYTES: usize = 32 * 1024 * 1024;

@@ -30,7 +30,7 @@ pub struct Metrics {
     pub resources_sent: Family<KindLabel, Counter>,
     /// Resources received, removals included.
     pub resources_received: Family<KindLabel, Counter>,
-    /// Removals that a peer's first response implied and that wait for an operator.
+    /// Deletions that wait for an operator, because the resources were missing from a peer's first response.
     pub deletions: Family<KindLabel, Gauge>,
     /// Kinds whose digests differed between the two ends.
     pub differences: Family<KindLabel, Counter>,
@@ -42,7 +42,7 @@ pub struct Metrics {
     pub rewrites: Counter,
     /// MeshTrusts that are not passed on because their trust domain belongs to another zone.
     pub quarantined: Gauge,
-    /// Revisions that a zone is behind the global; only for peers that report progress.
+    /// Number of revisions by which a zone is behind the global. It exists only for zones that report their progress.
     pub lag: Family<ZoneLabel, Gauge>,
     /// Connections that were refused by authentication.
     pub denied: Counter,
@@ -92,8 +92,7 @@ impl Metrics {
         registry.register("kds_reconnects", "Connections to a global that ended", self.reconnects.clone());
     }
 
-    /// Creates a zone's counter of refused responses with value zero: otherwise a missing series could not be told from one without
-    /// refusals.
+    /// Creates a zone's NACK counters with the value zero, so that a zone without NACKs can be told from missing data.
     pub(crate) fn announce(&self, zone: &str) {
         for kind in ursa_model::kind::ALL
             .iter()

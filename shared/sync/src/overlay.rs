@@ -1,7 +1,8 @@
 //! The resources that a running rollout sends instead of the stored ones, to the zones that its waves have reached.
 //!
-//! Input: a catalog and a class of zones. Output: the encoded entries, once for all zones of the class. Pure. Zones need not know rollouts: they
-//! get ordinary resources. Only a wave with a share of the proxies needs [`Features::ROLLOUT_SHARES`]; other zones get nothing in such a wave.
+//! The entries are computed from a catalog without I/O, and encoded once for all zones of a class. Zones get ordinary resources and need not
+//! know about rollouts. Only a wave for a percentage of the proxies needs [`Features::ROLLOUT_SHARES`]. Zones without that feature are skipped
+//! in such a wave.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +17,7 @@ use crate::{
     peer::Features,
 };
 
-/// Entries in place of the stored ones. `None`: the zone does not get the name.
+/// The entries that replace the stored ones, by wire name. `None` means that the zone gets no resource of that name.
 pub(crate) type Replacements = BTreeMap<WireKey, Option<Arc<Entry>>>;
 
 /// One running rollout.
@@ -78,15 +79,15 @@ impl Overlay {
     }
 }
 
-/// Returns the entries that replace the stored resource with the new one. In a wave for a share of the proxies, the stored one stays under another
-/// name, for the other proxies.
+/// Returns the entries that replace the stored resource with the new one. In a wave for a percentage of the proxies, the stored resource is still
+/// sent under another name, for the remaining proxies.
 fn replace(context: &Context<'_>, class: &Class, mesh: &str, change: &Change, percent: u8) -> Replacements {
     let entry = |resource: &Resource, share: Option<Share>| {
         let mut resource = resource.clone();
         resource
             .labels
             .extend(share.map(|share| (share::LABEL.to_owned(), share.to_string())));
-        // A resource that cannot be encoded is not sent, as when it is stored.
+        // A resource that cannot be encoded is not sent. Stored resources are treated the same way.
         let entry = map(context, class, &resource).ok()??;
         Some(((change.kind, entry.name.clone()), Some(Arc::new(entry))))
     };

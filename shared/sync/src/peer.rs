@@ -1,11 +1,12 @@
 //! What is known of the peer: its features, its release line, and the node metadata in which both ends announce them.
 //!
-//! Input: node metadata of requests, gRPC metadata. Output: [`Features`], [`ReleaseLine`], metadata to send. An extension of Ursa is used only if the
-//! peer announced it.
+//! This module reads [`Features`] and the [`ReleaseLine`] from the peer's node metadata and gRPC metadata, and builds the metadata to send. An
+//! extension of Ursa is used only if the peer announced it.
 //!
-//! **Negotiation.** A zone announces features in the gRPC metadata `features` of every call and in the node metadata of its first requests; a global
-//! in the response header [`FEATURES_HEADER`] and in the node metadata of its first ZoneToGlobalSync requests. A receiver whose peer has a feature
-//! subscribes to it by a request with the feature's own `type_url`, sent after the last initial request. A new extension is one more bit with a name.
+//! **Negotiation.** A zone announces features in the gRPC metadata `features` of every call, and in the node metadata of its first requests. A global
+//! announces them in the response header [`FEATURES_HEADER`], and in the node metadata of its first ZoneToGlobalSync requests. If the peer has a
+//! feature, the receiver subscribes to it with a request of the feature's own `type_url`, after the last initial request. To add an extension, add a
+//! bit and a name.
 //!
 //! Source: Kuma, `pkg/kds/features.go`, `pkg/kds/client/stream.go` and `pkg/kds/mux/client.go`.
 
@@ -20,29 +21,31 @@ use ursa_proto::discovery::Node;
 pub const FEATURES_HEADER: &str = "ursa-features";
 /// gRPC request metadata (zone to global) that names the process. It distinguishes a reconnect from a second zone of the same name.
 pub const INSTANCE_HEADER: &str = "ursa-instance-id";
-/// gRPC request metadata of GlobalToZoneSync: `<history>:<revision>/<digest>`, what the zone has stored of the global. A global resumes only if it
-/// can prove that it showed exactly this content at that revision; other globals ignore the header.
+/// gRPC request metadata of GlobalToZoneSync, with which a zone asks to resume. The value `<history>:<revision>/<digest>` describes the global's
+/// resources in the zone's store. A global resumes only if it had exactly this content at that revision. Globals without this feature ignore the
+/// header.
 pub const RESUME_HEADER: &str = "ursa-resume";
 /// gRPC response metadata of HealthCheck: seconds until the next check. A global with many zones asks for a longer interval.
 pub const HEARTBEAT_HEADER: &str = "ursa-heartbeat";
-/// In a zone's health check: the shortest duration of its last checks, in milliseconds.
+/// gRPC request metadata of HealthCheck: the shortest duration of the zone's last checks, in milliseconds.
 pub const ROUND_TRIP_HEADER: &str = "ursa-round-trip";
 /// gRPC request metadata (zone to global): decimal number of the process's session. It grows with each session and is the same on all its calls.
 pub const SESSION_HEADER: &str = "ursa-session";
-/// gRPC request metadata of HealthCheck (zone to global): decimal number of milliseconds. The answer comes once the other zones have stored what the
-/// global has stored by then, or after that time, with [`BEHIND_HEADER`] and [`SILENT_HEADER`]. Other globals ignore it.
+/// gRPC request metadata of HealthCheck (zone to global): a timeout in milliseconds. The global responds once the other zones have caught up with
+/// its current revision, or after the timeout. The response has [`BEHIND_HEADER`] and [`SILENT_HEADER`]. Globals without this feature ignore the
+/// header.
 pub const WAIT_HEADER: &str = "ursa-wait";
 /// gRPC response metadata: connected zones that have not stored the awaited revision yet, comma separated, at most [`MAX_ZONES`]. Empty if there are
 /// none.
 pub const BEHIND_HEADER: &str = "ursa-behind";
 /// gRPC response metadata: zones that are offline or do not report their progress, in the format of [`BEHIND_HEADER`].
 pub const SILENT_HEADER: &str = "ursa-silent";
-/// Most zones named in a header, with up to 64 bytes each.
+/// Maximum number of zones in a header. Each name has up to 64 bytes.
 const MAX_ZONES: usize = 32;
-/// Most features that are read from a peer.
+/// Maximum number of features that are read from a peer.
 const MAX_FEATURES: usize = 64;
-/// Shortest interval of health checks towards an Ursa global, by which a dead connection is noticed. HTTP/2 PINGs cannot do that: a stock global
-/// allows one every 15 s, and whether the global is a stock one is only known after its first answer.
+/// Minimum interval between health checks to an Ursa global. The checks detect a dead connection. HTTP/2 PINGs cannot do that, because Kuma
+/// allows only one every 15 s, and the zone learns only from the first response whether the global is Kuma.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 
 /// The pause between health checks that an Ursa global asks for in its answer. At least two seconds.
@@ -51,12 +54,12 @@ pub fn heartbeat(answer: &MetadataMap) -> Duration {
     HEARTBEAT.max(Duration::from_secs(seconds.unwrap_or(0)))
 }
 
-/// Zones that are not known to have stored something.
+/// The zones that have not confirmed that they stored a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Zones {
-    /// Connected; they will report when they have stored it.
+    /// Zones that are connected, and will report when they have stored the revision.
     pub behind: Vec<ZoneName>,
-    /// Offline, or without progress reports.
+    /// Zones that are offline, or do not report their progress.
     pub silent: Vec<ZoneName>,
 }
 
@@ -90,25 +93,25 @@ impl Zones {
 pub struct Features(u16);
 
 impl Features {
-    /// Hashed names in both directions.
+    /// The peer uses hashed names in both directions.
     pub const HASH_SUFFIX: Self = Self(1);
-    /// Understands HostnameGenerators that select MeshMultiZoneServices.
+    /// The peer supports HostnameGenerators that select MeshMultiZoneServices.
     pub const HG_MZ_SELECTOR: Self = Self(1 << 1);
-    /// Wants producer policies of other zones.
+    /// The peer accepts producer policies of other zones.
     pub const PRODUCER_POLICY_FLOW: Self = Self(1 << 2);
     /// A feature that Kuma announces, but that no version reads.
     pub const ZONE_TOKEN: Self = Self(1 << 3);
     /// A feature that only Kuma 2.14 has.
     pub const OPTIONAL_TOP_LEVEL_TARGET_REF: Self = Self(1 << 4);
-    /// Sends health checks.
+    /// The peer sends health checks.
     pub const ZONE_PING_HEALTH: Self = Self(1 << 5);
-    /// Sends and understands progress markers.
+    /// The peer sends and understands progress markers.
     pub const PROGRESS: Self = Self(1 << 6);
-    /// Applies a policy to a share of its proxies: [`ursa_model::share`].
+    /// The peer can apply a policy to a percentage of its proxies, see [`ursa_model::share`].
     pub const ROLLOUT_SHARES: Self = Self(1 << 7);
-    /// Reads routes whose target is a MeshGateway.
+    /// The peer supports routes whose target is a MeshGateway.
     pub const GATEWAY_ROUTES: Self = Self(1 << 8);
-    /// Enforces permissions for single requests, and external authorization: [`ursa_model::request_rules`].
+    /// The peer enforces per-request permissions and external authorization, see [`ursa_model::request_rules`].
     pub const REQUEST_RULES: Self = Self(1 << 9);
 
     const NAMES: [(Self, &'static str); 10] = [
@@ -161,33 +164,34 @@ impl Features {
     }
 }
 
-/// Decides in which form resources are written for a zone. Which resources a zone may see is decided elsewhere.
+/// The release line of a zone, which decides the form in which resources are sent to it. It does not affect which resources the zone may
+/// see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum ReleaseLine {
-    /// Kuma 2: needs `meshServices.mode: Exclusive` in every Mesh (`api/mesh/v1alpha1/mesh.proto` of its 2.x releases); without it no MeshIdentity is
-    /// initialised.
+    /// Kuma 2. Every Mesh must have `meshServices.mode: Exclusive` (`api/mesh/v1alpha1/mesh.proto` of the 2.x releases), or Kuma initialises no
+    /// MeshIdentity.
     V2,
     /// Kuma 3, and Ursa without [`Features::REQUEST_RULES`].
     V3,
-    /// Gets every resource as it is stored.
+    /// Ursa, which gets every resource as it is stored.
     Ursa,
 }
 
-/// What a peer announced in the node of its first request.
+/// The features and version that a peer announced in the `Node` of its first request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
     pub features: Features,
     /// `version.kumaCp`, for the ZoneInsight: version, git tag, git commit, build date.
     pub version: [String; 4],
-    /// The peer's display configuration as JSON text; bounded.
+    /// The peer's configuration for display, as JSON. It is empty if it was too long.
     pub config: String,
-    /// `control-plane-id`: the instance.
+    /// The peer's instance id, from `control-plane-id`.
     pub instance: String,
 }
 
-/// Longest `config` that is kept of a peer: it is stored in each of up to ten subscriptions.
+/// Maximum size of a peer's `config`. It is limited because each of up to ten subscriptions stores a copy.
 const MAX_CONFIG: usize = 64 * 1024;
-/// Longest other text kept of a peer.
+/// Maximum length of any other text from a peer's node metadata.
 const MAX_TEXT: usize = 256;
 
 fn cut(text: &str, max: usize) -> String {
@@ -265,16 +269,16 @@ fn as_struct(value: &Value) -> Option<&Struct> {
 pub struct Identity {
     /// The zone of this stream; both ends send the same name.
     pub zone: String,
-    /// Our process.
+    /// The instance id of this process.
     pub instance: String,
-    /// Our version.
+    /// The version of this program.
     pub version: String,
     /// Display configuration as JSON. A zone sends at least `{"store":{"type":..}}`; a global sends an empty text.
     pub config: String,
 }
 
 impl Identity {
-    /// The node of an initial request, with everything that a real peer reads from it.
+    /// Builds the `Node` of an initial request, with all metadata that Kuma reads.
     pub fn full_node(&self) -> Node {
         let string = |s: &str| Value {
             kind: Some(value::Kind::StringValue(s.to_owned())),
@@ -312,7 +316,7 @@ impl Identity {
         }
     }
 
-    /// The node of an ACK. It must never be left out: a real Kuma panics on a request without a node.
+    /// Builds the `Node` of an ACK. Never leave it out, because Kuma panics on a request without a node.
     pub fn bare_node(&self) -> Node {
         Node {
             id: self.zone.clone(),

@@ -1,4 +1,5 @@
-//! The interfaces that a host implements: content to send, a place to store, and who may be a zone. This crate owns no store and no keys.
+//! The interfaces that a control plane implements to use zone sync: the content to send, the storage, and the authentication of zones. This
+//! crate has no store and no keys of its own.
 
 use std::{fmt, time::Duration};
 
@@ -7,7 +8,7 @@ use tokio::sync::watch;
 use ursa_model::ZoneName;
 use ursa_state::{Applied, Catalog, Changeset, Observed, Role, View};
 
-/// Both tiers of the control plane's state, with a wake-up for every change. Clones wake up independently.
+/// Provides both tiers of the control plane's state, and a notification for every change. Each clone tracks changes independently.
 #[derive(Clone, Debug)]
 pub struct Source {
     role: Role,
@@ -17,7 +18,7 @@ pub struct Source {
 }
 
 impl Source {
-    /// `durable` must show a revision before the write that created it is answered ([`Sink::apply`]).
+    /// Creates a source. `durable` must publish a revision before the write that created it returns ([`Sink::apply`]).
     pub fn new(role: Role, durable: watch::Receiver<View>, observed: Observed) -> Self {
         let observed_changes = observed.subscribe();
         Self {
@@ -63,10 +64,10 @@ impl Source {
 /// Why a changeset was not stored, or why that is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SinkError {
-    /// Not stored, or unknown: the same changeset (with the same request id) may be proposed again.
+    /// The changeset was not stored, or the outcome is unknown. It may be proposed again with the same request id.
     #[error("the store is not available: {0}")]
     Unavailable(String),
-    /// Not stored, because a disk accepts no writes. The same changeset may be proposed again, and succeeds once there is space.
+    /// The changeset was not stored, because a disk is full or read-only. It may be proposed again, and succeeds once there is space.
     #[error("the store has no room: {0}")]
     NoSpace(String),
     /// The store will never accept the changeset.
@@ -84,10 +85,10 @@ pub trait Sink: Send + Sync + 'static {
     fn barrier(&self) -> BoxFuture<'_, Result<(), SinkError>>;
 }
 
-/// Why a caller may not be the zone that it claims to be. The texts never contain any part of a token.
+/// Why a zone's authentication failed. The messages never contain any part of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Denied {
-    /// No token, and one is required.
+    /// A token is required, but the zone sent none.
     Missing,
     /// The token is rejected, for this reason.
     Invalid(String),
@@ -105,20 +106,20 @@ impl fmt::Display for Denied {
     }
 }
 
-/// Decides who may be which zone. Called once per stream and per health check, so it must be quick: no I/O.
+/// Authenticates zones. It is called once per stream and per health check, so it must be quick and do no I/O.
 pub trait ZoneAuth: Send + Sync + 'static {
-    /// `token` is what came in metadata `authorization`, without `Bearer `.
+    /// Checks that `token` is valid for `zone`. `token` is the value of the metadata `authorization`, without `Bearer `.
     ///
     /// # Errors
-    /// [`Denied`], which the peer is told.
+    /// [`Denied`], whose message is sent to the peer.
     fn check(&self, zone: &ZoneName, token: Option<&str>) -> Result<(), Denied>;
 }
 
 /// Reports this node's contact with its group. A node that has had no quorum for a long time may have stale state.
 pub trait Quorum: Send + Sync + 'static {
-    /// Time since this node last had contact with a quorum: for a leader, since a majority answered it; for a follower, since it last heard its
-    /// leader. Zero for a node that is alone. After a start it counts from the start until there was contact. Measured with a monotonic clock. Must
-    /// be quick: no I/O.
+    /// Returns the time since this node last had contact with a quorum, on a monotonic clock. For a leader, that is the last response of a
+    /// majority. For a follower, it is the last message from its leader. Before the first contact it counts from startup, and for a single node it
+    /// is zero. It must be quick and do no I/O.
     fn since_contact(&self) -> Duration;
 }
 

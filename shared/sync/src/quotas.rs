@@ -6,8 +6,8 @@
 //! Invariant: the grants in one window never exceed the quota, as long as the leader stays the same. A new leader starts from the grants that zones
 //! report.
 //!
-//! **Fairness.** First come, first served, except that each busy zone has a reserve: the lesser of its demand for the rest of the window and the
-//! remainder of its equal share. So a zone that floods a service cannot starve the others.
+//! **Fairness.** Quota is granted in the order of the requests, except that each busy zone has a reserve. The reserve is the zone's demand for
+//! the rest of the window, but at most what is left of its equal share. So a zone that floods a service cannot starve the others.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -17,11 +17,12 @@ use ursa_proto::peer::{QuotaAnswer, QuotaAsk, QuotaGrant, QuotaRequest};
 
 /// Maximum number of quotas in one request.
 pub const MAX_ASKS: usize = 1024;
-/// Most quotas in use at once.
+/// Maximum number of quotas that are in use at the same time.
 const MAX_QUOTAS: usize = 100_000;
 /// A zone counts as idle after this long without a request. A busy one asks several times a second.
 const SILENT_MS: u64 = 1000;
-/// Bounds of the retry delay while other zones may still leave part of their reserve unused.
+/// Minimum and maximum delay, in milliseconds, after which a zone that got too little may ask again. Other zones may release part of their
+/// reserve by then.
 const AGAIN_MS: (u64, u64) = (10, 1000);
 
 /// Grants quota to a zone, or to a node of the global.
@@ -33,7 +34,7 @@ pub trait Quotas: Send + Sync + 'static {
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>>;
 }
 
-/// What was granted, by quota and zone. Pure.
+/// Records how much of each quota was granted to each zone. It does no I/O.
 #[derive(Debug, Default)]
 pub struct Ledger {
     quotas: HashMap<String, Quota>,
@@ -81,7 +82,7 @@ impl Used {
 }
 
 impl Ledger {
-    /// Grants what it can of a zone's request. `now` is in milliseconds since 1970.
+    /// Grants as much of a zone's request as the quotas allow. `now` is in milliseconds since 1970.
     ///
     /// # Errors
     /// The request has too many quotas or an invalid one, or the ledger is full.
@@ -115,7 +116,7 @@ impl Ledger {
         (used.asked, used.demand) = (now, ask.demand);
         used.turn(window);
         if ask.window == window {
-            // An earlier leader may have granted part of that.
+            // Trust the zone's own count if it is higher, because an earlier leader may have granted part of it.
             used.taken = used.taken.max(ask.taken);
         }
         quota.zones.values_mut().for_each(|used| used.turn(window));
@@ -161,7 +162,8 @@ impl Ledger {
         })
     }
 
-    /// Forgets quotas that nobody used in the last two windows, once there are twice as many as the last time.
+    /// Removes the quotas that nobody used in the last two windows. It runs only when the number of quotas has doubled since the last
+    /// cleanup.
     fn make_room(&mut self, now: u64, wanted: &str) -> Result<(), Status> {
         if self.quotas.len() < self.sweep_at.max(64) || self.quotas.contains_key(wanted) {
             return Ok(());

@@ -2,7 +2,7 @@
 
 use ursa_state::GlobalRevision;
 
-/// `<32 hexadecimal digits>:<decimal number>`.
+/// Formats a revision as `<32 hexadecimal digits>:<decimal number>`.
 pub(crate) fn format(at: GlobalRevision) -> String {
     format!("{}:{}", at.history, at.revision)
 }

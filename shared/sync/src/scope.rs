@@ -1,5 +1,5 @@
-//! Which resources belong to a peer, so that it may change them here, and how received resources are labelled. Source: Kuma, `GlobalSyncCallback` and
-//! `ZoneSyncCallback` in `pkg/kds/store/sync.go`.
+//! Decides which resources belong to a peer, and how received resources are labelled. A peer may change only the resources that belong to it. Source:
+//! Kuma, `GlobalSyncCallback` and `ZoneSyncCallback` in `pkg/kds/store/sync.go`.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use ursa_model::{
     wire::Incoming,
 };
 
-/// Name prefix of a zone's own Secret that had to give way to the global's Secret of the same name. What it is used for, such as verifying tokens
-/// that were issued before the zone joined a global, continues to work.
+/// Name prefix under which a zone's own Secret is saved when a Secret of the global replaces it. The saved Secret keeps working, for example to
+/// verify tokens that were issued before the zone joined a global.
 pub const KEPT_PREFIX: &str = "made-in-zone-";
 
 /// The receiving end.
@@ -19,15 +19,16 @@ pub enum Site {
     /// The global, receiving from this zone.
     Global {
         zone: ZoneName,
-        /// The zone's gRPC metadata lacks `hash-suffix`: its names get the prefix `<zone>.`.
+        /// Whether received names get the prefix `<zone>.`. This is the case if the zone's gRPC metadata lacks `hash-suffix`.
         prefix_names: bool,
     },
-    /// A zone, from the global.
+    /// A zone, receiving from the global.
     Zone,
 }
 
 impl Site {
-    /// Grace period of pending deletions. Longer in a zone, whose workloads depend on the resources; the global mostly displays them.
+    /// The grace period of pending deletions. It is longer in a zone, whose workloads depend on the resources. The global mostly just
+    /// displays the resources of zones.
     pub(crate) fn grace(&self) -> Duration {
         match self {
             Self::Global { .. } => Duration::from_secs(60),
@@ -54,7 +55,8 @@ impl Site {
         }
     }
 
-    /// The form in which a peer's resource is stored, and whether it was sent under another zone's name. `None`: it is not stored here.
+    /// Converts a peer's resource to the form in which it is stored. Also returns whether the peer sent it under another zone's name.
+    /// Returns `None` if the resource is not stored here.
     pub(crate) fn receive(&self, mut incoming: Incoming) -> Result<Option<(Incoming, bool)>, ursa_model::resource::InvalidKey> {
         match self {
             Self::Zone => Ok(from_global(incoming.key.kind(), &incoming.labels).then_some((incoming, false))),
@@ -70,12 +72,13 @@ impl Site {
     }
 }
 
-/// Kinds that zones never make always come from the global; of the others, those whose label says so.
+/// Whether a resource in a zone comes from the global. This is always true for kinds that zones never create. For other kinds, the origin
+/// label decides.
 fn from_global(kind: Kind, labels: &Labels) -> bool {
     !kind.descriptor().flags.provided_by_zone() || labels.get(ORIGIN).is_some_and(|origin| origin != Origin::Zone.as_str())
 }
 
-/// A Dataplane cannot claim another zone in its gateway tags either.
+/// Corrects the zone in a Dataplane's gateway tags, so that it cannot claim another zone. Returns whether the tag was changed.
 fn pin_gateway_tag(incoming: &mut Incoming, zone: &ZoneName) -> bool {
     if incoming.key.kind() != Kind::Dataplane {
         return false;

@@ -1,23 +1,25 @@
 //! The sending end of a sync stream, for both directions.
 //!
-//! Input: the peer's requests, newer content, "time to retry", "the transport has room" ([`Sender::pace`]).
-//! Output: responses, reports. Pure: no I/O, no clock.
+//! The state machine takes the peer's requests, newer content, retry timers and backpressure signals ([`Sender::pace`]). It returns
+//! responses and reports. It does no I/O and reads no clock.
 //!
 //! Invariants:
 //! - The first response of a type is the complete set, and is never sent before there is content.
 //! - A stock peer has at most one unanswered response per type.
 //! - A progress marker for revision N is sent after everything up to N.
 //!
-//! **Rounds.** A peer that subscribed to progress markers gets the changes of every type at once, without waiting for answers, followed by a marker.
-//! It acknowledges the marker when everything before it is stored. At most [`MAX_ROUNDS`] markers are unanswered; changes in the meantime are
-//! coalesced. If configured, a marker is also sent for a revision of which nothing passed the filters, so that the peer's applied revision advances.
+//! **Rounds.** A peer that subscribed to progress markers gets the changes of all types at once, followed by a marker. This is one *round*, and it
+//! does not wait for ACKs. The peer acknowledges the marker when everything before it is stored. At most [`MAX_ROUNDS`] markers are unacknowledged,
+//! and further changes are coalesced meanwhile. If configured, a marker is also sent for a revision that contains nothing for the peer, so that the
+//! peer's applied revision advances.
 //!
-//! **Digests.** Each marker also states the digests that the peer should have of the kinds in its round ([`crate::digest`]). The first marker, and the
-//! next one after a heartbeat, state those of all kinds. If a kind differs, the peer subscribes to it again and gets the complete set. A peer that
-//! proves that it has what it was shown at a revision resumes from there ([`Sender::resume`]).
+//! **Digests.** Each marker also carries the expected digests of the kinds in its round ([`crate::digest`]). The first marker, and the next marker
+//! after a heartbeat, carry the digests of all kinds. If a kind differs, the peer subscribes to it again and gets the complete set. A peer whose
+//! digest matches the content at its revision resumes from there ([`Sender::resume`]).
 //!
-//! **Refusals.** As in Kuma, a resource counts as delivered once it is sent. Refused resources are remembered. Which ones they are follows from the
-//! text of the NACK, or from the response if it held nothing else; otherwise the response is retried in halves until the refused resource is alone.
+//! **Refusals.** As in Kuma, a resource counts as delivered once it is sent. Refused resources are remembered. The sender identifies them from the
+//! text of the NACK, or from the response if it held only one resource. Otherwise it resends the response in halves until the refused resource is
+//! isolated.
 //!
 //! Source: Kuma, `pkg/kds/server` and `pkg/kds/client/stream.go`.
 
@@ -43,16 +45,17 @@ mod content;
 pub use content::Refused;
 use content::{InFlight, Limit, Next, TypeState};
 
-/// Most unanswered rounds towards a peer that reports progress. With more, changes would only queue up instead of being coalesced here.
+/// Maximum number of unacknowledged rounds to a peer that reports progress. With a higher limit, changes would queue up instead of being
+/// coalesced.
 pub const MAX_ROUNDS: usize = 8;
-/// Bytes of resources in one response to a peer that accepts a set in several responses. The transport keeps a buffer of twice the largest one for
-/// as long as the stream lasts, so this is what a connected zone costs.
+/// Maximum bytes of resources in one response to a peer that accepts a set in several responses. This sets the memory cost of a connected zone,
+/// because the transport keeps a buffer of twice the largest response until the stream ends.
 pub const CHUNK_BYTES: usize = 64 * 1024;
 /// Bytes of resources in one response to a stock peer, which accepts messages of up to [`MAX_MESSAGE_BYTES`].
 pub const STOCK_BYTES: usize = MAX_MESSAGE_BYTES - 64 * 1024;
-/// Longest NACK text that is kept.
+/// Maximum length of a stored NACK text.
 const MAX_TEXT: usize = 4096;
-/// Most names of unknown types that are remembered; each is reported once.
+/// Maximum number of unknown type names that are remembered. Each name is reported only once.
 const MAX_UNKNOWN: usize = 64;
 
 /// An input of [`Sender::handle`].
@@ -84,7 +87,7 @@ pub enum Report {
     Sent { kind: Kind, resources: usize },
     /// The peer accepted a response.
     Acked { kind: Kind },
-    /// The peer refused a response. `names`: the resources at fault; empty if that is not known yet.
+    /// The peer refused a response. `names` lists the refused resources, and is empty if they are not known yet.
     Nacked { kind: Kind, names: Vec<String>, text: String },
     /// Everything up to this revision was sent.
     SentUpTo(GlobalRevision),
@@ -94,22 +97,22 @@ pub enum Report {
     Unknown { type_url: String },
     /// The first set of a type is larger than a stock peer accepts, and cannot be split: nothing of the type is sent until it is smaller.
     TooLarge { kind: Kind, bytes: usize },
-    /// The peer subscribes to a type again: its content differs from what it should be, and it gets the complete set.
+    /// The peer has subscribed to a type again, because its digest did not match. It gets the complete set.
     AskedAgain { kind: Kind },
 }
 
 /// Configuration of a sender.
 #[derive(Clone, Debug, Default)]
 pub struct Config {
-    /// `control_plane.identifier`: `global`, or the zone's name.
+    /// The value of `control_plane.identifier` in responses: `global`, or the zone's name.
     pub identifier: String,
     /// The peer.
     pub recipient: Recipient,
     /// Kinds that are sent in this direction.
     pub kinds: BTreeSet<Kind>,
-    /// Whether markers are sent for revisions of which the peer gets nothing.
+    /// Whether markers are also sent for revisions that contain nothing for the peer.
     pub announce_idle: bool,
-    /// Most bytes of resources in one response to a peer that accepts a set in several responses ([`CHUNK_BYTES`]). Zero: no limit.
+    /// Maximum bytes of resources in one response to a peer that accepts a set in several responses ([`CHUNK_BYTES`]). Zero means no limit.
     pub chunk_bytes: usize,
     /// Maximum bytes of resources in one response to a stock peer ([`STOCK_BYTES`]). Zero: no limit.
     pub stock_bytes: usize,
@@ -123,18 +126,19 @@ pub struct Sender {
     types: BTreeMap<Kind, TypeState>,
     last_nonce: u64,
     progress: Option<Progress>,
-    /// The peer announced that it accepts markers: it will subscribe to them, and merges the responses before one.
+    /// Whether the peer accepts a set in several responses. A peer that supports markers does, because it merges all responses before a
+    /// marker.
     takes_chunks: bool,
-    /// Something was sent after the last marker.
+    /// Whether something was sent after the last marker.
     dirty: bool,
-    /// The kinds whose digests the next marker states. `None`: all.
+    /// The kinds whose digests the next marker carries. `None` means all kinds.
     digests_due: Option<BTreeSet<Kind>>,
-    /// The last [`Sender::flush`] left nothing to send.
+    /// Whether the last [`Sender::flush`] left nothing to send.
     flushed: bool,
     sent_up_to: Option<GlobalRevision>,
     stored_up_to: Option<GlobalRevision>,
     unknown: BTreeSet<String>,
-    /// What the peer has already. Set until the peer was told that it resumes; afterwards the state of each type begins with it.
+    /// The content that the peer already has, if the stream resumes. Each type starts from this content instead of sending a complete set.
     resume: Option<Arc<Distribution>>,
     resumed: bool,
     pace: Pace,
@@ -145,7 +149,7 @@ pub struct Sender {
 enum Pace {
     AllAtOnce,
     OneByOne,
-    /// One by one, and the next part waits for [`Event::Room`].
+    /// Parts are sent one by one, and the next part is waiting for [`Event::Room`].
     Waiting,
 }
 
@@ -188,13 +192,13 @@ impl Sender {
         self.resume = Some(Arc::new(held));
     }
 
-    /// From now on each part of a large set waits until the transport has taken the one before. Otherwise 1,000 zones that connect at once would
-    /// each have their whole set in memory as responses.
+    /// Turns on backpressure: each part of a large set waits until the transport has taken the previous one. Otherwise 1,000 zones that connect
+    /// at once would each have their whole set in memory as responses.
     pub fn pace(&mut self) {
         self.pace = Pace::OneByOne;
     }
 
-    /// Whether nothing is sent before [`Event::Room`].
+    /// Whether the sender is waiting for [`Event::Room`] before it sends more.
     pub fn wants_room(&self) -> bool {
         self.pace == Pace::Waiting
     }
@@ -227,7 +231,7 @@ impl Sender {
         out
     }
 
-    /// Whether something was refused and is not being retried: then a timer with back-off should run and produce [`Event::Retry`].
+    /// Whether refused resources are waiting for a retry. If so, the caller should start a backoff timer that produces [`Event::Retry`].
     pub fn wants_retry(&self) -> bool {
         self.types
             .values()
@@ -253,7 +257,7 @@ impl Sender {
         }
         let kind = request.type_url.parse::<Kind>().ok().filter(|k| self.config.kinds.contains(k));
         let Some(kind) = kind else {
-            // No answer: an empty response would make a stock peer delete its copies of a type that is not sent here.
+            // Do not respond. An empty response would make a stock peer delete its resources of this type.
             let type_url: String = request.type_url.chars().take(64).collect();
             if self.unknown.len() < MAX_UNKNOWN && self.unknown.insert(type_url.clone()) {
                 out.push(Action::Report(Report::Unknown { type_url }));
@@ -274,7 +278,7 @@ impl Sender {
                 }
             }
         } else if let Ok(nonce) = request.response_nonce.parse::<u64>() {
-            // With rounds nothing waits for an ACK of a type.
+            // With rounds, no response waits for the ACK of a type, so such an ACK needs no flush.
             let frees_nothing = self.progress.is_some() && request.error_detail.is_none();
             self.on_answer(kind, nonce, request.error_detail.map(|e| e.message), out);
             if frees_nothing {
@@ -342,7 +346,8 @@ impl Sender {
             Vec::new()
         };
         for (name, version) in blamed {
-            // With rounds, something newer may already be on its way, and will get its own answer.
+            // Skip the resource if a newer version was sent meanwhile, which is possible with rounds. That version gets its own ACK or
+            // NACK.
             if state
                 .sent
                 .as_ref()
@@ -366,7 +371,7 @@ impl Sender {
         }
     }
 
-    /// Queues both halves of a group of suspects for a retry.
+    /// Splits a group of resources that contains a refused one into two halves, and queues both for a retry.
     fn split(&mut self, kind: Kind, group: u64) {
         let Some(state) = self.types.get_mut(&kind) else { return };
         let names: Vec<_> = state
@@ -379,7 +384,8 @@ impl Sender {
         state.retry.extend(names.chunks(half).map(<[_]>::to_vec));
     }
 
-    /// Queues everything that was refused and is not queued yet, one response for each resource, so that one of them does not hide another.
+    /// Queues a retry for all refused resources that are not queued yet. Each gets its own response, so that one refusal does not hide
+    /// another.
     fn queue_retries(&mut self) {
         for state in self.types.values_mut().filter(|t| t.retry.is_empty() && t.in_flight.is_empty()) {
             state.retry.extend(state.refused.keys().map(|name| vec![name.clone()]));
@@ -445,7 +451,7 @@ impl Sender {
         }
     }
 
-    /// A message of one of Ursa's own types, which only Ursa peers get. It is not answered.
+    /// Builds a control message with one of Ursa's own types. Only Ursa peers get these messages.
     fn control(&mut self, type_url: &str, text: String) -> DeltaDiscoveryResponse {
         self.last_nonce += 1;
         DeltaDiscoveryResponse {
@@ -459,8 +465,8 @@ impl Sender {
         }
     }
 
-    /// The digests that the peer should have: each kind's name, with the digest in place of a version. Kinds of which the peer refuses something are
-    /// left out.
+    /// Returns the digests that the peer should have, as resources whose name is the kind and whose version is the digest. Kinds with refused
+    /// resources are left out.
     fn digests(&mut self, content: &Distribution) -> Vec<Resource> {
         let due = self.digests_due.replace(BTreeSet::new());
         let due = self
@@ -511,7 +517,7 @@ impl Sender {
         }
     }
 
-    /// All types are up to date with `at`: sends the marker.
+    /// Ends a round by sending the progress marker. Call it when all types are up to date with `content`.
     fn close_round(&mut self, content: &Distribution, out: &mut Vec<Action>) {
         let at = content.at();
         let last = self.progress.as_ref().map(|p| p.last);
@@ -530,7 +536,7 @@ impl Sender {
             self.sent_up_to = Some(at);
             out.push(Action::Report(Report::SentUpTo(at)));
         }
-        // Nothing after the last marker concerned the peer, so acknowledging that marker makes it up to date.
+        // If the peer has acknowledged the last marker and nothing was sent since, it is up to date with this revision too.
         let all = self
             .progress
             .as_ref()

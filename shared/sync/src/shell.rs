@@ -1,4 +1,5 @@
-//! The loops that run the state machines, the same at both ends: they move messages, wait and store, but decide nothing.
+//! The I/O loops that drive the sender and receiver state machines, in zones and at the global. They move messages, wait and store, but
+//! make no protocol decisions.
 //!
 //! If the peer does not read its messages, the loop waits instead of queueing: newer content is taken only after the last message was sent.
 
@@ -21,10 +22,10 @@ use crate::{
 
 /// Capacity of the queue of messages that the transport has not written yet.
 pub(crate) const OUTBOUND_QUEUE: usize = 64;
-/// Capacity of the outbound queue to a zone: a round of two messages, and the final status. It is small, because a message may have 64 KiB and there
-/// may be 1,000 zones.
+/// Capacity of the outbound queue to a zone. It holds one round of two messages, plus the final status. It is small, because a message may have 64
+/// KiB and there may be 1,000 zones.
 pub(crate) const QUEUE_TO_ZONE: usize = 3;
-/// First and longest wait before a refused resource is sent again.
+/// Initial and maximum backoff before a refused resource is sent again.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 /// How often the digests are repeated when there is nothing else to send.
 const HEARTBEAT: Duration = Duration::from_secs(10);
@@ -43,7 +44,7 @@ pub(crate) enum End {
 }
 
 impl End {
-    /// The status that the peer gets. Never OK, which a Kuma zone takes for a final end, so that it does not reconnect.
+    /// Returns the status that the peer gets. It is never OK, because a Kuma zone does not reconnect after OK.
     pub(crate) fn status(&self) -> Status {
         match self {
             Self::Cancelled | Self::SourceGone => Status::unavailable("this node is going away: connect to another node"),
@@ -56,7 +57,7 @@ impl End {
     }
 }
 
-/// Source of content: the first call returns what there is, later ones wait for something newer. Cancel-safe.
+/// A source of content. The first call returns the current content, and later calls wait for newer content. Cancel-safe.
 pub(crate) trait Contents: Send {
     fn next(&mut self) -> impl Future<Output = Option<Distribution>> + Send;
 }
@@ -69,11 +70,12 @@ pub(crate) struct Wire<M, T> {
 
 enum Item {
     Message(DeltaDiscoveryResponse),
-    /// Reported once everything before it was sent.
+    /// A report that is delivered once all messages before it were sent.
     Report(sender::Report),
 }
 
-/// Runs a [`Sender`] until its stream ends. `first` are requests that were read already. `slowdown` multiplies [`HEARTBEAT`].
+/// Runs a [`Sender`] until its stream ends. `first` holds the requests that were already read. `slowdown` returns the factor by which
+/// [`HEARTBEAT`] is multiplied.
 pub(crate) async fn run_sender<T: Send>(
     mut sender: Sender,
     first: Vec<DeltaDiscoveryRequest>,
@@ -155,7 +157,8 @@ async fn passed(deadline: Option<Deadline>) {
     }
 }
 
-/// What the store refused of a batch; or, as an error that ends the stream, why nothing more can be stored.
+/// The result of storing a batch. `Ok` lists the resources that the store refused. `Err` says why nothing more can be stored, and ends the
+/// stream.
 pub(crate) type Outcome = Result<Vec<(ResourceKey, String)>, String>;
 
 /// Stores the batches that a receiver produces.
@@ -169,15 +172,16 @@ pub(crate) trait Applier: Send {
 pub(crate) struct Signals<'a, F> {
     /// Pending deletions of this peer.
     pub(crate) deletions: &'a deletions::Stream,
-    /// The peer's process, if known yet.
+    /// Returns the instance id of the peer, or an empty string if it is not known yet.
     pub(crate) process: &'a (dyn Fn() -> String + Sync),
-    /// Whether the operator keeps what is pending.
+    /// Returns whether the operator has chosen to keep the resources whose deletion is pending.
     pub(crate) kept: &'a (dyn Fn() -> bool + Sync),
     /// Ends the loop when it completes.
     pub(crate) stop: F,
 }
 
-/// Runs a [`Receiver`] until its stream ends. `opening` are the first messages to send; with `None` the receiver produces them itself.
+/// Runs a [`Receiver`] until its stream ends. `opening` holds the first messages to send. If it is `None`, the receiver produces them
+/// itself.
 pub(crate) async fn run_receiver<T: Send>(
     mut receiver: Receiver,
     opening: Option<Vec<receiver::Action>>,
@@ -236,7 +240,7 @@ pub(crate) async fn run_receiver<T: Send>(
                 }
                 continue;
             }
-            // If the peer does not read its ACKs, reading stops as well: the queue never exceeds what was stored.
+            // Stop reading while the peer does not read its ACKs, so that the queue of ACKs stays bounded.
             response = inbound.next(), if receiver.has_room() && queue.len() < OUTBOUND_QUEUE => match response {
                 Some(Ok(response)) => receiver::Event::Response(response),
                 Some(Err(status)) => break End::Transport(status),
@@ -246,7 +250,7 @@ pub(crate) async fn run_receiver<T: Send>(
         };
         actions = receiver.handle(event, &applier.catalog());
     };
-    // A batch that was handed to the store is stored to the end: the next stream must see its effect.
+    // Finish storing the current batch, because the next stream must see its effect.
     if let Some(storing) = storing {
         let _ = storing.await;
     }

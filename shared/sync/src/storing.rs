@@ -1,8 +1,7 @@
 //! Stores what a peer sent. Retries a proposal until it is known to be stored, splits what is too large, and stops when a newer stream takes over.
 //!
-//! Input: ops in parts, a place to store them. Output: what was refused, or why nothing more can be stored. A late changeset, from a stream that was
-//! taken over in the meantime, is rejected as a whole by the store itself ([`Guard`]). Tests: below, a store in which the condition changes while a
-//! changeset is on its way; in `tests/it/grpc/nodes.rs`, two nodes over one store that do not reach each other.
+//! The store itself rejects a late changeset from a stream that was taken over ([`Guard`]). The tests in this file change the precondition while a
+//! changeset is in flight. `tests/it/grpc/nodes.rs` tests two nodes that share a store but cannot reach each other.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -20,13 +19,13 @@ use crate::{
     shell::Outcome,
 };
 
-/// First and longest wait before a changeset is proposed again.
+/// Initial and maximum backoff before a changeset is proposed again.
 const PROPOSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// Time limit of one proposal. After it the outcome is unknown, and the changeset is proposed again under the same id.
 const PROPOSE_ONCE: Duration = Duration::from_secs(10);
-/// Longest time without a working store before the stream ends.
+/// The stream ends if the store is unavailable for this long.
 const PROPOSE_ALL: Duration = Duration::from_secs(30);
-/// Timeout of a read barrier: an election plus a margin. After that, another node may serve better.
+/// Timeout of a read barrier. It allows for an election plus a margin. After that, the zone should try another node.
 const BARRIER: Duration = Duration::from_secs(5);
 /// Status message for a stream that a newer connection replaced.
 pub(crate) const TAKEN_OVER: &str = "a newer connection of this zone took over";
@@ -35,15 +34,15 @@ pub(crate) const RACES: usize = 5;
 
 /// The condition under which changesets may be stored.
 pub(crate) trait Guard: Sync {
-    /// The condition is known not to hold any more: no further attempt is made.
+    /// Whether the condition is known to have failed for good. If so, no further attempt is made.
     fn lost(&self) -> bool;
-    /// The first op of every changeset, from the newest view. The store rejects the changeset where it does not hold. An error says why it cannot
-    /// hold.
+    /// Builds the precondition op that starts every changeset, from the newest view. The store rejects the changeset if the op fails. Returns an
+    /// error if the condition can no longer hold.
     fn op(&self) -> Result<Op, String>;
 }
 
-/// Proposes until the changeset is known to be stored; repeats are harmless because of the request id. Cancellation takes effect after the running
-/// attempt. Once the guard is lost no attempt is made, not even the first.
+/// Proposes a changeset until it is known to be stored. Retries are safe because of the request id. Cancellation takes effect after the running
+/// attempt. No attempt is made once the guard is lost, not even the first.
 pub(crate) async fn propose(
     sink: &dyn Sink,
     set: Changeset,
@@ -78,7 +77,7 @@ pub(crate) fn status(error: &SinkError) -> Status {
     }
 }
 
-/// A changeset of independent ops, as of now.
+/// Builds a changeset whose ops succeed or fail independently, with a new request id and the current time.
 pub(crate) fn changeset(ops: Vec<Op>, actor: &str) -> Changeset {
     let id = RequestId(uuid::Uuid::new_v4().as_u128());
     Changeset {
@@ -91,8 +90,8 @@ pub(crate) fn changeset(ops: Vec<Op>, actor: &str) -> Changeset {
     }
 }
 
-/// Stores a batch's ops part by part; the last part carries `global`. Ops that the store will never accept are found by halving and refused
-/// alone, so that one resource that is too large does not block the others permanently.
+/// Stores the ops of a batch, one part at a time. The last part carries `global`. If the store refuses a part, it is halved until the bad
+/// op is isolated. So one resource that is too large does not block the others.
 pub(crate) async fn store(
     sink: &dyn Sink,
     pieces: Vec<Vec<Op>>,
@@ -115,7 +114,7 @@ pub(crate) async fn store(
                 None => propose(sink, set.clone(), cancel, None).await,
             };
             match stored {
-                // No other node would have more space: the stream stays open, and its content waits.
+                // Keep the stream open and retry, because reconnecting to another node would not free any space.
                 Err(SinkError::NoSpace(why)) if !cancel.is_cancelled() => {
                     tracing::warn!(error = why, "what a peer sent cannot be stored yet");
                 }

@@ -19,7 +19,7 @@ pub struct Memory {
     state: Arc<Mutex<(State, u64)>>,
     views: watch::Sender<View>,
     pub observed: Observed,
-    /// While a test holds it for writing, nothing is stored.
+    /// A lock that pauses the store. Nothing is stored while a test holds it for writing.
     pub gate: Arc<RwLock<()>>,
     pub failing: Arc<AtomicBool>,
 }
@@ -32,7 +32,7 @@ pub fn labels_of(pairs: &[(&str, &str)]) -> Labels {
     pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect()
 }
 
-/// Labels as a write at the global, or in a zone, computes them.
+/// Returns the labels that a write at `site` would compute for this key.
 pub fn made_at(site: labels::Site<'_>, key: &ResourceKey) -> Labels {
     labels::computed(site, key.kind(), key.mesh(), key.name(), Labels::new(), None)
 }
@@ -48,7 +48,7 @@ pub fn put_op(key: ResourceKey, labels: Labels, spec: Value) -> Op {
     })
 }
 
-/// A changeset as sync makes them.
+/// Builds a changeset of independent ops, as zone sync does.
 pub fn each(ops: Vec<Op>, global: Option<GlobalRevision>) -> Changeset {
     Changeset {
         mode: Mode::Each,
@@ -129,7 +129,7 @@ impl Memory {
         self.catalog().get(&key(kind, mesh, name)).cloned()
     }
 
-    /// Stores as a [`crate::ports::Sink`] does, after the gate.
+    /// Stores a changeset like a [`crate::ports::Sink`]. Waits while the test holds `gate`.
     pub fn store(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, String>> {
         Box::pin(async move {
             let _open = self.gate.read().await;

@@ -100,7 +100,7 @@ async fn what_a_node_says_of_others_or_too_much_is_ignored() {
     n1.learn("n2", [forged.clone()]);
     n1.learn("n1", [forged]);
     assert!(!held.lost.is_cancelled());
-    // The clock of this node is far ahead: the next claim at another node is still at least as new.
+    // Even if one node's clock is far ahead, the next claim on another node is newer.
     n2.learn("n1", n1.own().borrow().to_vec());
     assert!(n2.claim(&zone(), StreamKind::ZoneToGlobal, "a", 2).unwrap().claim().epoch > held.claim().epoch);
 }
@@ -119,8 +119,8 @@ enum Step {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
 
-    /// In whatever order claims are exchanged: once every node has those of every other, exactly the newest stream holds the claim, and the
-    /// others know that they lost it.
+    /// Claims are exchanged in a random order. Once every node has all claims, only the newest stream holds its claim, and the other
+    /// streams know that they lost.
     #[test]
     fn nodes_agree_on_the_newest(steps in proptest::collection::vec(prop_oneof![
         3 => (0..3_usize).prop_map(Step::Open),
@@ -150,7 +150,7 @@ proptest! {
             for from in &nodes { for to in &nodes { tell(from, to); } }
         }
         let newest = held.iter().map(|h| h.claim().clone()).max_by(|a, b| a.fence().cmp(&b.fence()));
-        // Streams whose successor has ended already stay lost: their zone was told to connect again.
+        // A stream that lost its claim does not regain it when its successor ends, because its zone was already told to reconnect.
         for h in &held {
             prop_assert!(h.lost.is_cancelled() || Some(h.claim()) == newest.as_ref());
         }

@@ -1,5 +1,5 @@
-//! The three streams on which a global asks for the configuration, statistics and clusters of an Envoy of this zone. Each question is answered, if need
-//! be with the reason why it cannot be. Source: Kuma, `pkg/kds/service/{server,envoy_admin_processor}.go`.
+//! The three streams on which a global asks for the configuration, statistics and clusters of an Envoy in this zone. Every question gets a response,
+//! which is an error message if it cannot be answered. Source: Kuma, `pkg/kds/service/{server,envoy_admin_processor}.go`.
 
 use bytes::Bytes;
 use futures::{
@@ -33,11 +33,11 @@ struct Asked {
     kind: String,
     mesh: String,
     name: String,
-    /// An error if this version does not know the question.
+    /// The question, or an error if this version does not support it.
     question: Result<Question, String>,
 }
 
-/// Runs all three streams. Returns the reason of the first that ends for good. A global that does not offer them is accepted.
+/// Runs all three streams until one fails, and returns the reason. It is not an error if the global does not offer these streams.
 pub(super) async fn run(session: &Session<'_>) -> String {
     let configs = async {
         let (tx, rx) = mpsc::channel(ANSWERS);
@@ -175,7 +175,7 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
         let dataplane = key.and_then(|key| client.parts.source.peek().get(&key).cloned());
         let dataplane = dataplane.ok_or_else(|| format!("the zone has no Dataplane {name:?} in mesh {mesh:?}"))?;
         let answer = respondent.ask(&dataplane, question).await.map_err(|why| why.to_string())?;
-        // A stock global ends the connection over a message that is too large for it.
+        // A Kuma global closes the connection if a message is too large, so the limit is lower for it.
         let limit = if session.is_ours() {
             MAX_ANSWER
         } else {
@@ -192,7 +192,8 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
     (id, answer.await)
 }
 
-/// A stream that the global does not offer, or that it gave to another connection, counts as absent.
+/// Returns the reason why a stream failed. Waits forever instead if the global does not offer the stream, or gave it to another connection,
+/// so that the session continues.
 async fn absent(session: &Session<'_>, status: Status) -> String {
     if matches!(status.code(), Code::Unimplemented | Code::Cancelled) {
         return std::future::pending().await;

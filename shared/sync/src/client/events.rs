@@ -9,7 +9,7 @@ use ursa_proto::peer::{EventReport, EventReports, events_client::EventsClient};
 use super::zone_acks::Live;
 use ursa_runtime::lease::within;
 
-/// Pause after a refusal. A node without a quorum refuses calls long before it ends its sessions.
+/// Delay before refused events are sent again on the same session. A node without a quorum refuses calls long before it ends its sessions.
 const RETRY: Duration = Duration::from_secs(10);
 
 /// Sends this zone's events to the global.
@@ -33,7 +33,7 @@ impl EventsToGlobal {
             match EventsClient::new(live.channel).tell(request).await {
                 Err(status) if status.code() != Code::Unimplemented => {
                     tracing::debug!(error = status.message(), "the global was not told of events");
-                    // The current session may accept them later.
+                    // Retry after the delay even without a new session, because the current one may accept the reports later.
                     if let Ok(Err(_)) = within(RETRY, self.0.changed()).await {
                         return false;
                     }

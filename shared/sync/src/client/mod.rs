@@ -1,7 +1,7 @@
-//! A zone's connection to the global: all streams run over one HTTP/2 connection, which is made again whenever one of them ends.
+//! A zone's connection to the global. All streams run over one HTTP/2 connection, and the zone reconnects whenever one of them ends.
 //!
-//! Input: the zone's own content. Output: the global's changesets in the zone's store. Losing the connection changes nothing in the zone. There is at
-//! most one session at a time, and the next one begins only after the last has finished storing.
+//! The client sends the zone's own resources, and writes the global's changes to the zone's store. Losing the connection changes nothing in the zone.
+//! There is at most one session at a time, and the next one begins only after the last has finished storing.
 //!
 //! All streams of a session go to one node of the global, and stay there while the session is healthy. When any part of it ends (the node died,
 //! refuses, has no quorum, drains, or no longer answers health checks), the next address is tried at once ([`rotation`]).
@@ -56,16 +56,17 @@ pub use quotas::SharedQuotas;
 use rotation::Rotation;
 pub use zone_acks::{Unknown, ZoneAcks};
 
-/// Shortest PING interval: a real global answers more frequent PINGs with GOAWAY `too_many_pings`.
+/// Minimum interval between HTTP/2 PINGs. A Kuma global answers more frequent PINGs with GOAWAY `too_many_pings`.
 const MIN_KEEPALIVE: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// While the global cannot be reached, the zone logs a warning this often.
 const WARN_AGAIN: Duration = Duration::from_secs(60);
-/// Time limit for a connection with its TLS handshake: three round trips around the globe, and one lost packet.
+/// Timeout for connecting, including the TLS handshake. It allows for three round trips around the globe, and one lost packet.
 const CONNECT: Duration = Duration::from_secs(3);
-/// A session is healthy once content has flowed for this long. One that ends earlier counts as a failure of its address.
+/// A session counts as healthy once it has synced for this long. A session that ends earlier counts as a failure of its address.
 const HEALTHY: Duration = Duration::from_secs(5);
-/// Flow-control windows, large enough that a first set does not wait for window updates on a link with high latency.
+/// The HTTP/2 flow-control windows. They are large enough that the initial sync does not wait for window updates on a link with high
+/// latency.
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
@@ -76,7 +77,7 @@ pub enum Token {
     #[default]
     None,
     Text(Secret<String>),
-    /// Read again for each connection, so that the file can be replaced.
+    /// A file with the token. It is read again for each connection, so that it can be replaced.
     File(PathBuf),
 }
 
@@ -84,7 +85,7 @@ pub enum Token {
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     pub zone: ZoneName,
-    /// Names this process; different after every start.
+    /// A unique id of this process, which changes with every start.
     pub instance_id: String,
     pub version: String,
     /// One address for each node of the global: `grpcs://host:port` or `host:port` (TLS), or `grpc://host:port` (plaintext). The zone's name decides
@@ -93,15 +94,15 @@ pub struct ClientConfig {
     /// PEM of the CAs that the global's certificate is checked with; required for `grpcs`.
     pub ca_pem: Option<String>,
     pub token: Token,
-    /// The zone's display configuration as JSON, secrets masked: `{"store":{"type":".."}}` at least.
+    /// The zone's configuration for display, as JSON with secrets masked. It must contain at least `{"store":{"type":".."}}`.
     pub display_config: String,
     /// PING interval, at least 20 s.
     pub keepalive: Duration,
-    /// Compress what is sent, as Kuma's zones do. Costs latency, saves traffic between regions.
+    /// Whether to compress sent messages, as Kuma's zones do. Compression adds latency, but saves traffic between regions.
     pub compress: bool,
 }
 
-/// What the client needs from its host.
+/// The parts of the zone control plane that the client uses.
 #[derive(Clone)]
 pub struct ClientParts {
     pub source: Source,
@@ -128,17 +129,17 @@ pub enum ConfigError {
 /// State of the connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientStatus {
-    /// Address of the global, while content flows.
+    /// The address of the global. It is set only while the zone is connected and syncing.
     pub connected: Option<String>,
-    /// When content last began or stopped flowing.
+    /// When the zone last connected or disconnected.
     pub since: Timestamp,
     /// Why the last connection ended or could not be made.
     pub last_error: Option<String>,
     /// Newest global revision that is stored here completely.
     pub global: Option<GlobalRevision>,
-    /// The global supports Ursa's extensions.
+    /// Whether the global supports Ursa's protocol extensions.
     pub progress: bool,
-    /// How this zone's clock differed from the global's at the last health check. `None` for up to 10 s.
+    /// How this zone's clock differed from the global's at the last health check. `None` if the difference was at most 10 s.
     pub clock: Option<ursa_runtime::clock::ClockError>,
 }
 
@@ -152,7 +153,7 @@ pub struct KdsClient {
     distributor: Mutex<Distributor>,
     /// Digests of the global's content that is stored here; kept across connections.
     tally: Mutex<Tally>,
-    /// Set while content flows in this session: when the session becomes healthy.
+    /// The time from which the current session counts as healthy. It is `None` until the session has received content.
     flowing: Mutex<Option<Deadline>>,
     deletions: Deletions,
     live: zone_acks::Sessions,
@@ -212,8 +213,8 @@ impl KdsClient {
         let _is_first = self.respondent.set(respondent).is_ok();
     }
 
-    /// Pending deletions: resources that the global's first sets lacked (metric `kds_held_removals`). The global's name there is
-    /// [`crate::deletions::GLOBAL`].
+    /// Returns the pending deletions: resources that were missing from the global's initial sync (metric `kds_held_removals`). They are
+    /// listed under the peer name [`crate::deletions::GLOBAL`].
     pub fn deletions(&self) -> Deletions {
         self.deletions.clone()
     }
@@ -223,7 +224,7 @@ impl KdsClient {
         self.live.zone_acks()
     }
 
-    /// Returns a handle that takes from the quotas that zones share. Valid while this client runs.
+    /// Returns a handle that requests quota from the rate limits that zones share. It is valid while this client runs.
     pub fn quotas(&self) -> SharedQuotas {
         SharedQuotas(self.live.subscribe())
     }
@@ -236,7 +237,7 @@ impl KdsClient {
     /// Keeps the zone connected until cancelled.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // An alert needs the series also if the zone never connects.
+            // Create the metric now, so that an alert can fire even if the zone never connects.
             drop(self.parts.metrics.active.get_or_create(&Metrics::zone(self.config.zone.as_str())));
             let mut rotation = Rotation::new(self.endpoints.len(), self.config.zone.as_str());
             let mut next_warning = Deadline::after(WARN_AGAIN);

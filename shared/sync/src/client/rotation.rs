@@ -1,4 +1,4 @@
-//! Chooses which of several addresses is tried next, and how long to wait before. Pure, except for jitter.
+//! Chooses which address of the global is tried next, and how long to wait first. It is deterministic, except for jitter.
 //!
 //! A healthy session is never given up for another address. After a failure the next address is tried at once. When all addresses have
 //! failed in a row, the waits grow, so that no node is flooded with connections.
@@ -7,11 +7,10 @@ use std::time::Duration;
 
 use ursa_runtime::Backoff;
 
-/// Longest wait before another address is tried. Half of it is random, so that the zones of a node that died do not all reach the next node in the
-/// same millisecond.
+/// Maximum delay before another address is tried. Half of it is jitter, so that the zones of a failed node do not all reach the next node at once.
 const SPREAD: Duration = Duration::from_millis(50);
-/// First and longest wait after every address has failed. The cap is short: a group that comes back should have all its zones within a second or two,
-/// and a refused connection costs next to nothing.
+/// Initial and maximum backoff after every address has failed. The maximum is short, so that all zones reconnect within a second or two when the
+/// global is back. Refused connections are cheap.
 const ALL_FAILED: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 /// The state of the rotation.
@@ -28,7 +27,7 @@ impl Rotation {
     /// Starts at an address that depends on the zone's name, so that zones with the same configuration spread over the nodes. `count` is at least 1.
     pub(super) fn new(count: usize, zone: &str) -> Self {
         let count = count.max(1);
-        // FNV-1a. Any hash would do that stays the same between starts.
+        // The hash is FNV-1a. Any hash that is stable across restarts would work.
         let hash = zone
             .bytes()
             .fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
@@ -50,8 +49,8 @@ impl Rotation {
         self.failures
     }
 
-    /// The session at [`Rotation::current`] ended or could not be made. `healthy` means that content had flowed for a while. Moves on to the next
-    /// address and returns the wait before it.
+    /// Records that the session at [`Rotation::current`] has ended or could not be opened. `healthy` means that it had synced for a while. Moves
+    /// on to the next address, and returns the delay before trying it.
     pub(super) fn ended(&mut self, healthy: bool) -> Backoff {
         if healthy {
             self.failures = 0;
@@ -86,7 +85,7 @@ mod tests {
         let mut rotation = Rotation::new(3, "east");
         let first = rotation.current();
         let next = |n: usize| (first + n) % 3;
-        // After a long session: the two other addresses at once, then every address has failed.
+        // After a healthy session, the two other addresses are tried at once. Then every address has failed.
         let seen = waits(&mut rotation, &[true, false, false]);
         assert_eq!(seen[0], (next(1), true));
         assert_eq!(seen[1], (next(2), true));

@@ -1,5 +1,5 @@
-//! One connection of a zone: both sync streams, the health check and the admin streams run side by side in one task. The first of them to end ends
-//! all of them; a batch that was already handed to the store is stored to the end.
+//! One connection of a zone to the global. Both sync streams, the health check and the admin streams run concurrently in one task. When one of
+//! them ends, they all end. A batch that was already handed to the store is still stored completely.
 
 use std::{
     sync::{
@@ -48,30 +48,31 @@ use crate::{
 
 /// tonic's error text for a response that is not gRPC, such as JSON from the REST API. tonic reads the first byte as the compression flag.
 const NO_GRPC: &str = "invalid compression flag";
-/// Room for all initial requests, so that they can be sent before the first answer comes.
+/// Capacity of the request queue. It holds all initial requests, so that they can be sent before the first response arrives.
 const REQUEST_QUEUE: usize = 128;
 /// Interval of health checks when the global names none. Kuma's default.
 const HEALTH_CHECK: Duration = Duration::from_secs(300);
 const HEALTH_CHECK_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-/// Largest changeset, in bytes of its log entry. The store's own limit is higher.
+/// Maximum size of a changeset, in bytes of its log entry. The store's own limit is higher.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
 type SyncClient = KdsSyncServiceClient<Channel>;
 
-/// What every call of the session needs.
+/// The state that all calls of one session share.
 pub(super) struct Session<'a> {
     pub(super) client: &'a KdsClient,
     pub(super) address: &'a str,
     channel: Channel,
-    /// When the connection last moved a part of a large message.
+    /// Tracks when the connection last transferred part of a large message.
     progress: Progress,
     token: Option<String>,
     number: u64,
     /// Set once the global has shown that it is an Ursa global.
     ours: watch::Sender<bool>,
-    /// Counts messages of the GlobalToZoneSync stream: a peer that sends is alive, even if its health-check answer is late.
+    /// Number of messages received on the GlobalToZoneSync stream. A global that sends messages is alive, even if its health-check response
+    /// is late.
     heard: AtomicU64,
 }
 
@@ -109,7 +110,7 @@ impl Session<'_> {
     }
 }
 
-/// Runs until some part ends. Returns the reason.
+/// Runs one session until any of its streams ends. Returns the reason.
 pub(super) async fn run(
     client: &KdsClient,
     address: &str,
@@ -128,7 +129,8 @@ pub(super) async fn run(
         ours: watch::Sender::new(false),
         heard: AtomicU64::new(0),
     };
-    // Ends only the GlobalToZoneSync stream, in order, when anything else ends: what it is storing must not be interrupted.
+    // When anything else ends, this token stops the GlobalToZoneSync stream gracefully. That stream must not be dropped while it stores a
+    // batch.
     let stop = CancellationToken::new();
     let down = down(&session, stop.clone());
     let rest = async {
@@ -164,7 +166,7 @@ pub(super) fn failure(address: &str, status: &Status) -> String {
     format!("{:?}: {}{hint}", status.code(), status.message())
 }
 
-/// What the zone has stored of the global: the digests, and the request header that states them.
+/// Returns the digests of the global's resources in the zone's store, and the value of the resume header that reports them.
 fn resume_point(client: &KdsClient, kinds: &[Kind]) -> (Tally, Option<String>) {
     let catalog = client.parts.source.peek();
     let mut tally = client.tally.lock();
@@ -248,7 +250,8 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         observe,
         shell::Signals {
             deletions: &client.deletions.open(deletions::GLOBAL, Site::Zone.grace()),
-            // A stock global does not say which process it is; an Ursa global proves which store it has.
+            // A zone does not need the global's process id. A Kuma global sends none, and an Ursa global is identified by its store's
+            // history.
             process: &String::new,
             kept: &|| false,
             stop: stop.cancelled(),
@@ -369,7 +372,7 @@ async fn up(session: &Session<'_>) -> String {
             .copied()
             .filter(|k| k.descriptor().flags.zone_to_global())
             .collect(),
-        // The global does not need to hear of revisions that contain nothing for it.
+        // Send no progress markers for revisions that contain nothing for the global.
         announce_idle: false,
         chunk_bytes: sender::CHUNK_BYTES,
         stock_bytes: sender::STOCK_BYTES,
@@ -435,7 +438,7 @@ impl Drop for Active<'_> {
     }
 }
 
-/// Publishes how this zone's clock differs from the one in the answer to a health check. A Kuma global sends none.
+/// Publishes the difference between this zone's clock and the time in a health-check response. A Kuma global sends no time.
 fn compare_clocks(client: &KdsClient, answer: &tonic::metadata::MetadataMap, sent: u64) {
     let theirs = answer.get(clock::HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
     let error = theirs.and_then(|theirs| ClockError::of_peer(theirs, sent, clock::now_ms()));
@@ -449,7 +452,8 @@ fn compare_clocks(client: &KdsClient, answer: &tonic::metadata::MetadataMap, sen
 /// unreachable.
 async fn health(session: &Session<'_>) -> String {
     let mut ours = session.ours.subscribe();
-    // Durations of the last three checks. The shortest is the round trip: the others may have waited behind content.
+    // The durations of the last three checks. The shortest counts as the round-trip time, because the others may have been queued behind
+    // content.
     let mut durations = [None::<u64>; 3];
     loop {
         let is_ours = *ours.borrow_and_update();
@@ -471,7 +475,7 @@ async fn health(session: &Session<'_>) -> String {
             }
             Ok(Err(status)) if status.code() == Code::Unimplemented => return std::future::pending().await,
             Ok(Err(status)) => return failure(session.address, &status),
-            // The answer is queued behind the content that the global is sending.
+            // The global is still sending content, so it is alive. Its response is queued behind that content.
             Err(_) if session.heard.load(Ordering::Relaxed) != heard => continue,
             Err(late) => return late.to_string(),
         };

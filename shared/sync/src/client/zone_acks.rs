@@ -1,7 +1,8 @@
-//! Acknowledgements of other zones: whether they have stored what this zone changed.
+//! Finds out whether the other zones have stored a change that this zone made.
 //!
-//! Only the global knows, so it is asked over the running session. First the global must have acknowledged that it stored the change; then a health
-//! check with [`WAIT_HEADER`] is answered when the other zones have stored it too. Only what a zone reported itself counts as confirmed.
+//! Only the global knows this, so the zone asks it over the running session. First the zone waits until the global has acknowledged the change.
+//! Then it sends a health check with [`WAIT_HEADER`], which the global answers when the other zones have stored the change too. A zone counts as up
+//! to date only if it reported that itself.
 
 use std::time::Duration;
 
@@ -29,14 +30,14 @@ pub enum Unknown {
     NoAnswer(String),
 }
 
-/// A session while this zone's content flows.
+/// A session on which this zone currently sends its resources.
 #[derive(Clone)]
 pub(super) struct Live {
     pub(super) number: u64,
     pub(super) channel: Channel,
     /// gRPC metadata of every call.
     pub(super) metadata: MetadataMap,
-    /// The revision of this zone up to which the global has stored everything. Ends with the session.
+    /// The revision of this zone up to which the global has stored everything. The channel closes when the session ends.
     pub(super) stored: watch::Receiver<Option<GlobalRevision>>,
 }
 
@@ -73,11 +74,11 @@ impl Drop for SessionGuard<'_> {
 pub struct ZoneAcks(watch::Receiver<Option<Live>>);
 
 impl ZoneAcks {
-    /// Waits until every other zone that is connected and reports its progress has stored what this zone's store contains at `own`, for at most
-    /// `limit`. If the connection breaks, waits for the next one. Cancel-safe.
+    /// Waits at most `limit` until the other zones have stored this zone's changes up to revision `own`. It waits only for zones that are
+    /// connected and report their progress. If the connection breaks, it continues on the next one. Cancel-safe.
     ///
     /// # Errors
-    /// [`Unknown`] if that cannot be found out in time.
+    /// [`Unknown`] if the global gives no answer in time.
     pub async fn stored(&self, own: GlobalRevision, limit: Duration) -> Result<Zones, Unknown> {
         let mut so_far = Unknown::NotConnected;
         let asked = within(limit, self.ask(own, Deadline::after(limit), &mut so_far)).await;
@@ -108,7 +109,7 @@ impl ZoneAcks {
 }
 
 impl Live {
-    /// `None`: the global does not support the question.
+    /// Asks the global which zones have not stored the changes yet. Returns `None` if the global does not support this.
     async fn others(&self, wait: Duration) -> Result<Option<Zones>, Status> {
         let mut request = Request::new(ZoneHealthCheckRequest {});
         *request.metadata_mut() = self.metadata.clone();

@@ -51,7 +51,7 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     if kind.descriptor().hashed && hash_suffix {
         name = hashed_name(resource.mesh(), &name, &mut labels);
     }
-    // The zone has the new form of the policy under its usual name.
+    // Give the old form of the policy another name, because the rollout sends the new form under the usual name.
     if matches!(Share::of(resource), Some(Share::Out(_))) {
         name = hash::hashed(resource.mesh(), resource.display_name(), &[share::LABEL, &name]);
     }
@@ -86,7 +86,7 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     })
 }
 
-/// `None`: no zone gets the resource. Otherwise the features that a zone needs to get it.
+/// Returns the features that a zone needs to get the resource, or `None` if no zone gets it.
 fn required_features(context: &Context<'_>, resource: &Resource, provenance: Provenance) -> Result<Option<Features>, Problem> {
     let flags = resource.kind().descriptor().flags;
     let name = resource.name();
@@ -117,12 +117,13 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
     }
 }
 
-/// Returns the source zone from the label, or else the part of the name before the first dot, which is how zones without `hash-suffix` are stored.
+/// Returns the zone that a resource came from. Without the zone label, it uses the part of the name before the first dot. Resources of zones
+/// without `hash-suffix` are stored under such names.
 fn source_zone(resource: &Resource) -> Option<&str> {
     resource.zone().or_else(|| resource.name().split_once('.').map(|(zone, _)| zone))
 }
 
-/// A Zone that cannot be read counts as enabled, as in Kuma.
+/// Whether a zone is enabled. A Zone that is missing or cannot be read counts as enabled, as in Kuma.
 pub(crate) fn is_enabled(catalog: &Catalog, zone: &str) -> bool {
     ResourceKey::new(Kind::Zone, "", zone)
         .ok()

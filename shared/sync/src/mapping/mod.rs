@@ -1,7 +1,7 @@
 //! How a resource is sent to a peer, and whether it is sent at all.
 //!
-//! Input: a catalog, a class of peers, a key. Output: the encoded resource, nothing, or the reason why it cannot be sent. Pure. All peers of a class
-//! get the same bytes; which of them may see a resource is stated in its [`Entry`], not in the bytes.
+//! Mapping does no I/O. For a class of peers, it returns the encoded resource, nothing, or the reason why the resource cannot be sent. All peers of
+//! a class get the same bytes. The resource's [`Entry`] states which of them may see it.
 //!
 //! Source: Kuma, `pkg/kds/context/context.go`. What a receiver does with the resource is in [`crate::receiver`].
 
@@ -29,13 +29,13 @@ mod up;
 /// A class of peers: all of them get the same bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Class {
-    /// Zones, from the global.
+    /// The global sends to zones.
     ToZones {
-        /// The zone announced this feature in its node metadata. Without it, names are not hashed.
+        /// Whether the zone announced the feature `hash-suffix` in its node metadata. Without it, names are not hashed.
         hash_suffix: bool,
         line: ReleaseLine,
     },
-    /// The global, from this zone.
+    /// This zone sends to the global.
     ToGlobal { zone: ZoneName },
 }
 
@@ -112,10 +112,10 @@ pub struct Context<'a> {
     pub trust: &'a trust::Bindings,
 }
 
-/// The mapped form of one resource. `Ok(None)`: the class does not get it.
+/// Maps a resource to the form in which the class gets it. Returns `Ok(None)` if the class does not get it.
 ///
 /// # Errors
-/// [`Problem`]: it should be sent but cannot be.
+/// [`Problem`] if the resource should be sent but cannot be.
 pub fn map(context: &Context<'_>, class: &Class, resource: &Resource) -> Result<Option<Entry>, Problem> {
     if !class.sends(resource.kind()) || !sync_enabled(resource) {
         return Ok(None);
@@ -126,7 +126,7 @@ pub fn map(context: &Context<'_>, class: &Class, resource: &Resource) -> Result<
     }
 }
 
-/// Planned changes of the global as Ursa's zones would store them. What zones do not get is left out.
+/// Converts planned changes of the global to the form in which Ursa zones would store them. Changes that zones do not get are left out.
 pub fn for_zones(catalog: &Catalog, changes: &[Planned]) -> Vec<Planned> {
     let class = Class::ToZones {
         hash_suffix: true,
@@ -181,7 +181,8 @@ fn provenance_of(resource: &Resource) -> Provenance {
     }
 }
 
-/// `hashed(mesh, display name, [zone], [namespace])`, with the labels after mapping. Sets the display name where it is missing.
+/// Returns the hashed name, `hashed(mesh, display name, [zone], [namespace])`. Pass the labels after mapping. Adds the display-name label
+/// if it is missing.
 fn hashed_name(mesh: &str, name: &str, labels: &mut Labels) -> String {
     let display = match labels.get(DISPLAY_NAME) {
         Some(display) if !display.is_empty() => display.clone(),
@@ -197,7 +198,8 @@ fn hashed_name(mesh: &str, name: &str, labels: &mut Labels) -> String {
     hashed
 }
 
-/// Encodes a resource with a version that depends on its content alone. The encoded bytes cannot serve as the version: protobuf maps have no order.
+/// A mapped resource that is about to be encoded. Its version is a hash of its content. The encoded bytes cannot be used for that, because protobuf
+/// maps have no fixed order.
 struct Draft<'a> {
     source: &'a Resource,
     name: String,
@@ -212,7 +214,7 @@ impl Draft<'_> {
     /// Computes the hash of the resource as a receiver would store it.
     fn as_stored(&self, bytes: &[u8]) -> digest::Stored {
         let key = &self.source.key;
-        // Kinds without a digest are never compared. They change most often, and decoding costs as much as encoding.
+        // Skip kinds without a digest, which are never compared. They change most often, and decoding costs as much as encoding.
         if !digest::is_covered(key.kind()) {
             return digest::Stored::Taken(0);
         }

@@ -293,7 +293,7 @@ fn a_trust_domain_belongs_to_the_zone_that_published_it_first() {
         "to the others under the hash of its zone"
     );
     assert!(seen(&memory, &TO_V3, "west", Kind::MeshTrust).is_empty());
-    // East claims west's trust domain, written in other case.
+    // East claims west's trust domain, with different capitalisation.
     let thief = from_zone(&memory, "east", Kind::MeshTrust, "thief", &[], trust("West.local", "CA of east"));
     assert_eq!(name(&thief), None);
     let mut distributor = Distributor::new(TO_V3);

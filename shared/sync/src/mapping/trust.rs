@@ -1,9 +1,9 @@
 //! Decides which zone a trust domain belongs to. Otherwise a zone could publish a MeshTrust for another zone's trust domain, and so issue identities
 //! of that zone's workloads that every zone accepts.
 //!
-//! Input: all MeshTrusts at the global. Output: a verdict for each. Pure. A trust domain belongs to the zone that published it first. Another zone's
-//! MeshTrust for it is passed on only if it adds no CA, or if a MeshTrust made at the global names the trust domain: then the operator has allowed
-//! it.
+//! This module takes all MeshTrusts at the global and gives a verdict for each, without I/O. A trust domain belongs to the zone that published it
+//! first. Another zone's MeshTrust for that domain is passed on only if it adds no CA, or if the operator has allowed it. The operator does that by
+//! creating a MeshTrust for the domain at the global.
 //!
 //! This relies on the global's receiver, which stores a MeshTrust whose trust domain changes as a new resource: `create_revision` therefore says when
 //! the trust domain was first published under that name.
@@ -95,7 +95,7 @@ fn read(resource: &Resource) -> Option<(Domain, MeshTrust)> {
     Some(((resource.mesh().to_owned(), spec.trust_domain.to_ascii_lowercase()), spec))
 }
 
-/// Certificates by fingerprint, so that white space and order make no difference. A text that is no PEM is compared as it is.
+/// Returns the fingerprints of the CAs, so that whitespace and order do not matter. Text that is not valid PEM is returned unparsed.
 fn authorities(spec: &MeshTrust) -> BTreeSet<String> {
     let mut out = BTreeSet::new();
     for pem in spec.pems() {

@@ -8,7 +8,7 @@ use ursa_model::{
 use super::{Draft, Entry, Problem, hashed_name};
 use crate::peer::Features;
 
-/// Only resources made in this zone are sent, labelled with the zone's name and with hashed names.
+/// Maps a zone's resource for the global. Only resources created in this zone are sent. They get the zone's label and a hashed name.
 pub(super) fn map(resource: &Resource, zone: &ZoneName) -> Result<Option<Entry>, Problem> {
     if !matches!(resource.label(ORIGIN), None | Some("zone")) {
         return Ok(None);

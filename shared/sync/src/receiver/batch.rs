@@ -1,17 +1,19 @@
-//! Decides what a complete set of received changes does to the store: ops of the durable tier, observations, and deletions that have to wait.
+//! Turns a complete set of received changes into store operations: ops of the durable tier, observations, and pending deletions.
 //!
-//! Input: the received changes, the catalog, what is known of the peer. Output: a [`Batch`]. Pure. Only resources that belong to the peer are
-//! touched; upserts come first and deletions last; what is stored already costs nothing.
+//! The result is a [`Batch`], which is computed without I/O. It touches only resources that belong to the peer. Upserts come first and
+//! deletions last. Resources that are already stored unchanged are left out.
 //!
-//! **Resources that a first set lacks.** If the peer proves that its store is the one we know (same history, no step back), they are deleted.
-//! Otherwise (a stock peer, a global restored from a backup, a zone that lost its disk) the deletions stay pending: they are reported, and dropped if
-//! the resources return, or carried out when the peer deletes them by name or a first set of a proven peer lacks them too. Most are carried out after
-//! a grace period: 60 s at the global, 10 min in a zone. The operator has to confirm those of root kinds, those of more than a fifth of a kind, and
-//! in a zone everything that a global with another history lacks.
+//! **Resources that are missing from a first set.** They are deleted at once if the peer is *proven*: its store has the known history, and its
+//! revision did not go back. A stock peer, a global restored from a backup, or a zone that lost its disk is not proven, so its deletions stay pending
+//! and are reported.
 //!
-//! While anything is pending the peer does not count as proven: a zone's global revision stands still, no stream resumes, and no later stream is
-//! trusted either. Kinds of the observed tier have no pending deletions: the zone's set always applies. Property test:
-//! `nothing_goes_early_and_nothing_that_returned_goes`.
+//! A pending deletion is dropped if the resource returns. It is carried out when the peer deletes the resource by name, or when a proven peer's first
+//! set lacks it too. Most are also carried out after a grace period: 60 s at the global, and 10 min in a zone. The operator must confirm the deletion
+//! of root kinds, and of more than a fifth of a kind. In a zone, the operator must also confirm all deletions if the global has another history.
+//!
+//! While any deletion is pending, the peer does not count as proven. The zone's recorded global revision does not advance, no stream resumes,
+//! and later streams are not trusted either. Kinds of the observed tier have no pending deletions, because the zone's set always applies. The
+//! property test is `nothing_goes_early_and_nothing_that_returned_goes`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,20 +28,20 @@ use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, Put, observed::
 use super::pending::{OfKind, Pending};
 use crate::scope::{KEPT_PREFIX, Site};
 
-/// Kinds that are never deleted only because an unproven peer lacks them.
+/// Kinds whose resources are never deleted automatically just because they are missing from an unproven peer's first set.
 const ROOT_KINDS: [Kind; 4] = [Kind::Mesh, Kind::MeshIdentity, Kind::MeshTrust, Kind::Secret];
-/// At most one in this many resources of a kind is deleted because an unproven peer lacks it.
+/// If more than one in this many resources of a kind is missing from an unproven peer's first set, the operator must confirm the deletions.
 const HOLD_FRACTION: usize = 5;
 
 /// The trigger that carries out a pending deletion, unless the resource returns first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// The end of the grace period.
+    /// The deletion is carried out when the grace period ends.
     Grace,
-    /// The operator; or the peer, if it proves that its store is the one we know.
+    /// The deletion is carried out when the operator confirms it, or when the peer proves that its store is the known one.
     Operator,
-    /// Only the operator, because the peer's store reports another history. The cluster id proves nothing here: a global that is restored from a
-    /// backup keeps it.
+    /// Only the operator can confirm the deletion, because the peer's store has another history. An unchanged cluster id proves nothing here,
+    /// because a global that is restored from a backup keeps its id.
     OtherHistory,
 }
 
@@ -59,33 +61,34 @@ pub struct Batch {
     /// In a zone: the global's revision that this batch completes, if it is new. While deletions are pending, it is a placeholder that keeps the
     /// global unproven.
     pub global: Option<GlobalRevision>,
-    /// The revision of the peer's store that this batch completes. Only from a peer that reports progress, and while no deletion is pending.
+    /// The revision of the peer's store that this batch completes. It is set only if the peer reports progress and no deletion is pending.
     pub peer: Option<GlobalRevision>,
     /// Every kind of which a first set arrived, with its pending deletions.
     pub deletions: BTreeMap<Kind, PendingDeletions>,
-    /// Keys that the peer named.
+    /// The keys that the peer's responses mentioned.
     pub mentioned: BTreeSet<ResourceKey>,
 }
 
 impl Batch {
-    /// There is nothing to store.
+    /// Whether there is nothing to store.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty() && self.observations.is_empty() && self.global.is_none()
     }
 
-    /// The ops in parts: see [`pieces`].
+    /// Splits the ops into parts of about `max_bytes`, see [`pieces`].
     pub fn pieces(&self, max_bytes: usize) -> Vec<Vec<Op>> {
         pieces(self.ops.iter().cloned(), max_bytes)
     }
 }
 
-/// Builds the batch. Also notes in the answers of `pending` what is refused here, and which key belongs to which answer.
+/// Builds the batch. It also records in `pending` which resources are refused here, and which response each key came from.
 pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known: Option<GlobalRevision>) -> Batch {
     let trusted = match (known, pending.global) {
         (Some(known), Some(at)) => known.history == at.history && at.revision >= known.revision,
         _ => false,
     };
-    // A global that was restored or recovered lacks what was created since. A grace period must not delete that.
+    // A restored or recovered global lacks the resources that were created after its backup. They must not be deleted after a mere grace
+    // period.
     let other = match (site, known, pending.global) {
         (Site::Zone, Some(known), Some(at)) => known.history != at.history && known.history != HistoryId::default(),
         _ => false,
@@ -148,7 +151,7 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
     batch
 }
 
-/// Deletions that a first set implies: those to carry out now, and those that stay pending.
+/// Returns the deletions that a first set implies, in two groups: the deletions to carry out now, and the pending ones.
 fn implied(
     kind: Kind,
     of_kind: &OfKind,
@@ -171,13 +174,15 @@ fn implied(
     (Vec::new(), PendingDeletions { keys: missing, wait })
 }
 
-/// Resolves a name conflict between a local resource and one from the peer. `None` keeps the local one and refuses the peer's.
+/// Resolves a name conflict between a local resource and one from the peer. Returns the ops to run before the local resource is replaced,
+/// or `None` to keep it and refuse the peer's.
 ///
-/// At the global, the local one is replaced if it names the zone: it was imported from another global before the zone connected here.
+/// At the global, the local resource is replaced if it has the zone's label. Such a resource was imported from another global before the
+/// zone connected here.
 ///
-/// A standalone zone creates signing keys and a deployment id at its first start, and so does every global, under the same names. The zone's are
-/// replaced, because otherwise no token of the global would work in the zone. A Secret is kept under a name with [`KEPT_PREFIX`]. Kuma refuses the
-/// global's resource instead (`pkg/kds/store/sync.go`).
+/// A standalone zone creates signing keys and a deployment id at its first start. Every global does the same, under the same names. The zone's
+/// resources are replaced, because otherwise the global's tokens would not work in the zone. A replaced Secret is saved under a name with
+/// [`KEPT_PREFIX`]. Kuma refuses the global's resource instead (`pkg/kds/store/sync.go`).
 fn give_way(site: &Site, catalog: &Catalog, stored: &Resource, incoming: &Incoming) -> Option<Vec<Op>> {
     if let Site::Global { zone, .. } = site {
         return (stored.zone() == Some(zone.as_str())).then(Vec::new);
@@ -231,7 +236,7 @@ fn put(batch: &mut Batch, site: &Site, catalog: &Catalog, stored: Option<&Resour
     }
     let status = if matches!(site, Site::Zone) { None } else { status };
     let mut expect = if stored.is_some() { Expect::Any } else { Expect::Absent };
-    // A MeshTrust for another trust domain counts as another resource: its age decides which zone the trust domain belongs to.
+    // Recreate a MeshTrust whose trust domain changes, because its creation revision decides which zone owns the trust domain.
     let domain = |spec: &serde_json::Value| spec.get("trustDomain").and_then(|d| d.as_str()).map(str::to_ascii_lowercase);
     if key.kind() == Kind::MeshTrust
         && matches!(site, Site::Global { .. })

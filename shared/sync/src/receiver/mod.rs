@@ -1,7 +1,7 @@
 //! The receiving end of a sync stream, for both directions.
 //!
-//! Input: the peer's responses, whether the last batch was stored, and the newest catalog with each event. Output: requests (subscriptions, ACKs,
-//! NACKs), batches to store, reports. Pure: no I/O, no clock.
+//! The state machine takes the peer's responses and the results of storing, each with the newest catalog. It returns requests (subscriptions, ACKs and
+//! NACKs), batches to store, and reports. It does no I/O and reads no clock.
 //!
 //! Invariants:
 //! - The end of the stream deletes nothing.
@@ -9,9 +9,9 @@
 //! - At most one batch is being stored at a time.
 //! - If the peer sends progress markers, a batch ends at a marker, so that half of a revision is never stored.
 //!
-//! **ACKs** are sent after the batch was stored, to both kinds of peer. An ACK then means "on disk", the ACK of a marker means "this zone runs that
-//! revision", and a refusal by the store becomes a NACK. This costs no latency: a sender that knows markers does not wait for ACKs, and a stock
-//! sender has nothing newer for a type that it has just sent. Responses that arrive while a batch is being stored are merged into the next one.
+//! **ACKs** are sent after the batch was stored, to Ursa and Kuma peers alike. So an ACK means "on disk", the ACK of a marker means "this zone runs that
+//! revision", and a refusal by the store becomes a NACK. This adds no latency: a sender that supports markers does not wait for ACKs, and a stock sender has
+//! nothing newer for a type that it has just sent. Responses that arrive while a batch is being stored are merged into the next batch.
 //!
 //! Source: Kuma, `pkg/kds/client/kds_client.go` and `pkg/kds/store/sync.go`. What a batch does to the store is decided in [`batch`].
 
@@ -40,15 +40,16 @@ pub use batch::{Batch, PendingDeletions, Wait};
 
 use pending::{COST, Pending, Upsert, nack_text};
 
-/// Bytes that may wait for a marker or for the store before the stream is no longer read. A first set of every kind fits.
+/// Maximum bytes that may wait for a marker or for the store. Above this, reading from the stream is paused. The first sets of all kinds fit into it.
 const MAX_WAITING: usize = 64 * 1024 * 1024;
 /// Maximum bytes without a progress marker. More is a protocol error.
 const MAX_UNMARKED: usize = 4 * MAX_WAITING;
-/// Stored in place of the history of a peer whose revision went back while deletions are pending: no peer can prove to have this history.
+/// A history id that no peer can have. It replaces the known history of a peer whose revision went back while deletions are pending, so that the peer stays
+/// unproven.
 const UNPROVEN: HistoryId = HistoryId(0);
-/// Most refused resources remembered per kind. Beyond that, the only cost is a repair that changes nothing.
+/// Maximum number of refused resources that are remembered per kind. Exceeding it can only cause a needless resync of the kind.
 const MAX_TAINTED: usize = 4096;
-/// Largest total size of one resource's labels.
+/// Maximum total size of one resource's labels, in bytes.
 const MAX_LABEL_BYTES: usize = 64 * 1024;
 
 /// An input of [`Receiver::handle`].
@@ -115,7 +116,7 @@ pub enum Report {
     UpTo(GlobalRevision),
     /// The peer resumes from the revision that is stored here.
     Resumed(GlobalRevision),
-    /// The content of a kind differs from what the peer says it should be. `repair`: the complete set is requested.
+    /// The stored resources of a kind do not match the peer's digest. `repair` tells whether the complete set is requested again.
     Differs {
         kind: Kind,
         repair: bool,
@@ -126,14 +127,14 @@ pub enum Report {
 #[derive(Clone, Debug)]
 pub struct Config {
     pub site: Site,
-    /// What requests say about this end.
+    /// How this end identifies itself in its requests.
     pub identity: Identity,
     /// Kinds to subscribe to.
     pub kinds: Vec<Kind>,
-    /// The peer announced progress markers.
+    /// Whether the peer announced that it sends progress markers.
     pub progress: bool,
-    /// What is known of the peer's store: its history and the newest revision seen. If the history is the same and the revision did not go back, what
-    /// a first set lacks is deleted without waiting.
+    /// The last known history and revision of the peer's store. If the peer still has this history and its revision did not go back, resources that are
+    /// missing from a first set are deleted at once.
     pub known: Option<GlobalRevision>,
 }
 
@@ -147,17 +148,17 @@ pub struct Receiver {
     open: Pending,
     /// Complete changes that wait until the store is free.
     ready: Pending,
-    /// The answers to send once the batch is stored.
+    /// The batch that is being stored, with the ACKs and NACKs to send afterwards.
     storing: Option<Storing>,
     deletions: BTreeMap<Kind, PendingDeletions>,
-    /// In a zone: the global's id as it was known when the stream began, and whether this peer has sent its own.
+    /// In a zone: the global's cluster id as it was stored when the stream began. `cluster_id_named` tells whether this peer has sent its id.
     cluster_id: Option<String>,
     cluster_id_named: bool,
     /// Digests of the peer's content that is stored here.
     tally: Tally,
     /// Names on the wire of resources that are refused at present. Digests of their kinds cannot be compared.
     tainted: BTreeMap<Kind, BTreeSet<String>>,
-    /// Kinds that were requested again and have differed ever since. A second repair would not help where the first did not.
+    /// Kinds that were requested again and still differ. They are not requested once more, because that would not help either.
     repaired: BTreeSet<Kind>,
     /// The kinds in `repaired` whose complete set has not begun yet.
     asked: BTreeSet<Kind>,
@@ -168,7 +169,7 @@ pub struct Receiver {
 #[derive(Clone, Debug, Default)]
 struct Storing {
     answers: Vec<pending::Answer>,
-    /// The digests that should hold after it is stored.
+    /// The digests that the store must match once the batch is stored.
     digests: BTreeMap<Kind, Hash>,
 }
 
@@ -199,7 +200,8 @@ impl Receiver {
         self
     }
 
-    /// `catalog` is the newest state of this end's store. After [`Event::Stored`] it must contain what was stored.
+    /// Handles one event and returns the actions to carry out. `catalog` is the newest state of the local store. With [`Event::Stored`], it must contain the
+    /// stored batch.
     pub fn handle(&mut self, event: Event, catalog: &Catalog) -> Vec<Action> {
         let mut out = Vec::new();
         if self.closed {
@@ -244,7 +246,7 @@ impl Receiver {
         out
     }
 
-    /// Whether the stream should be read. If not, it should be again after the next [`Event::Stored`].
+    /// Whether the caller should read from the stream. If not, check again after the next [`Event::Stored`].
     pub fn has_room(&self) -> bool {
         self.storing.is_none() || self.open.bytes + self.ready.bytes < MAX_WAITING
     }
@@ -254,7 +256,8 @@ impl Receiver {
         &self.deletions
     }
 
-    /// A stock global cannot prove that its store is the one we know; but one that lost its store has another cluster id.
+    /// Whether the global has sent the same cluster id as before. A stock global cannot prove that its store is the known one, but it gets a new cluster id
+    /// when it loses its store.
     fn is_the_same_global(&self, catalog: &Catalog) -> bool {
         matches!(self.config.site, Site::Zone)
             && self.cluster_id_named
@@ -262,7 +265,7 @@ impl Receiver {
             && self.cluster_id == cluster_id(catalog)
     }
 
-    /// Carries out pending deletions, except of resources that the peer has named since.
+    /// Carries out the selected pending deletions, except for resources that the peer has mentioned since.
     fn remove_pending(&mut self, which: impl Fn(&PendingDeletions, &ResourceKey) -> bool) {
         for deletions in self.deletions.values() {
             for key in deletions.keys.iter().filter(|k| which(deletions, k) && !self.open.mentions(k)) {
@@ -293,7 +296,8 @@ impl Receiver {
         }
     }
 
-    /// One request per type that the peer has, and the one for markers last: when it arrives, the sender knows that every type was requested.
+    /// Sends one subscription request for each type that the peer supports. The request for markers comes last, which tells the sender that all types were
+    /// requested.
     fn subscribe(&self, out: &mut Vec<Action>) {
         let known = self
             .config
@@ -374,7 +378,7 @@ impl Receiver {
         Ok(())
     }
 
-    /// Compares what is stored here with what the peer says it should be. A kind that differs is requested again.
+    /// Compares the stored resources with the peer's digests. A kind that differs is requested again.
     fn check(&mut self, digests: &BTreeMap<Kind, Hash>, catalog: &Catalog, out: &mut Vec<Action>) {
         if digests.is_empty() {
             return;
@@ -411,7 +415,7 @@ impl Receiver {
         let mut rewritten = 0;
         for name in response.removed_resources {
             pending.bytes += COST + name.len();
-            // A name that could not be stored cannot have anything to delete.
+            // Ignore an invalid name, because no resource can be stored under it.
             if let Ok(key) = wire::parse_kds_name(kind, &name).and_then(|key| self.config.site.received_key(key)) {
                 pending.remove(key);
             }
@@ -485,7 +489,7 @@ impl Receiver {
         }
         self.drop_returned(&batch, catalog, out);
         self.believe(&mut batch);
-        // The global's history is stored even if there is nothing else to store.
+        // At the global, a new history of the zone must be stored even if the batch is empty.
         let identity =
             matches!(self.config.site, Site::Global { .. }) && batch.peer.is_some_and(|at| known.map(|k| k.history) != Some(at.history));
         self.storing = Some(Storing {
@@ -499,8 +503,8 @@ impl Receiver {
         }
     }
 
-    /// Updates which store the peer is believed to have, for this stream and the next one. While deletions are pending because the peer is unproven,
-    /// it stays unproven: otherwise the next stream would believe it and delete everything that is pending.
+    /// Updates the known history and revision of the peer's store, for this stream and the next one. An unproven peer stays unproven while its deletions are
+    /// pending. Otherwise the next stream would trust it and carry out all those deletions.
     fn believe(&mut self, batch: &mut Batch) {
         let Some(at) = batch.peer else { return };
         if self.deletions.values().all(|deletions| deletions.keys.is_empty()) {
@@ -508,7 +512,7 @@ impl Receiver {
             return;
         }
         (batch.peer, batch.global) = (None, None);
-        // A peer whose revision went back reaches the old revision again later. That must not count as a proof.
+        // If the peer's revision went back, it will reach the old revision again later. Forget its history, so that this does not count as a proof.
         if let Some(known) = self.config.known.filter(|known| known.history == at.history) {
             let unproven = GlobalRevision {
                 history: UNPROVEN,
@@ -568,7 +572,8 @@ impl Receiver {
         self.check(&digests, catalog, out);
     }
 
-    /// Resources that the peer sent again, or left out of a complete set, no longer count as refused. Those that are refused now do.
+    /// Updates the set of refused resources. It removes the resources that the peer sent again or left out of a complete set, and adds the newly refused
+    /// ones.
     fn taint(&mut self, answer: &pending::Answer) {
         let Ok(kind) = answer.type_url.parse::<Kind>() else { return };
         let tainted = self.tainted.entry(kind).or_default();

@@ -1,5 +1,5 @@
-//! What was received and is not stored yet: the newest state of each resource, and the answers that have to be sent. A later response replaces an
-//! earlier one; within a response, an upsert replaces a removal.
+//! Collects the changes that were received but are not stored yet: the newest state of each resource, and the ACKs and NACKs that are due. A
+//! later response replaces an earlier one. Within a response, an upsert replaces a removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ pub(super) const COST: usize = 256;
 
 /// Maximum number of resources that one NACK names.
 const MAX_NAMED: usize = 256;
-/// Longest reason per resource in a NACK.
+/// Maximum length of the reason for one resource in a NACK.
 const MAX_REASON: usize = 512;
 
 /// A received resource, valid and with the labels it will be stored with.
@@ -21,32 +21,33 @@ const MAX_REASON: usize = 512;
 pub(super) struct Upsert {
     pub(super) incoming: Incoming,
     pub(super) wire_name: String,
-    /// Index of the answer to the response that contained it.
+    /// The index of the answer for the response that contained this resource.
     pub(super) answer: usize,
 }
 
-/// The answer to one response.
+/// The ACK or NACK that is due for one response.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
     pub(super) type_url: String,
     pub(super) nonce: String,
-    /// The response was the first of a complete set.
+    /// Whether the response began a complete set.
     pub(super) full: bool,
     /// The wire names that the response removed, or upserted in readable form.
     pub(super) named: Vec<String>,
-    /// Name on the wire, and reason.
+    /// The wire name of each refused resource, with the reason.
     pub(super) refused: Vec<(String, String)>,
-    /// Keys of its upserts with their names on the wire, by which a refusal by the store is reported. Filled when the batch is handed out.
+    /// The keys of the response's upserts, with their wire names. They are used to report a refusal by the store, and are filled in when
+    /// the batch is built.
     pub(super) keys: BTreeMap<ResourceKey, String>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct OfKind {
-    /// Contains a first response: resources that it lacks are to be deleted.
+    /// Whether a complete set was received. Stored resources that are missing from it are to be deleted.
     pub(super) full: bool,
     pub(super) upserts: BTreeMap<ResourceKey, Upsert>,
     pub(super) removals: BTreeSet<ResourceKey>,
-    /// Refused resources: neither stored nor deleted.
+    /// Refused resources. Their stored copies are neither changed nor deleted.
     pub(super) kept: BTreeSet<ResourceKey>,
 }
 
@@ -115,7 +116,7 @@ impl Pending {
         }
     }
 
-    /// Whether the peer named the resource.
+    /// Whether the peer has upserted or removed the resource, or sent a version that was refused.
     pub(super) fn mentions(&self, key: &ResourceKey) -> bool {
         self.kinds
             .get(&key.kind())
@@ -137,14 +138,14 @@ impl Pending {
         });
     }
 
-    /// Appends what arrived later.
+    /// Merges changes that arrived later into these.
     pub(super) fn append(&mut self, later: Self) {
         let offset = self.answers.len();
         for (kind, new) in later.kinds {
             let old = self.kinds.entry(kind).or_default();
             old.full |= new.full;
             if new.full {
-                // A complete set: a resource that it lacks does not exist, whatever was received before.
+                // A complete set replaces all upserts that were received before it.
                 old.upserts.clear();
                 old.kept.clear();
             }
@@ -159,7 +160,7 @@ impl Pending {
                 upsert.answer += offset;
                 old.upserts.insert(key, upsert);
             }
-            // An older version that is valid stays; only the newer one is refused.
+            // If a newer version is refused, an older valid version is still stored.
             old.kept.extend(new.kept);
         }
         self.answers.extend(later.answers);
@@ -171,7 +172,8 @@ impl Pending {
     }
 }
 
-/// `user error: <name>: <reason>; ...`: Kuma's prefix for the sender's fault, and every refused resource by its wire name.
+/// Builds the text of a NACK, `user error: <name>: <reason>; ...`, with the wire name of each refused resource. Kuma uses that prefix for
+/// errors that are the sender's fault.
 pub(super) fn nack_text(refused: &[(String, String)]) -> String {
     let named: Vec<String> = refused
         .iter()

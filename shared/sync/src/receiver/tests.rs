@@ -173,7 +173,7 @@ fn with_a_stock_peer_each_response_is_a_batch_and_is_acked_once_stored() {
         "what is labelled as made in a zone is not the global's to send"
     );
     assert!(answers(&actions).is_empty());
-    // Two more responses arrive while it is being stored: they form one batch.
+    // Two more responses arrive while the first batch is being stored. They form one batch.
     assert!(
         batch(&receiver.handle(
             response("MeshZoneAddress", "2", vec![address("b", "global")], &[]),

@@ -1,8 +1,8 @@
-//! What is still to be sent to a peer of one type: the difference between what it was sent and the current content, split into parts that fit into a
-//! message.
+//! Computes what must still be sent to a peer for one type. This is the difference between the sent and the current content, split into parts that
+//! fit into a message.
 //!
-//! Input: the content sent last, the newest content, the peer, a size limit. Output: one response after the other. Pure. Content that is marked as
-//! sent is in parts that were handed out, or that will be before anything newer is.
+//! The code does no I/O. Content is marked as sent when its first part is returned. Its remaining parts are always returned before any newer
+//! content.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,13 +16,14 @@ use crate::{
     mapping::{Entry, Recipient},
 };
 
-/// Bytes per resource in a response besides its content and twice its name: version, `type_url`, framing.
+/// The overhead of one resource in a response, in bytes: its version, `type_url` and framing. The content and the two copies of the name
+/// are counted separately.
 const FRAME: usize = 160;
 
 /// Upserts, and names of removed resources.
 pub(super) type Delta = (Vec<Arc<Entry>>, Vec<Arc<str>>);
 
-/// Most bytes of resources in one response; zero means no limit.
+/// Maximum bytes of resources in one response. Zero means no limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Limit {
     /// A set may be split over several responses.
@@ -36,7 +37,7 @@ pub(super) enum Limit {
 pub(super) enum Next {
     Nothing,
     Response(Delta),
-    /// The set has this many bytes, which is more than may be sent. Reported once per content.
+    /// The complete set has this many bytes, which exceeds the limit. This is returned only once for each version of the content.
     TooLarge(usize),
 }
 
@@ -50,7 +51,7 @@ pub(super) struct TypeState {
     pub(super) retry: VecDeque<Vec<Arc<str>>>,
     /// Remaining parts of the content in [`TypeState::sent`].
     rest: VecDeque<Delta>,
-    /// Set while the complete set of this content is too large to be sent.
+    /// The sequence number of content whose complete set is too large to be sent.
     too_large: Option<u64>,
     /// The peer subscribed again: the next response is a complete set, which has to be announced.
     announce: bool,
@@ -68,7 +69,7 @@ pub(super) struct InFlight {
 pub struct Refused {
     pub version: Arc<str>,
     pub text: String,
-    /// The response held several resources, and which one is refused is not known yet. The group is retried in halves.
+    /// Set while it is unknown which resource of a response was refused. It identifies the group of suspects, which is retried in halves.
     pub suspect: Option<u64>,
 }
 
@@ -81,7 +82,7 @@ impl TypeState {
         }
     }
 
-    /// Sends everything again.
+    /// Resets the state, so that the complete set is sent again.
     pub(super) fn again(&mut self) {
         self.sent = None;
         self.rest.clear();
@@ -90,17 +91,17 @@ impl TypeState {
         self.announce = true;
     }
 
-    /// Whether the response that was just handed out begins a complete set that the peer does not expect. True only once.
+    /// Whether the response that was just returned begins a complete set that must be announced. Calling this clears the flag.
     pub(super) fn announces_full_set(&mut self) -> bool {
         std::mem::take(&mut self.announce)
     }
 
-    /// Parts of a set are still to be handed out.
+    /// Whether parts of a set are still waiting to be sent.
     pub(super) fn has_parts(&self) -> bool {
         !self.rest.is_empty()
     }
 
-    /// The peer was sent all of this content, counting responses in flight.
+    /// Whether all of this content was sent to the peer, including responses that are not acknowledged yet.
     pub(super) fn is_fully_sent(&self, content: &Distribution) -> bool {
         self.rest.is_empty() && self.sent.as_ref().is_some_and(|s| s.sequence() == content.sequence())
     }
@@ -145,7 +146,7 @@ impl TypeState {
         Next::Nothing
     }
 
-    /// The complete set.
+    /// Returns the first response, which begins the complete set.
     fn first(&mut self, recipient: &Recipient, kind: Kind, content: &Arc<Distribution>, limit: Limit) -> Next {
         if self.too_large == Some(content.sequence()) && matches!(limit, Limit::Whole(_)) {
             return Next::Nothing;
@@ -175,7 +176,7 @@ impl TypeState {
         }
     }
 
-    /// Hands out the first part and keeps the others.
+    /// Splits the changes into parts of at most `max` bytes. Returns the first part, and queues the others.
     fn pieces(&mut self, upserts: Vec<Arc<Entry>>, removals: Vec<Arc<str>>, max: usize) -> Next {
         let max = if max == 0 { usize::MAX } else { max };
         let mut piece: Delta = Default::default();

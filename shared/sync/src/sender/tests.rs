@@ -294,7 +294,7 @@ fn a_first_set_that_a_stock_peer_cannot_take_is_reported_and_nothing_of_it_is_se
         sent(actions).iter().map(|m| m.type_url.as_str()).collect::<Vec<_>>(),
         ["MeshTimeout"]
     );
-    // Any change has the same effect while the set is too large, and it is reported only once.
+    // While the set is too large, nothing of its type is sent, and the problem is reported only once.
     bench.memory.delete(Kind::Mesh, "", "mesh-0");
     let content = bench.distributor.update(bench.memory.catalog());
     assert!(
@@ -352,7 +352,8 @@ fn a_large_first_set_comes_in_pieces_closed_by_one_marker() {
     assert_eq!(rest.iter().filter(|r| r.type_url == PROGRESS_TYPE_URL).count(), 1);
 }
 
-/// A global gets no marker for revisions that contain nothing for it. Callers that wait for such a revision must be told nevertheless.
+/// A global gets no marker for revisions that contain nothing for it. Such a revision must still be reported as stored, because callers may
+/// wait for it.
 #[test]
 fn what_is_not_for_the_peer_is_stored_when_all_before_it_is() {
     let mut bench = Bench::new();
@@ -395,7 +396,7 @@ fn what_is_not_for_the_peer_is_stored_when_all_before_it_is() {
     assert!(!stored(&actions, idle), "the peer may lack the mesh: {actions:?}");
 }
 
-/// Stored by an earlier version, whose rules were less strict: receivers of this version refuse it.
+/// A stream resumes even if the receiver refuses a resource, here one that an earlier version with looser validation has stored.
 #[test]
 fn what_a_peer_refuses_does_not_keep_it_from_going_on_where_it_was() {
     use crate::digest::Stored;
@@ -418,7 +419,7 @@ fn what_a_peer_refuses_does_not_keep_it_from_going_on_where_it_was() {
     assert!(taken != 0 && as_it_stands != 0);
     assert!(shown.held_by(&kinds, &recipient, as_it_stands).is_none(), "it lacks something else");
     assert!(shown.held_by(&kinds, &recipient, 0).is_none());
-    // The receiver either lacks it, or has it from an earlier version.
+    // The receiver either lacks the refused resource, or has it from an earlier version.
     for sum in [taken, taken.wrapping_add(as_it_stands)] {
         let held = shown.held_by(&kinds, &recipient, sum).unwrap();
         let mut sender = Sender::new(bench.sender.config.clone());

@@ -1,5 +1,5 @@
-//! Reads who calls from gRPC metadata: zone name, token, features. Nothing is done for a caller whose name or token is invalid. Source: Kuma,
-//! `pkg/kds/util/client_id.go` and `pkg/kds/features.go`.
+//! Identifies and authenticates a calling zone from its gRPC metadata: zone name, token and features. A caller with an invalid name or token
+//! is rejected before anything else happens. Source: Kuma, `pkg/kds/util/client_id.go` and `pkg/kds/features.go`.
 
 use tonic::{Status, metadata::MetadataMap};
 use ursa_model::ZoneName;
@@ -12,7 +12,7 @@ use crate::{
     revision,
 };
 
-/// Longest instance id kept.
+/// Maximum length of a stored instance id.
 const MAX_INSTANCE: usize = 128;
 
 /// A zone that was authenticated.
@@ -23,7 +23,7 @@ pub(super) struct Caller {
     pub(super) instance: String,
     /// Number of the zone's session; 0 for stock zones.
     pub(super) session: u64,
-    /// Features from gRPC metadata. Those from node metadata come later.
+    /// The features in the gRPC metadata. The features in the node metadata arrive later, with the first request.
     pub(super) features: Features,
     /// The revision and the digest over all kinds that the zone says it has stored.
     pub(super) resume: Option<(GlobalRevision, Hash)>,
@@ -70,13 +70,13 @@ impl Caller {
     }
 }
 
-/// `<history>:<revision>/<digest>`.
+/// Parses the resume header, `<history>:<revision>/<digest>`.
 fn resume(text: &str) -> Option<(GlobalRevision, Hash)> {
     let (at, sum) = text.split_once('/')?;
     Some((revision::parse(at)?, digest::parse(sum)?))
 }
 
-/// The token, with or without a leading `Bearer `.
+/// Returns the token without its optional `Bearer ` prefix.
 fn bearer(value: &str) -> &str {
     match value.get(..7) {
         Some(scheme) if scheme.eq_ignore_ascii_case("bearer ") => value[7..].trim(),

@@ -115,14 +115,14 @@ async fn serve(
         .status()
 }
 
-/// What the zone has stored, if it equals what it was shown at that revision.
+/// Returns the content from which the zone can resume. Returns `None` unless the zone's digest matches the content at its revision.
 fn held(inner: &Inner, caller: &Caller, class: &Class, recipient: &Recipient) -> Option<Distribution> {
     let (at, claimed) = caller.resume?;
     let covered: Vec<Kind> = class.kinds().filter(|k| digest::is_covered(*k)).collect();
     inner.hub.at(class, at)?.seen_by(recipient).held_by(&covered, recipient, claimed)
 }
 
-/// Creates the Zone when it connects for the first time. Another stream may do the same at the same time.
+/// Creates the Zone resource when a zone connects for the first time. Another stream may create it concurrently.
 pub(super) async fn ensure_zone(inner: &Inner, caller: &Caller) -> Result<(), Status> {
     let Ok(key) = ResourceKey::new(Kind::Zone, "", caller.zone.as_str()) else {
         return Err(Status::internal("zone name"));
@@ -149,7 +149,7 @@ pub(super) async fn ensure_zone(inner: &Inner, caller: &Caller) -> Result<(), St
     Ok(())
 }
 
-/// The subscription of this stream in the ZoneInsight. Closed whenever and however the stream ends.
+/// A guard for this stream's subscription in the ZoneInsight. It closes the subscription when the stream ends for any reason.
 struct Connected<'a> {
     inner: &'a Inner,
     caller: &'a Caller,

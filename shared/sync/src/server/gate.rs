@@ -1,8 +1,8 @@
-//! Decides whether this node may serve zones: not without a quorum, and not while it drains. Its zones then connect to another node.
+//! Decides whether this node may serve zones. It may not while it drains or has no quorum, and its zones then connect to another node.
 //!
-//! Input: the time since the last contact with a quorum; the request to drain. Output: an admission for each stream, which ends with a reason. A
-//! short loss of quorum, such as a change of leader, ends no stream; but a node that cannot know the current state refuses new streams after
-//! [`REFUSE_AFTER`] and ends its own after [`END_AFTER`]. What a quorum is comes from the host ([`Quorum`]).
+//! Each stream gets an admission, which later tells it when and why to end. A short loss of quorum, such as a change of leader, ends no stream.
+//! A node without a quorum refuses new streams after [`REFUSE_AFTER`], and ends its open streams after [`END_AFTER`]. The host reports the
+//! contact with the quorum ([`Quorum`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::ports::Quorum;
 pub(super) const REFUSE_AFTER: Duration = Duration::from_secs(10);
 /// Without a quorum for this long, streams are ended, so that their zones can look for a better node.
 pub(super) const END_AFTER: Duration = Duration::from_secs(30);
-/// Interval of the check. No change waits for it.
+/// Interval at which the quorum is checked. It does not delay the delivery of changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why streams end.

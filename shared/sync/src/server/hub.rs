@@ -1,7 +1,7 @@
 //! Provides the content for all zones' streams: one distributor for each class of zones that is connected.
 //!
-//! Input: changes of the store. Output: a `watch` of the newest snapshot per class. The first snapshot that a subscriber sees is at least as new as
-//! the store was when it subscribed.
+//! The hub follows the store, and publishes the newest snapshot of each class through a `watch`. The first snapshot that a subscriber sees is at
+//! least as new as the store was when it subscribed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,8 @@ use crate::{
     shell::Contents,
 };
 
-/// A zone that missed more changed resources than this gets complete sets, which are encoded already.
+/// Maximum number of changed resources with which a zone can resume. A zone that missed more gets complete sets, which are cheaper because
+/// they are already encoded.
 const MAX_RESUMED: usize = 2000;
 
 /// Keeps one distributor for each class of connected zones, and publishes its snapshots to their streams.
@@ -73,7 +74,7 @@ impl Hub {
         Subscription { newest, started: false }
     }
 
-    /// What the class was shown at an earlier revision of this history. Only for classes with subscribers.
+    /// Returns the content of a class at an earlier revision of this history. It works only for classes that have subscribers.
     pub(super) fn at(&self, class: &Class, at: GlobalRevision) -> Option<Distribution> {
         self.classes.lock().get(class)?.distributor.at(at, MAX_RESUMED)
     }
@@ -124,7 +125,7 @@ impl Hub {
         self.problems.lock().values().cloned().collect()
     }
 
-    /// Deletes what was observed of a zone when its Zone is deleted. The durable tier does the same by ownership.
+    /// Deletes a zone's observed resources when its Zone is deleted. In the durable tier, cascading deletion does the same.
     fn forget_zones(&self, catalog: &Catalog, last: Option<&Catalog>) {
         let deleted = match last.map(|last| catalog.durable.changes_since(last.durable.revision())) {
             Some(Ok(mut changes)) => changes.any(|c| c.changes.iter().any(|c| c.key.kind() == Kind::Zone && c.after.is_none())),

@@ -1,5 +1,6 @@
-//! ZoneInsights: what the global knows of each zone's connection, in the observed tier. Connects, disconnects and NACKs are visible at once, counters
-//! within [`COALESCE`], or a millisecond for each zone if that is longer. Source: Kuma, `pkg/kds/status` and `api/system/v1alpha1/zone_insight.proto`.
+//! Maintains the ZoneInsights in the observed tier, which describe each zone's connection. Connects, disconnects and NACKs are written at once.
+//! Counters are written within [`COALESCE`], or within one millisecond per zone if that is longer. Source: Kuma, `pkg/kds/status` and
+//! `api/system/v1alpha1/zone_insight.proto`.
 
 use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
@@ -21,13 +22,13 @@ use crate::peer::{Features, Peer, ReleaseLine};
 
 /// Subscriptions kept per zone, as in Kuma.
 const MAX_SUBSCRIPTIONS: usize = 10;
-/// Counters are written at most this often. No change waits for it.
+/// Minimum interval between writes of the counters. It does not delay the delivery of changes.
 const COALESCE: Duration = Duration::from_millis(250);
-/// Write interval per zone, if that exceeds `COALESCE`. Writing one insight takes less than a tenth of it.
+/// With many zones, the write interval grows to this time per zone. Writing one insight takes less than a tenth of this time.
 const COALESCE_EACH: Duration = Duration::from_millis(1);
 /// Maximum number of insights in one write. Streams that begin or end wait for the write.
 const WRITE_BATCH: usize = 32;
-/// How often the time of the last health check is updated: as often as Kuma's zones call.
+/// Minimum interval between updates of the displayed health-check time. It equals the interval at which Kuma's zones send health checks.
 const HEALTH: Duration = Duration::from_secs(300);
 
 /// The events that a ZoneInsight counts.
@@ -52,7 +53,8 @@ pub(super) struct Insights {
     instance: String,
     /// Each zone has its own lock, so a stream that counts does not wait while the insights of other zones are written.
     zones: RwLock<BTreeMap<ZoneName, Mutex<Zone>>>,
-    /// Held from when an insight is taken until it is in the observed tier: otherwise an older one could be written over a newer one. Lock it first.
+    /// Held from reading an insight until it is written to the observed tier, so that an older insight cannot overwrite a newer one. Take this lock
+    /// before any other.
     writing: Mutex<()>,
     dirty: Notify,
 }
@@ -67,7 +69,7 @@ struct Zone {
     /// The newest subscription that began at this node, and whether it is open.
     subscription: Option<String>,
     open: bool,
-    /// Until then, the time of the last health check is recent enough.
+    /// The time until which the displayed health-check time needs no update.
     health: Option<Deadline>,
 }
 
@@ -87,12 +89,12 @@ impl Insights {
         let id = uuid::Uuid::new_v4().to_string();
         let now = Timestamp::now().rfc3339();
         self.change(zone, true, |z| {
-            // The zone may have been connected to another node in the meantime, so what that node wrote counts.
+            // Start from the stored insight, because the zone may have been connected to another node in the meantime.
             if !z.dirty {
                 z.insight = self.stored(zone);
             }
             self.set_stream(z, Stream::GlobalToZone);
-            // Present from the start for a zone that reports its progress, and missing for a stock zone.
+            // Set the progress field at once if the zone reports progress. It stays unset for a stock zone.
             z.insight.ursa_progress = peer.features.contains(Features::PROGRESS).then(UrsaProgress::default);
             z.insight.ursa_round_trip_ms = None;
             z.insight.ursa_request_rules = peer.line() == ReleaseLine::Ursa;
@@ -172,7 +174,7 @@ impl Insights {
         }
     }
 
-    /// Records that the zone was sent more, or has stored more.
+    /// Records the revisions up to which changes were sent to the zone and stored by it.
     pub(super) fn progressed(&self, zone: &ZoneName, progress: ZoneProgress) {
         let Some(history) = progress.stored.or(progress.sent).map(|at| at.history) else {
             return;
@@ -240,7 +242,7 @@ impl Insights {
         }
     }
 
-    /// The zone's process, if a subscription of it is open at any node.
+    /// Returns the instance id of the zone's process, if the zone has an open subscription on any node.
     pub(super) fn process(&self, zone: &ZoneName) -> Option<String> {
         let if_open = |z: &Zone| z.open.then(|| z.insight.clone());
         let here = self.zones.read().get(zone).and_then(|z| if_open(&z.lock()));
@@ -257,7 +259,8 @@ impl Insights {
         stored.and_then(|stored| stored.spec().ok()).unwrap_or_default()
     }
 
-    /// Writes the next few changed insights after the zone `after`. Returns the last of them; `None` if there was none.
+    /// Writes one batch of changed insights, starting after the zone `after`. Returns the last zone written, or `None` if there was nothing
+    /// to write.
     fn flush_some(&self, after: Option<ZoneName>) -> Option<ZoneName> {
         let _writing = self.writing.lock();
         let (now, zones) = (Timestamp::now(), self.zones.read());
@@ -356,7 +359,7 @@ mod tests {
         );
         let zone: ZoneName = "east".parse().unwrap();
         for node in [&a, &b, &a, &b] {
-            // In any order, and with a health check before either.
+            // The two streams may open in any order, and a health check may come before both.
             node.health(&zone);
             node.stream(&zone, Stream::ZoneToGlobal);
             let id = node.opened(&zone, &peer(Features::PROGRESS), false);

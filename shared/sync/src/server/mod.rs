@@ -1,10 +1,10 @@
 //! The global's side of zone sync: the gRPC services `KDSSyncService` and `GlobalKDSService`, on a store that the host provides.
 //!
-//! Input: calls of zones. Output: content for them, changesets and observations of what they send, ZoneInsights. A zone is identified by its token,
-//! and can change only its own resources. No stream ends with status OK, because Kuma's zones would not reconnect.
+//! The server sends content to the zones, stores what they send, and maintains their ZoneInsights. A zone is identified by its token, and can
+//! change only its own resources. No stream ends with status OK, because Kuma's zones would not reconnect.
 //!
-//! Every call gets its response headers at once, because on ZoneToGlobalSync the zone waits for the server to speak first. What may take time (the
-//! read barrier, creating the Zone, a predecessor that is still storing) happens in the stream's task.
+//! Every call gets its response headers at once, because on ZoneToGlobalSync the zone waits for the server to send first. Slow steps run later, in
+//! the stream's task: the read barrier, creating the Zone, and waiting for an earlier stream that is still storing.
 //!
 //! Source: Kuma, `pkg/kds/mux/zone_sync.go` and `pkg/kds/service/server.go`. The protocol itself is in [`crate::sender`] and [`crate::receiver`].
 
@@ -71,26 +71,26 @@ use insight::Insights;
 use questions::{Exchange, Line};
 pub use questions::{NameInZone, ZoneLines};
 
-/// How often the lag of zones is measured. No change waits for it.
+/// Interval at which the lag of zones is measured. It does not delay the delivery of changes.
 const LAG_PERIOD: Duration = Duration::from_secs(1);
 
-/// With more zones than this, a node asks for less frequent health checks and digests. Each check costs it 0.25 ms.
+/// With more zones than this, a node lengthens the intervals of health checks and digests. Each check costs the node 0.25 ms.
 const ZONES_AT_FULL_RATE: usize = 200;
-/// Maximum factor by which those intervals grow.
+/// Maximum factor by which the intervals of health checks and digests grow.
 const MAX_SLOWDOWN: usize = 5;
 
 /// Configuration of the server.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
-    /// Names this process in ZoneInsights and to zones.
+    /// The id of this process, as shown in ZoneInsights and sent to zones.
     pub instance_id: String,
     /// This program's version, as reported to zones.
     pub version: String,
-    /// How often zones should call HealthCheck. 0 leaves it to them; Kuma's default is 5 min.
+    /// How often zones should call HealthCheck. With zero, each zone uses its own default, which is 5 min in Kuma.
     pub health_check_interval: Duration,
 }
 
-/// What the server needs from its host.
+/// The parts of the global control plane that the server uses.
 #[derive(Clone)]
 pub struct ServerParts {
     pub source: Source,
@@ -101,16 +101,16 @@ pub struct ServerParts {
     pub tasks: Tasks,
 }
 
-/// This node's place among the nodes of its global. The default is a single node.
+/// What this node needs to know about the other nodes of its global. The default is a single node.
 #[derive(Clone)]
 pub struct Group {
     pub quorum: Arc<dyn Quorum>,
-    /// Shared with the other nodes by the host.
+    /// The claims of the zones' streams. The host exchanges them with the other nodes.
     pub claims: Claims,
 }
 
 impl Group {
-    /// A global of one node; `instance_id` names the process.
+    /// Creates the group of a global that has a single node. `instance_id` identifies the process.
     pub fn alone(instance_id: &str) -> Self {
         Self {
             quorum: Arc::new(Alone),
@@ -128,7 +128,7 @@ pub struct ZoneProgress {
     pub stored: Option<GlobalRevision>,
 }
 
-/// The server. Clones are handles to the same one.
+/// The global's KDS server. Clones are handles to the same server.
 #[derive(Clone)]
 pub struct KdsServer {
     inner: Arc<Inner>,
@@ -161,14 +161,14 @@ impl fmt::Debug for KdsServer {
 }
 
 impl KdsServer {
-    /// A server of the only node of its global.
+    /// Creates the server for a global that has a single node.
     pub fn new(config: ServerConfig, parts: ServerParts) -> Self {
         let group = Group::alone(&config.instance_id);
         Self::in_group(config, parts, group)
     }
 
-    /// A server on one of several nodes. It does not matter which of them leads: writes go through [`ServerParts::sink`], which finds the leader.
-    /// While there is none they wait, and the streams stay open.
+    /// Creates the server for one of several nodes. The node need not be the leader, because writes go through [`ServerParts::sink`], which finds
+    /// the leader. While there is no leader, writes wait and the streams stay open.
     pub fn in_group(config: ServerConfig, parts: ServerParts, group: Group) -> Self {
         let hub = Hub::new(parts.source.clone(), parts.metrics.clone());
         let insights = Insights::new(parts.source.observed().clone(), config.instance_id.clone());
@@ -192,8 +192,8 @@ impl KdsServer {
         }
     }
 
-    /// Keeps content and ZoneInsights up to date until cancelled. Streams get no updates without it: `tasks.spawn("kds", OnExit::Shutdown, |cancel|
-    /// server.clone().run(cancel))`.
+    /// Keeps the content and the ZoneInsights up to date until cancelled. Streams get no updates unless this runs. Start it with
+    /// `tasks.spawn("kds", OnExit::Shutdown, |cancel| server.clone().run(cancel))`.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             join4(
@@ -206,13 +206,13 @@ impl KdsServer {
         })
     }
 
-    /// Ends all streams with Unavailable and refuses new ones, so that zones connect to another node at once. This is the first step of an orderly
-    /// shutdown, before leadership and store are given up. Cancellation does the same. Does not wait.
+    /// Ends all streams with Unavailable and refuses new ones, so that zones connect to another node at once. Call it first in a graceful
+    /// shutdown, before leadership is transferred and the store is closed. Cancellation has the same effect. This call does not wait.
     pub fn drain(&self) {
         self.inner.gate.drain();
     }
 
-    /// Both services, for [`ursa_runtime::serve::https`] on the KDS port.
+    /// Returns the routes of the gRPC services. Serve them with [`ursa_runtime::serve::https`] on the KDS port.
     pub fn router(&self) -> axum::Router {
         let sync = KdsSyncServiceServer::new(self.clone())
             .accept_compressed(CompressionEncoding::Gzip)
@@ -222,7 +222,7 @@ impl KdsServer {
         let other = GlobalKdsServiceServer::new(self.clone())
             .accept_compressed(CompressionEncoding::Gzip)
             .send_compressed(CompressionEncoding::Gzip)
-            // Room for an Envoy's configuration and the message around it.
+            // Allow for an Envoy config dump plus the rest of its message.
             .max_decoding_message_size(MAX_ANSWER + MAX_MESSAGE_BYTES);
         Routes::new(sync)
             .add_service(other)
@@ -236,7 +236,8 @@ impl KdsServer {
         self.inner.progress.lock().clone()
     }
 
-    /// Pending deletions: resources that zones' first sets lacked (metric `kds_held_removals`), for zones whose streams end at this node.
+    /// Returns the pending deletions of the zones that are connected to this node (metric `kds_held_removals`). These are resources that
+    /// were missing from a zone's initial sync.
     pub fn deletions(&self) -> Deletions {
         self.inner.deletions.clone()
     }
@@ -256,7 +257,7 @@ impl KdsServer {
         self.inner.lines.clone()
     }
 
-    /// Resources that should be sent to zones but are not, and why; mostly quarantined MeshTrusts.
+    /// Returns the resources that should be sent to zones but are not, with the reasons. Most are quarantined MeshTrusts.
     pub fn problems(&self) -> Vec<Problem> {
         self.inner.hub.problems()
     }
@@ -325,7 +326,7 @@ impl Inner {
                 () = self.progressed.notified() => {}
                 alive = source.changed() => if !alive { return },
             }
-            // A change counts as lag only after it has had time to arrive.
+            // Wait before measuring, so that a change that is still in transit does not count as lag.
             let pause = Deadline::after(LAG_PERIOD);
             tokio::select! {
                 biased;
@@ -427,7 +428,7 @@ impl KdsServer {
         let answers = request.into_inner();
         self.inner.parts.tasks.spawn("kds-questions", OnExit::Contain, |cancel| async move {
             let status = questions::run::<E>(asked, answers, tx.clone(), admission, cancel).await;
-            // Questions that the zone has not read do not keep the stream open.
+            // Do not wait for room in the queue, so that unread questions do not keep the stream open.
             let _is_read = tx.try_send(Err(status)).is_ok();
         });
         Ok(response)

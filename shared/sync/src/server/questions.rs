@@ -1,5 +1,5 @@
-//! Questions of this global to zones about their proxies, on the three streams that a zone opens for them: for the configuration, the statistics and
-//! the clusters of an Envoy. Source: Kuma, `pkg/kds/service/server.go` and `pkg/util/grpc/reverse_unary_rpcs.go`.
+//! Sends questions about proxies from this global to zones. A zone opens three streams for them: for the configuration, the statistics and the
+//! clusters of an Envoy. Source: Kuma, `pkg/kds/service/server.go` and `pkg/util/grpc/reverse_unary_rpcs.go`.
 //!
 //! Questions that Kuma has no message for are sent as an extension of the configuration request. A zone that does not know the extension ignores it,
 //! and its answer lacks the flag `ursa_answer`.
@@ -28,7 +28,7 @@ pub struct NameInZone {
     pub name: String,
 }
 
-/// One of the three streams.
+/// One of the three streams on which a zone receives questions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Line {
     Configs,
@@ -58,7 +58,7 @@ pub(super) struct Asked {
 
 type Open = BTreeMap<(ZoneName, Line), mpsc::Sender<Asked>>;
 
-/// The open streams of all zones. A newer stream takes the place of an older one of the same zone. Clones are handles to the same ones.
+/// The open question streams of all zones. A newer stream replaces an older one of the same zone. Clones share the streams.
 #[derive(Clone, Default)]
 pub struct ZoneLines(Arc<Mutex<Open>>);
 
@@ -72,7 +72,7 @@ impl ZoneLines {
         asked
     }
 
-    /// Asks a zone about one of its proxies. `None`: it has no such stream to this node.
+    /// Asks a zone about one of its proxies. Returns `None` if the zone has no stream for this question to this node.
     pub async fn ask(&self, zone: &ZoneName, proxy: NameInZone, question: Question) -> Option<Result<Bytes, NoAnswer>> {
         let line = {
             let lines = self.0.lock();
@@ -104,7 +104,7 @@ impl ZoneLines {
     }
 }
 
-/// A pair of messages on one of the streams.
+/// The request and response messages of one question stream, with their conversions.
 pub(super) trait Exchange: Send + 'static {
     type Question: Send + 'static;
     type Answer: Send + 'static;
@@ -222,7 +222,7 @@ impl Exchange for Clusters {
     }
 }
 
-/// Passes questions and answers on until the stream ends. Returns how.
+/// Forwards questions and answers until the stream ends. Returns the status with which it ends.
 pub(super) async fn run<E: Exchange>(
     mut asked: mpsc::Receiver<Asked>,
     mut answers: Streaming<E::Answer>,
@@ -242,7 +242,8 @@ pub(super) async fn run<E: Exchange>(
                     // The asker may have given up.
                     if let Some((asker, is_extension)) = open.remove(&id) {
                         let outcome = match outcome {
-                            // The zone answered another question, so its error does not apply either.
+                            // The zone ignored the extension and answered a different question, so neither its result nor its error
+                            // applies.
                             _ if is_extension && !extended => {
                                 Err("the control plane of the zone does not know this question: it is Kuma's, or of an earlier version".to_owned())
                             }

@@ -1,7 +1,7 @@
-//! One ZoneToGlobalSync stream: stores what a zone made.
+//! One ZoneToGlobalSync stream, which stores the resources that a zone created.
 //!
-//! Input: the zone's responses. Output: changesets of its durable resources, observations of the others, ACKs and NACKs. Before a stream reads
-//! anything, its predecessor has stored what it had begun.
+//! The zone's durable resources become changesets, and the others become observations. Each response gets an ACK or a NACK. A stream starts
+//! reading only after the zone's previous stream has finished storing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -32,16 +32,16 @@ use crate::{
     storing,
 };
 
-/// Largest changeset from a zone, in bytes of its log entry: every node receives and writes each entry.
+/// Maximum size of a changeset from a zone, in bytes of its log entry. It is limited because every node receives and writes each entry.
 const MAX_ENTRY: usize = 1024 * 1024;
-/// Longest wait for a predecessor, whose proposals end within 30 s.
+/// How long to wait for the zone's previous stream to finish. Its proposals end within 30 s.
 const PREDECESSOR: Duration = Duration::from_secs(40);
-/// Longest wait for a predecessor at another node, which may be dead without this node knowing it yet.
+/// How long to wait for a previous stream on another node. It is short, because that node may have died unnoticed.
 const REMOTE_PREDECESSOR: Duration = Duration::from_secs(1);
-/// Label of a Zone: the history id of its store, by which the store is recognised. A zone that lost its disk has another one.
+/// A label of a Zone that holds the history id of the zone's store. A zone that lost its disk reports a different id.
 const HISTORY_LABEL: &str = "ursa.io/history-id";
-/// Label of a Zone: the process that serves the zone's sending stream. Every changeset begins with a check of the Zone, so a stream cannot store
-/// anything after another node took over, even before it learns of that.
+/// A label of a Zone that names the process which serves the zone's ZoneToGlobalSync stream. Every changeset first checks the Zone. So a stream
+/// cannot store anything after another node took over, even before it learns of the takeover.
 const STREAM_LABEL: &str = "ursa.io/stream";
 
 pub(super) async fn run(
@@ -191,8 +191,8 @@ fn observe(inner: &Inner, zone: &ZoneName, report: Report) {
     }
 }
 
-/// Records in the store that this process represents the zone. After that, the store rejects an earlier stream's changesets that were in flight. What
-/// that stream stored before is in this node's view.
+/// Records in the store that this process serves the zone. After that, the store rejects any in-flight changesets of an earlier stream. Everything
+/// that the earlier stream stored is then in this node's view.
 async fn take_over(inner: &Inner, zone: &ZoneName) -> Result<(), Status> {
     let cancel = inner.parts.tasks.cancel_token();
     for _ in 0..storing::RACES {
@@ -226,12 +226,12 @@ fn labelled(zone: &Resource, with: impl IntoIterator<Item = (&'static str, Strin
     })
 }
 
-/// The condition of every changeset of a stream: the Zone exists, and no other process represents it.
+/// The precondition of every changeset of a stream: the Zone exists, and no other process serves it.
 struct Fence<'a> {
     inner: &'a Inner,
     zone: &'a ZoneName,
     lost: &'a CancellationToken,
-    /// Written to the Zone with the same changeset.
+    /// The zone's history id, to be written to the Zone in the same changeset.
     history: Option<HistoryId>,
 }
 
@@ -256,7 +256,7 @@ impl storing::Guard for Fence<'_> {
 struct ToStore {
     inner: Arc<Inner>,
     zone: ZoneName,
-    /// Cancelled when a newer stream takes over. Further changesets of this one would overwrite newer content.
+    /// Cancelled when a newer stream takes over. This stream must then stop, because its changesets would overwrite newer content.
     lost: CancellationToken,
 }
 

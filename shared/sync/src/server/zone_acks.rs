@@ -1,8 +1,8 @@
-//! Answers a zone that asks whether the other zones have stored what it changed, by a health check with [`WAIT_HEADER`]. The result is a [`Zones`] in
-//! response headers.
+//! Tells a zone whether the other zones have stored its changes. The zone asks with a health check that has [`WAIT_HEADER`], and gets a [`Zones`] in
+//! the response headers.
 //!
-//! Only what a zone reported itself counts. A zone that is offline or does not report progress (a stock zone) is named, but not waited for. The
-//! asking zone waits until its own change is stored here before it asks.
+//! A zone counts as up to date only if it reported that itself. A zone that is offline, or does not report progress (a stock zone), is listed
+//! but not waited for. The asking zone calls only after the global has stored its change.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,9 +18,9 @@ use ursa_state::{Catalog, GlobalRevision};
 use super::{Inner, caller::Caller, gate::Closing};
 use crate::peer::{WAIT_HEADER, Zones};
 
-/// Most requests that may wait at once: each of them checks every zone whenever one reports.
+/// Maximum number of requests that may wait at the same time. Each of them checks all zones whenever any zone reports progress.
 const MAX_WAITERS: usize = 64;
-/// Longest wait.
+/// Maximum time for which a request may wait.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 /// Permits for waiting requests.

@@ -268,7 +268,7 @@ fn what_is_held_stays_held_over_streams() {
                     "{history} at {revision}"
                 );
                 assert_eq!(batch.peer, None, "no history is remembered");
-                // The stream does not count as proven later either: a complete set that was requested deletes nothing at once.
+                // The peer stays unproven later in the stream, so a requested complete set deletes nothing at once.
                 assert!(delete_keys(&next_marker(&mut receiver, &memory, 40)).is_empty());
                 assert_ne!(memory.view().global().map(|g| g.history), Some(at(0).history));
             }
@@ -383,8 +383,8 @@ mod properties {
             stored_addresses(&memory, 0..10);
             let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(lacking..10))]);
             let (mut nonce, mut storing) = (1, None::<Batch>);
-            // The state of each resource according to the peer: missing, named, or deleted by name; and whether pending deletions may have
-            // been carried out.
+            // The state of each resource according to the peer: missing, sent, or deleted by name. The flags below tell whether pending
+            // deletions may have been carried out.
             let mut named: BTreeMap<usize, bool> = (lacking..10).map(|i| (i, true)).collect();
             let (mut grace, mut confirmed) = (false, false);
             for step in steps.into_iter().chain([Step::Stored, Step::Stored, Step::Stored]) {

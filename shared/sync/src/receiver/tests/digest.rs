@@ -1,5 +1,5 @@
-//! Digests in markers: a kind that differs is requested again, once; a kind that cannot be compared is left alone. Also streams that
-//! resume.
+//! Tests of digests in markers, and of resumed streams. A kind that differs is requested again once. A kind that cannot be compared is
+//! skipped.
 
 use super::*;
 use crate::digest;
@@ -79,8 +79,8 @@ fn what_differs_is_asked_for_again_once_and_repaired() {
         kind: Kind::MeshZoneAddress,
         repair: true
     })));
-    // A change that was already on its way does not count as the complete set, which comes next. A resource that the set lacks is deleted,
-    // although the change before named it.
+    // A change that was already in flight is not mistaken for the complete set, which comes next. A resource that is missing from the set
+    // is deleted, even though that change contained it.
     step(
         &mut receiver,
         &memory,

@@ -27,9 +27,9 @@ pub struct Link {
     pub known: Option<GlobalRevision>,
     pub closed: bool,
     pub refusals: usize,
-    /// The target was changed by the test: digests may differ.
+    /// Whether the test has changed the target directly, so that digests may differ.
     pub corrupted: bool,
-    /// The first responses on this stream are changes.
+    /// Whether the stream has resumed, so that its first responses are changes instead of complete sets.
     pub resumed: bool,
     pub rollouts: rollout::Rollouts,
 }
@@ -46,7 +46,7 @@ pub fn class(way: Way) -> Class {
     }
 }
 
-/// Without progress markers it is a stock Kuma peer.
+/// Returns the recipient. Without `progress`, it has the features of a stock Kuma peer.
 pub fn recipient(way: Way, progress: bool) -> Recipient {
     let stock = Features::HASH_SUFFIX
         .with(Features::HG_MZ_SELECTOR)
@@ -74,7 +74,7 @@ pub fn machines(way: Way, progress: bool, known: Option<GlobalRevision>) -> (Sen
         recipient: recipient(way, progress),
         kinds: kinds.iter().copied().collect(),
         announce_idle: way == Way::Down,
-        // Small enough that a set of a few resources is split.
+        // This size is small enough that a set of a few resources is split.
         chunk_bytes: 700,
         stock_bytes: STOCK_BYTES,
     };
@@ -240,7 +240,7 @@ impl Link {
         let mut tally = Tally::new(Site::Zone);
         tally.update(&self.target.catalog());
         let claimed = tally.total(class(self.way).kinds());
-        // A node that has only seen the newest state.
+        // Use a new distributor, like a node that has only seen the newest state.
         let mut distributor = Distributor::new(class(self.way));
         distributor.update(self.source.catalog());
         let Some(shown) = distributor.at(at, 1000) else { return };
@@ -392,7 +392,7 @@ impl Link {
         self.receive(receiver::Event::Stored { refused });
     }
 
-    /// The target has exactly the content of the revision that it acknowledges.
+    /// Checks that the target has exactly the content of the revision that it acknowledges.
     pub fn check_claim(&self, at: GlobalRevision, refused: &[(ResourceKey, String)]) {
         if self.corrupted {
             return;

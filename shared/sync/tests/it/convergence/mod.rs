@@ -1,8 +1,8 @@
 //! Property tests of both ends of a stream. Random scripts drive a sender and a receiver with changes, rollouts, answers, refusals, slow and failing
 //! stores, and reconnects; the link between them keeps the order of messages, but may break.
 //!
-//! Whatever the script, both ends have the same content in the end, and no acknowledgement on the way is wrong. The checks at each step are
-//! in `link::Link`. The state machines, the mapping and the `State` are the real ones.
+//! For every script, both ends must finish with the same content, and every acknowledgement must be true. The checks at each step are in
+//! `link::Link`. The state machines, the mapping and the `State` are the real ones.
 
 mod link;
 mod rollout;
@@ -54,7 +54,7 @@ fn play(way: Way, progress: bool, script: &[Step]) {
         link.step(&Step::Heartbeat);
         link.settle();
         if link.corrupted {
-            // A kind is repaired once per stream, and not while one of its resources is refused.
+            // Reconnect, because a kind is repaired only once per stream, and not while one of its resources is refused.
             link.step(&Step::Break { stored: true });
             link.settle();
         }

@@ -1,4 +1,4 @@
-//! Rollouts as steps of a script, one after the other, and what the zone may hold of them.
+//! The rollout steps of a script, and checks of what a zone may hold during a rollout.
 
 use ursa_model::share;
 use ursa_state::Op;
@@ -71,7 +71,7 @@ impl Rollouts {
         Op::Put(put)
     }
 
-    /// East has the form of the present wave. A stock zone takes no part in a wave with a share.
+    /// Checks that east has the policies of the current wave. A stock zone is skipped in a wave for a percentage of the proxies.
     pub fn check_end(&self, east: &Memory, is_ours: bool) {
         let form = |number: u32, share: Option<&str>| (number.to_string(), share.map(str::to_owned));
         let stored = |share| self.stored.map(|number| form(number, share));
@@ -87,7 +87,7 @@ impl Rollouts {
     }
 }
 
-/// The zone has all of a rollout, or nothing of it.
+/// Checks that the zone has either all changes of a rollout, or none.
 pub fn check_whole(zone: &Memory) {
     let [one, other] = forms(zone);
     assert_eq!(one, other, "the zone has half of a rollout");

@@ -13,7 +13,7 @@ pub enum Way {
 /// One step of a script.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Writes a slot of the source with one of a few contents; 3 is one that the receiver must refuse.
+    /// Writes one of a few contents to a slot of the source. The receiver must refuse content 3.
     Put(usize, u8),
     Delete(usize),
     /// Starts a rollout, begins its next wave, or commits it.
@@ -28,7 +28,7 @@ pub enum Step {
     /// Delivers this many messages to the receiver.
     Down(usize),
     Up(usize),
-    /// The batch that is being stored is stored.
+    /// The store completes the current batch.
     Stored,
     /// The batch could not be stored.
     Failed,

@@ -75,7 +75,7 @@ async fn who_is_not_the_zone_is_told_so() {
     assert_eq!(global.tasks.panics(), 0);
 }
 
-/// The errors of gRPC and TLS alone would not point to the wrong setting.
+/// A zone's error names the setting that is wrong, because the gRPC and TLS errors alone would not point to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_zone_names_the_setting_that_leads_to_another_server() {
     let global = Global::start().await;
@@ -99,7 +99,7 @@ async fn a_zone_names_the_setting_that_leads_to_another_server() {
         let wanted = format!("{address} is not the zone sync port of a global control plane; by default that is 5685");
         told(&global, address, &wanted).await;
     }
-    // Trusts the CA of another global.
+    // The zone trusts the CA of another global.
     let other = Global::start().await;
     told(&other, global.address.to_string(), "`global.ca_file` names the CA").await;
 }

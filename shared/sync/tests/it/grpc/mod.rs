@@ -66,7 +66,7 @@ impl Sink for MemorySink {
     }
 }
 
-/// The connection of one node to the store: while a test holds it for writing, no changeset arrives.
+/// One node's access to the store. No changeset reaches the store while a test holds `free` for writing.
 #[derive(Clone, Default)]
 struct Way {
     free: Arc<tokio::sync::RwLock<()>>,
@@ -137,7 +137,7 @@ impl Global {
         Self::serve("global-1", memory, signing, dir, tls, listener, address)
     }
 
-    /// Another node of the same global: same store, other process.
+    /// Starts another node of the same global, as another process on the same store.
     async fn another(&self, name: &'static str) -> Self {
         let listener = TcpListener::bind(network::next_address()).await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -202,7 +202,7 @@ impl Global {
         assert_eq!(self.tasks.panics(), 0);
     }
 
-    /// Another process over the same store, on the same port.
+    /// Restarts the node as a new process, on the same store and port.
     async fn restart(self) -> Self {
         self.stop().await;
         let listener = TcpListener::bind(self.address).await.unwrap();

@@ -1,5 +1,5 @@
-//! A global of several nodes: a zone connects to the next one when its node dies, refuses, stops answering or drains; the newest stream
-//! wins.
+//! Tests of a global with several nodes. A zone connects to the next node when its node dies, refuses it, stops responding or drains. The
+//! newest stream wins.
 
 use ursa_test_kit::wait;
 
@@ -107,7 +107,7 @@ async fn a_node_without_quorum_takes_no_streams_and_ends_its_own() {
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let first = nodes.serving(&zone).unwrap();
-    // After eleven seconds without a quorum, its streams continue, but new ones are refused.
+    // After eleven seconds without a quorum, the node keeps its streams, but refuses new ones.
     first.quorum.0.store(11_000, Ordering::SeqCst);
     let token = first.token("west");
     let pairs = [("client-id", "west"), ("authorization", token.as_str())];
@@ -125,7 +125,7 @@ async fn a_node_without_quorum_takes_no_streams_and_ends_its_own() {
     first.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
     zone.caught_up(first).await;
     assert_eq!(nodes.serving(&zone).unwrap().name, first.name);
-    // After thirty seconds its streams end.
+    // After thirty seconds without a quorum, the node ends its streams.
     first.quorum.0.store(31_000, Ordering::SeqCst);
     wait::until("the zone left", async || nodes.serving(&zone).is_some_and(|n| n.name != first.name)).await;
     // The node drains: its zone leaves at once, while the process still runs.

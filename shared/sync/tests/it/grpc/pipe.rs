@@ -12,7 +12,7 @@ use tokio::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Forward,
-    /// Connections are closed, and new ones at accept.
+    /// Open connections are closed, and new ones are closed as soon as they are accepted.
     Cut,
     /// Connections stay open, but no data passes.
     Silent,

@@ -102,7 +102,7 @@ async fn a_stock_zone_answers_what_kuma_knows() {
         stats.send(answer(question.request_id)).await.unwrap();
     });
     assert_eq!(said, Some(Ok("a: 1".to_owned())));
-    // A stock zone does not notice that the request carries another question.
+    // A stock zone ignores the extension that carries the real question, so its answer must not be used.
     for result in [
         xds_config_response::Result::Config("{}".into()),
         xds_config_response::Result::Error("no such Dataplane".into()),

@@ -35,7 +35,7 @@ async fn a_zone_takes_as_whom_its_token_says() {
         zone: "east".into(),
         asks: vec![ask],
     };
-    // Content may flow a moment before others can use the session.
+    // Retry, because the session starts syncing a moment before it is available for quota requests.
     let asked = async {
         loop {
             match west.quotas.take(request.clone()).await {

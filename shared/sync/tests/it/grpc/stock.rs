@@ -54,10 +54,10 @@ async fn a_stock_zone_is_served_as_kuma_would() {
         first.iter().map(|r| (r.type_url.as_str(), r.resources.len())).collect::<Vec<_>>(),
         [("MeshTrafficPermission", 0), ("Mesh", 1)]
     );
-    // Without an answer, nothing more of that type is sent, but other types are.
+    // Until the zone sends an ACK, it gets nothing more of that type. Other types are still sent.
     global.memory.put(Site::Global, Kind::Mesh, "", "second", json!({}));
     global.memory.put(Site::Global, Kind::Mesh, "", "third", json!({}));
-    // One delta, or two if the server had not seen the second change when the answer came.
+    // The changes come in one delta, or in two if the server had not seen the second change when the ACK arrived.
     let (mut names, mut nonce) = (Vec::new(), first[1].nonce.clone());
     while names.len() < 2 {
         tx.send(DeltaDiscoveryRequest {

@@ -12,7 +12,7 @@ async fn a_change_travels_in_both_directions() {
         assert!(zone.status.borrow().progress);
         assert!(zone.memory.get(Kind::Mesh, "", "default").is_some());
     }
-    // From the global to the zone, with its revision.
+    // A change goes from the global to the zone, together with its revision.
     global
         .memory
         .put(Site::Global, Kind::MeshTrafficPermission, "default", "allow-frontend", permission());
@@ -24,7 +24,7 @@ async fn a_change_travels_in_both_directions() {
         (Some("global"), Some("allow-frontend"))
     );
     let revision = global.memory.view().revision();
-    // Each side records its stage after the other side may have seen the change.
+    // Wait for the stages, because each side may record its stage after the other side has already seen the change.
     for (stages, stage) in [(&west.stages, "stored"), (&global.stages, "sent")] {
         wait::until(stage, async || {
             let (_, entries) = stages.since(0);
@@ -34,7 +34,7 @@ async fn a_change_travels_in_both_directions() {
         })
         .await;
     }
-    // From the zone to the global, in both tiers, and on to the other zone.
+    // Changes of both tiers go from the zone to the global, and on to the other zone.
     west.put(Kind::MeshZoneAddress, "zone-ingress", address(10001));
     west.put(
         Kind::Dataplane,

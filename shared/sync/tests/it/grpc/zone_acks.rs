@@ -17,7 +17,7 @@ fn names(zones: &[ursa_model::ZoneName]) -> Vec<&str> {
     zones.iter().map(ursa_model::ZoneName::as_str).collect()
 }
 
-/// Asks until the answer is as expected: at first, a zone that starts slowly may be named as behind.
+/// Asks until the answer is as expected, because a zone that starts slowly may at first be listed as behind.
 async fn until(zone: &Zone, own: GlobalRevision, limit: Duration, wanted: impl Fn(&Result<Zones, Unknown>) -> bool) {
     let _accepted = wait::for_state("the expected answer", async || zone.zone_acks.stored(own, limit).await, wanted).await;
 }
@@ -82,7 +82,7 @@ async fn without_the_global_nothing_is_known_until_it_is_back() {
     let limit = Duration::from_millis(300);
     until(&west, own, limit, |answer| answer == &Err(Unknown::NotConnected)).await;
     let (confirmed, global) = tokio::join!(west.zone_acks.stored(own, patience::deadline()), global.restart());
-    // East may reconnect later than west: then it is named.
+    // East may reconnect later than west, and is then listed as silent.
     assert!(confirmed.as_ref().is_ok_and(|z| z.behind.is_empty()), "{confirmed:?}");
     until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
     assert!(has_copy(&east));
