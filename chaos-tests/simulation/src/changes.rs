@@ -11,12 +11,12 @@ pub struct Changes {
     pub joined: u64,
     pub promoted: u64,
     pub removed: u64,
-    /// Dead voters whose vote another node took over.
+    /// Dead voters that were replaced by another node.
     pub replaced: u64,
     pub moved: u64,
     /// Nodes that lost their data folder.
     pub wiped: u64,
-    /// How often such a node was refused by the group.
+    /// How often the group refused a node that had lost its data folder.
     pub refused: u64,
 }
 

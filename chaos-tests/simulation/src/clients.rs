@@ -19,15 +19,15 @@ use crate::{ms, note, pause};
 
 /// How often a write is sent again with the same request id.
 const TRIES: u32 = 4;
-/// Longest time a client needs to decide a write, in milliseconds: usually the first value, sometimes the second, which is long enough for
-/// a change of leader.
+/// Maximum time between a client's read and its write, in milliseconds. The first value is the usual limit. The second is used
+/// occasionally, and is long enough for a change of leader.
 const DECIDING: (u64, u64) = (20, 2500);
 
 /// How busy the clients are.
 #[derive(Clone, Debug)]
 pub struct ClientBehaviour {
     pub keys: u64,
-    /// Longest pause between two operations, milliseconds.
+    /// Maximum pause between two operations, in milliseconds.
     pub think: u64,
     /// Extra bytes stored in each register.
     pub padding: usize,
@@ -161,7 +161,7 @@ impl Client {
         self.recorder.read(view.revision());
     }
 
-    /// Reports a revision that is older than one that any client had seen before the question was sent.
+    /// Reports a failure if `told` is older than `newest`, the newest revision that any client had seen before the request was sent.
     fn not_before(&self, newest: Revision, told: Revision, what: &str, node: u64) {
         if told < newest {
             let text = format!("{what} at node {node} shows revision {told}, {newest} had been shown before it was asked for");
@@ -169,8 +169,8 @@ impl Client {
         }
     }
 
-    /// Chooses a precondition for a write: the version that the client has seen, or none. Writes that are decided on a leader's local view
-    /// have one in three of four cases, other writes in one of four.
+    /// Chooses a precondition for a write, based on what the client has seen. Three in four writes that are decided on a leader's local
+    /// view get a precondition, and one in four other writes.
     fn condition(&mut self, view: &View, key: &ResourceKey, early: bool) -> Expect {
         let depends = self.rng.random_range(0..4_u8) < if early { 3 } else { 1 };
         let exactly = self.rng.random_range(0..4_u8) > 0;
@@ -191,7 +191,7 @@ impl Client {
         Some(LeaderView { newest, nth, term, view })
     }
 
-    /// Sends a write that was decided on a leader's local view. If it is committed, what that view showed counts as a linearizable read.
+    /// Sends a write that was decided on a leader's local view. If the write is committed, the read from that view counts as linearizable.
     async fn write_early(
         &mut self,
         running: &Running,
@@ -286,7 +286,7 @@ impl Client {
                     self.recorder.end(name, nth, action);
                     return;
                 }
-                // This also holds after an unknown outcome, because a repeated request gets the first result.
+                // A rejection is final even after an attempt with an unknown outcome, because a repeated request gets the first result.
                 Some(Err(Error::Rejected { revision, reason, .. })) => {
                     self.not_before(newest, *revision, "a rejection", running.process.node);
                     note!(self.world.trace, "c{} has {id} rejected at {revision}: {reason}", self.id);

@@ -18,10 +18,10 @@ pub struct Effects {
     pub torn: u64,
     /// Power losses after which data was missing on the disk.
     pub unsynced_lost: u64,
-    /// Starts of a node after its first one.
+    /// Number of node restarts.
     pub restarts: u64,
     pub failed_syncs: u64,
-    /// Calls that a full or read-only disk refused.
+    /// Number of calls that a full or read-only disk refused.
     pub refused_writes: u64,
     /// Syncs that took longer than they do without a fault.
     pub slow_syncs: u64,
@@ -29,7 +29,7 @@ pub struct Effects {
     pub damaged_snapshots: u64,
     /// Snapshot files that were completed.
     pub snapshots: u64,
-    /// Data keys after the first one of a node.
+    /// Number of data key rotations.
     pub new_keys: u64,
     /// Messages that were dropped by a cut link.
     pub cut_off: u64,

@@ -1,6 +1,6 @@
-//! Makes everything random on a thread follow from a seed: hash maps, `select!`, election timeouts, ids. It also stops the time of day at
-//! [`TODAY`]. All of these use the C library's `getrandom` and `clock_gettime`, and this file replaces both in the binaries of this crate.
-//! Threads without a seed get the system's values.
+//! Makes all randomness on a thread depend on a seed: hash maps, `select!`, election timeouts and ids. It also freezes the wall clock at
+//! [`TODAY`]. To do this, it replaces the C library's `getrandom` and `clock_gettime` in the binaries of this crate. Threads without a seed
+//! get the system's values.
 #![allow(
     unsafe_code,
     reason = "the C library calls it with a raw buffer, and a thread without a seed passes it on to the system"
@@ -15,7 +15,7 @@ thread_local! {
     static STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Makes this thread draw from `seed`. Call it first on a new thread, because values that were drawn earlier stay as they are.
+/// Seeds the randomness of this thread. Call it first on a new thread, because it does not affect values that were generated earlier.
 pub fn seed_this_thread(seed: u64) {
     STATE.set(Some(mix(seed ^ 0x5151_9abc_def0_1234)));
 }
@@ -27,7 +27,7 @@ fn mix(x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// Replaces the C library's function.
+/// Replaces the C library's `getrandom`, so that a seeded thread gets deterministic bytes.
 ///
 /// # Safety
 /// As for `getrandom(2)`: `buf` must be valid for writes of `len` bytes.
@@ -51,7 +51,7 @@ pub unsafe extern "C" fn getrandom(buf: *mut c_void, len: usize, flags: c_uint) 
     isize::try_from(len).unwrap_or(-1)
 }
 
-/// Replaces the C library's function. Only the time of day is changed. The passing of time is up to tokio's paused clock.
+/// Replaces the C library's `clock_gettime`. Only the wall clock is changed. tokio's paused clock controls how time passes.
 ///
 /// # Safety
 /// As for `clock_gettime(2)`: `now` must be valid for writes.

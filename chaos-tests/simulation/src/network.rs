@@ -51,7 +51,7 @@ impl Process {
         self.ended.is_cancelled() || !self.disk.is_on()
     }
 
-    /// Runs `work` until the process ends. Returns `None` in that case.
+    /// Runs `work` until it completes or the process ends. Returns `None` if the process ends first.
     pub async fn at_most<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -97,7 +97,7 @@ struct State {
 #[derive(Clone, Debug)]
 struct Port {
     process: Process,
-    /// `None` while the store is being opened.
+    /// The store's listener, or `None` while the store is being opened.
     listener: Option<Listener>,
     tasks: Tasks,
 }
@@ -125,7 +125,7 @@ impl Network {
         }
     }
 
-    /// Connects a process that has just started. It can send; nothing listens yet.
+    /// Connects a process that has just started. It can send calls, but does not receive any yet.
     pub fn plug(&self, process: &Process, tasks: &Tasks) -> Arc<dyn Transport> {
         let port = Port {
             process: process.clone(),
@@ -176,7 +176,7 @@ impl Network {
         let mut state = self.state.lock();
         let (link, usual) = (state.links.now(from, to), state.links.usual_delay());
         let State { rng, .. } = &mut *state;
-        // The number of draws is always the same, so the outcome of one message changes the following ones as little as possible.
+        // Always draw the same number of random values, so that the fate of one message affects later messages as little as possible.
         let (lost, twice) = (rng.random::<f64>() < link.loss, rng.random::<f64>() < link.twice);
         let (first, second) = (rng.random_range(link.delay.clone()), rng.random_range(link.delay.clone()) * 3);
         let arrives = !link.cut && !lost;

@@ -2,8 +2,8 @@
 //! pause ends. If pauses overlap, the one that ends last counts.
 //!
 //! This is not a complete stop. All nodes share one runtime and one clock, so the tasks and timers of the paused store keep running, and it
-//! notices in time that it hears nobody. A process that was really stopped continues as if no time had passed. What is simulated is what
-//! the other nodes see: silence, and afterwards all delayed messages at once. The scenarios of `chaos-tests` stop real processes.
+//! notices that it gets no messages. A really stopped process would continue as if no time had passed. The simulation shows what the other
+//! nodes would see: silence, and then all delayed messages at once. The scenarios of `chaos-tests` stop real processes.
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Records what clients asked for and what they were answered: the history of each key, all writes by their ids, and counters. An operation
-//! without an answer stays open: it may have taken effect or not.
+//! Records the clients' requests and responses: the history of each key, all writes by their ids, and counters. An operation without a
+//! response stays open, because it may or may not have taken effect.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::AddAssign;
@@ -42,15 +42,15 @@ pub struct Done {
     pub acknowledged: u64,
     pub reads: u64,
     pub unknown: u64,
-    /// Writes that were decided on the leader's local view, without a read barrier: committed ones, and those that were not because the
-    /// node lost the lead.
+    /// Number of committed writes that were decided on the leader's local view, without a read barrier. `overtaken` counts such writes that
+    /// failed because the node lost leadership.
     pub early: u64,
     pub overtaken: u64,
     /// Writes that were sent as soon as a node became the leader.
     pub first: u64,
     /// Writes that were decided on the view of a deposed leader, and sent when that node led again.
     pub returned: u64,
-    /// Writes with a precondition: acknowledged ones, and those that were rejected for it.
+    /// Number of acknowledged writes with a precondition. `rejected` counts the writes whose precondition failed.
     pub conditional: u64,
     pub rejected: u64,
     /// Membership changes.
@@ -132,14 +132,14 @@ impl Recorder {
         }
     }
 
-    /// The operation had no effect. It keeps its place in the history as a read without an answer.
+    /// Records that an operation had no effect. It stays in the history as a read without a response.
     pub(crate) fn forget(&self, key: &str, nth: usize) {
         if let Some(operation) = self.0.lock().histories.get_mut(key).and_then(|history| history.get_mut(nth)) {
             operation.action = Action::Read(None);
         }
     }
 
-    /// Notes the precondition of a write that is about to be sent.
+    /// Records the precondition of a write that is about to be sent.
     pub(crate) fn asked(&self, id: &str, condition: Condition) {
         self.0.lock().conditions.insert(id.to_owned(), condition);
         self.told(id, WriteOutcome::Nothing);
@@ -168,7 +168,7 @@ impl Recorder {
         self.0.lock().first += 1;
     }
 
-    /// Counts a write that was decided on what its leader showed after others had deposed it.
+    /// Counts a write that was decided on the view of a deposed leader.
     pub(crate) fn came_back(&self) {
         self.0.lock().returned += 1;
     }

@@ -28,12 +28,12 @@ use crate::{entropy, faults, ms, note, pause};
 
 /// Highest node id, including nodes that join later.
 pub(crate) const MOST: u64 = 9;
-/// Longest time until all nodes have recovered after the last fault.
+/// Time within which all nodes must have recovered after the last fault.
 const RECOVERY: Duration = Duration::from_secs(30);
-/// Simulated time, beside that of the faults, after which a run counts as stuck. No run needs nearly as much.
+/// A run counts as stuck if it takes this much simulated time in addition to the fault phase. A normal run needs far less.
 const LONGEST: Duration = Duration::from_secs(600);
-/// Longest pause of a client between two operations in a run without faults, milliseconds. It gives a few thousand operations per client in
-/// an hour.
+/// Maximum pause of a client between two operations in a run without faults, in milliseconds. It gives a few thousand operations per client
+/// in an hour.
 const LEISURE: u64 = 1500;
 /// Name of the oracle that reports runs that crashed or hung.
 pub const ENDS: &str = "ends";
@@ -47,7 +47,7 @@ pub struct Options {
     pub faults_for: Duration,
     /// Lines of the trace to keep.
     pub keep: usize,
-    /// Inject no faults in that time. Nobody may be elected then.
+    /// Whether to inject no faults during `faults_for`. No election may happen in such a run.
     pub quiet: bool,
 }
 
@@ -259,7 +259,7 @@ async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> R
     }
 }
 
-/// The phases of a run. Returns how many nodes showed the same state at the end.
+/// Runs the phases of one seed. Returns how many nodes had the same state at the end.
 async fn story(
     seed: u64,
     world: &World,

@@ -27,7 +27,7 @@ impl Trace {
     pub fn new(keep: usize) -> Self {
         Self(Arc::new(Mutex::new(Lines {
             start: Instant::now(),
-            // Its keys are fixed, unlike those of `RandomState`.
+            // `DefaultHasher::new` has fixed keys, unlike `RandomState`, so the hash is reproducible.
             hasher: DefaultHasher::new(),
             count: 0,
             kept: VecDeque::new(),

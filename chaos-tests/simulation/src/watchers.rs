@@ -58,7 +58,7 @@ impl Mirror {
                     return Err(format!("told to begin at {}, the floor is {}", compacted.oldest, view.floor()));
                 }
                 self.resources = view.iter().map(|resource| (resource.key.clone(), resource.clone())).collect();
-                // This consumer has them already, but other consumers of this node may not have seen them.
+                // Report the retained changes too, because the oracle may not have received them from any other consumer of this node.
                 for changes in view.changes_since(view.floor()).into_iter().flatten() {
                     told(changes);
                 }

@@ -1,8 +1,8 @@
-//! The nodes of a run. Each has a disk, on which one process of the real store runs after the other.
+//! The nodes of a run. Each node has a disk, and runs the real store on it in a series of processes.
 //!
-//! A node that ended is started again after a while, on the disk as it was left. A store that does not open although the disk lost only
-//! what was not synced, or that stops without a reason, is a finding. A node that left the group or lost its data folder has a reason: it
-//! is told so and stops. [`processes`] has the course of one process, [`end`] its end.
+//! A node whose process ended is restarted after a while, on the disk as it was left. It is a finding if a store fails to open although
+//! only unsynced data was lost, or if it stops without a reason. A node that left the group or lost its data folder is expected to be
+//! refused and to stop. [`processes`] runs one process, and [`end`] ends it.
 mod end;
 mod processes;
 
@@ -51,11 +51,11 @@ pub struct Settings {
     pub tls: Arc<BTreeMap<u64, NodeTls>>,
 }
 
-/// How a node is started, beside its disk.
+/// The configuration with which a node is started.
 #[derive(Clone, Debug)]
 struct StartOptions {
     members: BTreeMap<u64, String>,
-    /// The token with which it joins the running group.
+    /// The token with which the node joins the running group.
     token: Option<String>,
 }
 
@@ -108,9 +108,9 @@ struct Node {
     running: watch::Sender<Option<Running>>,
     processes: u32,
     down_for: Duration,
-    /// Active faults that make its disk fail or slow. While there is one, the store may stop by itself.
+    /// Number of active faults that make the node's disk fail or slow down. While there is any, the store may stop by itself.
     bad_disk: u32,
-    /// Active faults that make its disk refuse writes. The store must not stop for these.
+    /// Number of active faults that make the node's disk refuse writes. The store must not stop because of these.
     full_disk: u32,
     tasks: Tasks,
 }
@@ -144,7 +144,7 @@ impl Node {
 }
 
 impl World {
-    /// Nodes 1 to n. None of them runs yet.
+    /// Creates the nodes 1 to n, without starting them.
     pub fn new(seed: u64, settings: Settings, network: Network, judge: Judge, trace: Trace, votes: Votes, effects: EffectCounter) -> Self {
         let members: BTreeMap<u64, String> = (1..=settings.nodes).map(|id| (id, address(id))).collect();
         let node = |id| {
@@ -215,7 +215,7 @@ impl World {
         });
     }
 
-    /// Permission to change the membership; `None` while another change runs.
+    /// Takes the lock for a membership change. Returns `None` while another change runs.
     pub fn turn(&self) -> Option<tokio::sync::OwnedMutexGuard<()>> {
         self.changing.clone().try_lock_owned().ok()
     }
@@ -224,7 +224,7 @@ impl World {
         *self.changes.lock()
     }
 
-    /// Whether the node is a member, and no request about it is open.
+    /// Whether the node is a member, and no membership change for it is pending.
     pub fn is_settled(&self, id: u64) -> bool {
         self.is(id, NodeState::Member)
     }
@@ -321,14 +321,14 @@ impl World {
         Some(self.nodes.lock().get(&id)?.disk.clone())
     }
 
-    /// Notes the start or end of a fault that makes the disk of a node fail or slow.
+    /// Records the start or end of a fault that makes the disk of a node fail or slow down.
     pub fn disk_is_bad(&self, id: u64, bad: bool) {
         if let Some(node) = self.nodes.lock().get_mut(&id) {
             node.bad_disk = if bad { node.bad_disk + 1 } else { node.bad_disk.saturating_sub(1) };
         }
     }
 
-    /// Notes the start or end of a fault that makes the disk of a node refuse writes.
+    /// Records the start or end of a fault that makes the disk of a node refuse writes.
     pub fn disk_refuses(&self, id: u64, refuses: bool) {
         if let Some(node) = self.nodes.lock().get_mut(&id) {
             node.full_disk = if refuses {
@@ -339,7 +339,7 @@ impl World {
         }
     }
 
-    /// Whether its disk has no fault.
+    /// Whether the node's disk has no fault.
     pub fn is_disk_well(&self, id: u64) -> bool {
         self.nodes.lock().get(&id).is_some_and(|node| node.bad_disk + node.full_disk == 0)
     }
@@ -348,16 +348,16 @@ impl World {
         self.nodes.lock().get(&id).is_some_and(|node| node.bad_disk > 0)
     }
 
-    /// Hands over the lead, as before an orderly stop.
+    /// Transfers leadership away from a node, as before a graceful shutdown.
     pub async fn hand_over(&self, running: &Running, limit: Duration) {
         self.elections_are_asked_for(true);
         running.process.at_most(running.store.hand_over(Deadline::after(limit))).await;
-        // The new leader may still be about to be elected.
+        // Allow some time for the new leader to be elected.
         pause(Duration::from_millis(1000)).await;
         self.elections_are_asked_for(false);
     }
 
-    /// Notes the start or end of a request that may change the leader.
+    /// Records the start or end of a request that may change the leader.
     pub fn elections_are_asked_for(&self, begins: bool) {
         match begins {
             true => self.handing_over.fetch_add(1, Ordering::Relaxed),

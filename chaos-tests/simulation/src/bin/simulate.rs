@@ -218,8 +218,8 @@ fn defects(args: &Defects) -> bool {
     !worst && missed.len() * 20 <= all.len()
 }
 
-/// The lowest seed that fails with the defect and passes without it, and the first oracle that reported it. A run that crashed or hung
-/// counts only if no seed has another finding, because it says nothing about what the store did.
+/// Returns the lowest seed that fails with the defect and passes without it, and the first oracle that reported the failure. A run that
+/// crashed or hung counts only if no seed has another finding, because a crash says nothing about the store's behaviour.
 fn caught(batch: &Batch) -> Option<(u64, String)> {
     let sound = |seed: u64| {
         Batch {
@@ -230,7 +230,7 @@ fn caught(batch: &Batch) -> Option<(u64, String)> {
         .is_good()
     };
     let (mut judged, mut ended) = (BTreeMap::new(), Vec::new());
-    // Seeds that started before the last requested one are reported too, so the lowest does not depend on which run finishes first.
+    // Seeds that have already started still report after the stop, so the lowest seed does not depend on which run finishes first.
     batch.run(|report| {
         let Some(finding) = report.findings.first() else { return true };
         if finding.oracle == run::ENDS {

@@ -11,15 +11,15 @@ use crate::{ms, pause};
 const LOOK: u64 = 50;
 /// Time during which others write at the new leader before the old one is asked for its view, milliseconds.
 const BEHIND: std::ops::Range<u64> = 50..400;
-/// Longest time that a client keeps a view before it uses it, milliseconds.
+/// Maximum time for which a client keeps a view before it uses it, in milliseconds.
 const KEPT: u64 = 8000;
 
 /// When the client writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
-    /// As soon as its node leads, possibly before that node has applied everything that its predecessor committed.
+    /// The client writes as soon as its node leads, possibly before that node has applied everything that the previous leader committed.
     First,
-    /// As soon as its node leads again, decided on what the node showed after it had been deposed.
+    /// The client reads its node's view after that node was deposed, and writes on that stale view as soon as the node leads again.
     Returning,
 }
 

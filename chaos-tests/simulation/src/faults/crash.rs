@@ -56,7 +56,7 @@ pub async fn power_loss_of_all(world: World, mut rng: StdRng) {
     }
 }
 
-/// Stops and restarts one node after the other, in an orderly way.
+/// Shuts down and restarts the nodes gracefully, one after the other.
 pub async fn rolling_restart(world: World, mut rng: StdRng) {
     for id in world.ids() {
         if let Some(running) = world.running(id) {

@@ -40,7 +40,7 @@ pub async fn refuses(world: World, mut rng: StdRng) {
     let longest = if rng.random() { 700 } else { 5000 };
     pause(ms(rng.random_range(50..longest))).await;
     disk.refuse(None);
-    // Time for the node to notice, and to catch up.
+    // Give the node time to notice that the disk works again, and to catch up.
     pause(ms(4000)).await;
     world.disk_refuses(id, false);
 }
@@ -94,7 +94,7 @@ pub async fn snapshot_damaged(world: World, mut rng: StdRng) {
     note!(world.trace, "n{id}: its newest snapshot is damaged: {damaged:?}");
 }
 
-/// A running node that can recover without its newest snapshot, the name of that snapshot and its length.
+/// Returns the node's id and the name and length of its newest snapshot, if the node runs and can recover without that snapshot.
 fn dispensable(world: &World, id: u64) -> Option<(u64, String, usize)> {
     let running = world.running(id).filter(|_| world.is_disk_well(id))?;
     let purged = running.store.status().purged;
@@ -105,7 +105,7 @@ fn dispensable(world: &World, id: u64) -> Option<(u64, String, usize)> {
         .filter(|(name, content)| name.ends_with(".snap") && !content.is_empty());
     let (newest, content) = whole.next()?;
     let spare = match whole.next() {
-        // The log is purged only up to the previous snapshot. The exception is a newest snapshot that came from the leader and whose second
+        // The log normally reaches back to the previous snapshot. It may not if the newest snapshot came from the leader and its second
         // copy is missing.
         Some((before, _)) => !world.network.was_restored(id) || purged <= index(&before),
         // Nothing was purged, so the log is complete.

@@ -1,4 +1,4 @@
-//! Changes of the leader: by an orderly hand-over, or by isolating it for a while.
+//! Faults that change the leader, either by a leadership transfer or by isolating the leader for a while.
 use rand::RngExt;
 use rand::rngs::StdRng;
 use ursa_store::MemberChange;
@@ -10,7 +10,7 @@ use crate::network::LinkFault;
 use crate::world::World;
 use crate::{ms, pause};
 
-/// Attempts to make the old leader lead again.
+/// Number of attempts to transfer leadership back to the old leader.
 const TRIES: usize = 3;
 
 /// The leader hands over and continues as a follower.
@@ -21,7 +21,8 @@ pub async fn hand_over(world: World, _: StdRng) {
     }
 }
 
-/// Isolates the leader for one to three seconds, in which another node usually takes over, then asks for the lead to be given back to it.
+/// Isolates the leader for one to three seconds, during which another node usually takes over. Then transfers leadership back to the old
+/// leader.
 pub async fn returns(world: World, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let Some(leader) = leader_of(&world) else { return };

@@ -1,7 +1,7 @@
 //! Membership changes during other faults: nodes join and get a vote, leave, change their address, or take over the lead.
 //!
-//! Only one change runs at a time, as with one operator. A request with an unknown outcome is repeated. If no node can tell the outcome,
-//! the node in question may be a member or not, and both are accepted.
+//! Only one change runs at a time, as with a single operator. A request with an unknown outcome is repeated. If the outcome stays unknown,
+//! the oracles accept both that the node is a member and that it is not.
 use std::time::Duration;
 
 use rand::RngExt;
@@ -45,7 +45,7 @@ pub(super) async fn change(world: &World, rng: &mut StdRng, wanted: &MemberChang
                     note!(world.trace, "done: {done:?}");
                     return Outcome::Done(done);
                 }
-                // An earlier request for the same change may still be running.
+                // A refusal is final only if no earlier request for the same change may still be running.
                 Some(Err(MemberError::Refused(objection))) if !doubt && objection != Objection::UnderWay => {
                     note!(world.trace, "refused: {objection}");
                     return Outcome::Refused;
@@ -101,11 +101,11 @@ pub async fn joins(world: World, mut rng: StdRng) {
     }
 }
 
-/// Removes a node for good, often the leader.
+/// Removes a node permanently, often the leader.
 pub async fn leaves(world: World, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let ids = world.ids();
-    // A joining node depends on the members that it was told about.
+    // Remove no node while another is joining, because the joining node needs the members that it was configured with.
     let all_in = ids.iter().all(|id| world.is_settled(*id));
     let fewest = if rng.random_range(0..6_u8) == 0 { 3 } else { 4 };
     if ids.len() < fewest || !all_in || !world.wiped_ids().is_empty() {
@@ -137,7 +137,7 @@ pub async fn moves(world: World, mut rng: StdRng) {
     }
 }
 
-/// Asks a node to take over the lead.
+/// Requests a leadership transfer.
 pub async fn transfer(world: World, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let to = Some(any_node(&world, &mut rng)).filter(|_| rng.random());

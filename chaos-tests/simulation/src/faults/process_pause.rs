@@ -7,8 +7,8 @@ use super::{any_node, leader_of};
 use crate::world::World;
 use crate::{ms, note, pause};
 
-/// Time after the pause in which old messages may still cause an election, milliseconds: the node may have received votes or been asked to
-/// take over the lead before the pause.
+/// How long after the pause old messages may still cause an election, in milliseconds. Votes or a leadership transfer from before the pause
+/// may still be queued.
 const OLD_NEWS: u64 = 1000;
 
 /// Pauses one process, often the leader.

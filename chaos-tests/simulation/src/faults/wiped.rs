@@ -1,7 +1,7 @@
 //! A node loses its data folder, and its operator restarts it as if nothing had happened.
 //!
-//! The group must refuse that node for ever. In most cases a new node takes its place. No more nodes lose their folders than the group can
-//! lose for good, counted by the voters that every node knows of.
+//! The group must refuse that node forever. In most cases a new node replaces it. A folder is wiped only if a majority remains in every
+//! voter set that any node knows of.
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -12,7 +12,7 @@ use super::members::{Outcome, arrive, change};
 use crate::world::World;
 use crate::{ms, pause};
 
-/// Whether a majority of the voters remains for good without this node.
+/// Whether a majority of the voters remains if this node is lost permanently.
 fn may_be_lost(world: &World, node: u64) -> bool {
     let dead = world.wiped_ids();
     let configs = world.all_running().into_iter().flat_map(|running| running.store.status().voters);
@@ -31,7 +31,8 @@ fn may_be_lost(world: &World, node: u64) -> bool {
 pub async fn wiped(world: World, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let ids = world.ids();
-    // A request that is not known to have failed may still remove a node that is counted on here.
+    // Skip the fault unless all nodes run and are settled. A removal with an unknown outcome could still take away a node that the majority
+    // needs.
     if world.all_running().len() < ids.len() || !ids.iter().all(|id| world.is_settled(*id)) {
         return;
     }

@@ -20,7 +20,7 @@ pub struct Link {
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct LinkFault {
     pub cut: bool,
-    /// Longest delay. A value below the normal delay has no effect.
+    /// The maximum delay of a message. A value below the normal delay has no effect.
     pub delay: Duration,
     /// Time that every message takes on top of its delay.
     pub distance: Duration,
@@ -42,7 +42,7 @@ impl LinkFault {
 #[derive(Debug)]
 pub(super) struct Links {
     usual: Link,
-    /// By direction, then by the number of the fault. No entry is empty.
+    /// The active faults by direction, then by fault number. No inner map is empty.
     put: BTreeMap<(u64, u64), BTreeMap<u64, LinkFault>>,
     last: u64,
 }
@@ -146,7 +146,7 @@ mod tests {
         links.take_away(slow);
         let now = links.now(1, 2);
         assert_eq!((now.cut, now.delay, now.loss, now.twice), (false, ms(1)..ms(20), 0.3, 0.2));
-        // A fault counts even where it changes nothing.
+        // A link with an active fault counts as faulty, even if the fault changes nothing.
         links.take_away(lossy);
         links.put(&[(1, 2)], LinkFault::default());
         assert!(!links.are_usual(1, 2));

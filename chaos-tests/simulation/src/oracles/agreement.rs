@@ -1,5 +1,5 @@
 //! Oracle: all replicas hold the same state at the same revision, in one history. It compares the views that nodes publish and the changes
-//! that they report. Whatever a node has shown for a revision must be shown by every node from then on, including itself.
+//! that they report. Once a node has published a revision, every node must have the same content for that revision.
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! Oracle: a write with a precondition takes effect exactly if the precondition held.
+//! Oracle: a write with a precondition takes effect if and only if the precondition held.
 //!
-//! The value of a key right before a revision is the value that the previous change of that key left, in the order on which all nodes
-//! agree. A committed write must have found what its precondition names, no matter what its client was answered. A rejected write must not
-//! have found it at the revision of the rejection.
+//! The oracle derives each key's value before a revision from the agreed order of changes. The precondition of a committed write must match
+//! that value, whatever response the client got. The precondition of a rejected write must not match the value at the revision of the
+//! rejection.
 use std::collections::BTreeMap;
 
 use ursa_model::ResourceKey;
@@ -96,7 +96,7 @@ impl<'a> Order<'a> {
         Self { steps, kept_from }
     }
 
-    /// The version of a key at a revision. The outer `None` means that it was compacted.
+    /// Returns the version of a key at a revision. The outer `None` means that the version is unknown because of compaction.
     fn stored(&self, key: &ResourceKey, at: Revision) -> Option<StoredVersion> {
         let steps = self.steps.get(key);
         let before = steps.and_then(|steps| steps.range(..=at).next_back());
@@ -104,13 +104,13 @@ impl<'a> Order<'a> {
         match (before, next) {
             (Some((revision, step)), _) if *revision >= self.kept_from => Some(step.after),
             (None, _) if self.kept_from == 0 => Some(None),
-            // No change of this key was compacted between the two.
+            // Use the old version of the next change, because no change of this key was compacted in between.
             (_, Some((_, step))) if at >= self.kept_from => Some(step.before),
             _ => None,
         }
     }
 
-    /// Revisions that changed a key from another version than the previous change had left.
+    /// Finds changes whose old version differs from the version that the previous change of the key left.
     fn gaps(&self) -> impl Iterator<Item = String> {
         self.steps.iter().flat_map(|(key, steps)| {
             let pairs = steps.iter().zip(steps.iter().skip(1));

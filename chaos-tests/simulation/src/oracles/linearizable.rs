@@ -23,7 +23,7 @@ pub enum Action {
 pub struct Operation {
     pub action: Action,
     pub called: u64,
-    /// `None`: the outcome is unknown.
+    /// When the operation returned, or `None` if its outcome is unknown.
     pub returned: Option<u64>,
 }
 
@@ -57,7 +57,8 @@ pub fn judge(histories: BTreeMap<String, Vec<Operation>>, judge: &Judge) {
     }
 }
 
-/// The last operations of the shortest prefix of the history, by time of return, that has no valid order either.
+/// Returns the last operations of the shortest prefix of the history that is not linearizable. Operations are ordered by their time of
+/// return.
 fn smallest_prefix(history: &[Operation]) -> Vec<Operation> {
     let mut ends: Vec<u64> = history.iter().filter_map(|op| op.returned).collect();
     ends.sort_unstable();
@@ -110,7 +111,7 @@ pub fn check(history: Vec<Operation>) -> Verdict {
 }
 
 struct Search {
-    /// Sorted by time of call.
+    /// The operations, sorted by the time of their call.
     history: Vec<Operation>,
     ends: Vec<u64>,
     /// One bit per operation: whether it has been placed.
@@ -135,7 +136,8 @@ impl Search {
         }
     }
 
-    /// Operations that may come next: those called before any other remaining one has returned. Ordered by time of return.
+    /// Returns the operations that may be linearized next, ordered by time of return. An operation qualifies if it was called before every
+    /// other remaining operation returned.
     fn next(&self) -> Vec<usize> {
         let mut earliest = u64::MAX;
         let mut found = Vec::new();
@@ -238,7 +240,7 @@ mod tests {
         let good: [Vec<Operation>; 9] = [
             vec![],
             vec![read(0, 1, 2), write(1, 3, 4), read(1, 5, 6)],
-            // Concurrent with the write: old or new.
+            // A read that is concurrent with a write may return the old or the new value.
             vec![write(1, 1, 10), read(0, 2, 3), read(1, 4, 5), read(1, 11, 12)],
             // Two concurrent writes may take effect in either order.
             vec![write(1, 1, 10), write(2, 2, 9), read(1, 11, 12)],

@@ -1,9 +1,10 @@
-//! Oracle: a majority that can work has a leader, and keeps it. Two things are reported:
-//! - There is no leader for two seconds although a majority is connected in both directions and its disks work. The limit grows with the nodes' timings.
-//! - There is an election although neither the leader nor its majority had a fault.
+//! Oracle: a healthy majority elects a leader and keeps it. The oracle reports two failures:
+//! - There is no leader for two seconds, although a majority is connected in both directions and its disks work. The limit grows with the nodes'
+//!   timings.
+//! - There is an election, although neither the leader nor its majority had a fault.
 //!
-//! A leader counts only while a majority answers it. While the voters change, a majority must be one in both the old and the new set. One
-//! election is allowed: a vote that was granted before a disk stalled, and is sent once the disk works again.
+//! A leader counts only while a majority responds to it. While the voters change, a majority of both the old and the new set is needed. One
+//! cause of an election is allowed: a vote that was granted before a disk stalled, and is sent once the disk works again.
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -32,7 +33,7 @@ pub struct Sample {
     pub admitted: bool,
     /// Whether the node's disk fails, is slow or refuses writes, or did so until recently.
     pub ill: bool,
-    /// The voters that it knows; two sets while the membership changes.
+    /// The voters that this node knows. There are two sets while the membership changes.
     pub voters: Vec<BTreeSet<u64>>,
 }
 
@@ -42,7 +43,7 @@ pub struct Observation {
     pub nodes: BTreeMap<u64, Sample>,
     /// Pairs (smaller id first) that are connected in both directions, without faults.
     pub links: Vec<(u64, u64)>,
-    /// Somebody asked for a change of leader.
+    /// Whether a change of leader was requested.
     pub handing_over: bool,
     /// The largest factor by which a node has lengthened its timings.
     pub scale: u32,
@@ -51,18 +52,18 @@ pub struct Observation {
 /// The rules, applied to a sequence of observations. No I/O, no clock.
 #[derive(Debug)]
 pub struct Rules {
-    /// Connected majorities, by node and process number, with the time since when they are connected.
+    /// The connected majorities, each with the time at which it became connected. A majority is a list of node ids with process numbers.
     groups: BTreeMap<Vec<(u64, u32)>, Instant>,
     led: Instant,
     /// The connected majority of the leader in the last observation, if it led in the newest term.
     leader_group: Option<Vec<(u64, u32)>>,
     /// Process number and term of each node when it was last seen.
     terms: BTreeMap<u64, (u32, u64)>,
-    /// Nodes with a disk fault, by process number, with its start.
+    /// The start time of each current disk fault, by node id and process number.
     ill: BTreeMap<(u64, u32), Instant>,
     /// The last observed leader, its term, and since when a majority has answered it.
     leading: Option<(u64, u64, Instant)>,
-    /// The largest scale since there was a leader.
+    /// The largest timing scale since the group last had a leader.
     scale: u32,
     reported: bool,
 }
@@ -85,8 +86,8 @@ impl Rules {
         self.terms.values().map(|(_, term)| *term).max()
     }
 
-    /// Records the terms. Returns the node with the highest new term, if it reached that term within one process. A restarted node may
-    /// bring a term from before.
+    /// Records each node's term. Returns the node whose term rose highest, with that term. Restarted nodes are ignored, because their term
+    /// may have risen before the restart.
     fn rose(&mut self, observation: &Observation) -> Option<(u64, u64)> {
         let mut furthest: Option<(u64, u64)> = None;
         for (id, sample) in &observation.nodes {
@@ -116,7 +117,7 @@ impl Rules {
         since.zip(self.leading).is_some_and(|(since, (_, _, led))| since <= led)
     }
 
-    /// Checks the next observation. Returns what is wrong.
+    /// Checks the next observation. Returns a description of the failure, if there is one.
     pub fn next(&mut self, now: Instant, observation: &Observation) -> Option<String> {
         self.look_at_disks(now, observation);
         let groups = groups(observation);
@@ -258,7 +259,7 @@ mod tests {
         let mut lonely = shot(Some(1), 1, &[(1, 2)]);
         lonely.nodes.get_mut(&3).unwrap().term = 2;
         assert_eq!(judge(calm.clone().chain([lonely.clone()])).len(), 1);
-        // A node that restarts with that term is allowed, and so is what follows from it.
+        // A higher term is allowed if the node restarted with it, and so is the election that follows.
         lonely.nodes.get_mut(&3).unwrap().process = 2;
         let mut after = shot(None, 3, &[(1, 2)]);
         after.nodes.get_mut(&3).unwrap().process = 2;
@@ -319,10 +320,10 @@ mod tests {
         let none = |n| std::iter::repeat_n(shot(None, 1, &ALL), n);
         assert_eq!(judge(none(20)), Vec::<String>::new());
         assert_eq!(judge(none(60)).len(), 1);
-        // Two of three nodes are a majority. Links that share no node form none.
+        // Two connected nodes of three are a majority. Without links there is no majority.
         assert_eq!(judge(std::iter::repeat_n(shot(None, 1, &[(2, 3)]), 60)).len(), 1);
         assert_eq!(judge(std::iter::repeat_n(shot(None, 1, &[]), 60)), Vec::<String>::new());
-        // A leader in between restarts the time.
+        // The timer restarts whenever there is a leader.
         let led = none(15).chain([shot(Some(1), 1, &ALL)]).chain(none(15));
         assert_eq!(judge(led), Vec::<String>::new());
     }

@@ -32,11 +32,11 @@ struct VoteRecords {
     votes: BTreeMap<(u64, u64), u64>,
     /// Leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// Nodes that lost their data folder and their votes with it. They must never vote again.
+    /// The nodes that lost their data folder, and with it their record of votes. They must never vote again.
     lost: BTreeSet<u64>,
 }
 
-/// The part of these messages that is needed here. `net/wire.rs` of the store has the full format.
+/// The fields of a vote response that this oracle needs. `net/wire.rs` of the store has the full format.
 #[derive(Deserialize)]
 struct Voted {
     vote: Vote,

@@ -7,12 +7,12 @@ use ursa_state::Revision;
 use super::agreement::Entry;
 use crate::judge::Judge;
 
-/// What a client was answered for a write.
+/// The response that a client got for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
     /// Applied at this revision.
     Done(Revision),
-    /// The content was already there. Nothing changed, at this revision.
+    /// The write changed nothing, because the store already had this content at this revision.
     Unchanged(Revision),
     /// The precondition did not hold at this revision.
     Rejected(Revision),

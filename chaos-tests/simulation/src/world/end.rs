@@ -1,4 +1,4 @@
-//! The end of a process and its effect on the disk. What a power loss took from the disk is counted.
+//! Ends a process and applies the effect to its disk. Counts the power losses that destroyed unsynced data.
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -69,7 +69,7 @@ mod tests {
     fn only_a_power_loss_takes_something_and_only_what_was_not_synced() {
         let lost = |sync, how: End| {
             let (disk, effects) = with(sync);
-            // Several attempts, because a single power loss may happen to take nothing.
+            // Try several times, because a single power loss may happen to lose nothing.
             let found = (0..20).fold(disk, |disk, _| {
                 let found = how.of(&disk, &effects);
                 if !sync && let Ok(file) = found.open(Path::new("/node/log/a")) {

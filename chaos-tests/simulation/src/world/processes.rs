@@ -139,7 +139,7 @@ impl World {
     /// Handles a store that stopped by itself.
     async fn stopped(&self, process: &Process, tasks: &Tasks) {
         if process.is_over() {
-            // The machine is off. The process will be ended by the fault that did it.
+            // The machine is off. The fault that cut the power will end the process.
             process.ended.cancelled().await;
             return;
         }

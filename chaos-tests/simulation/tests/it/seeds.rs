@@ -39,8 +39,8 @@ fn failure(report: &Report, seconds: u64) -> String {
     )
 }
 
-/// Least number of each effect over the two hundred seeds. The usual numbers are far higher, so a lower one means that a fault has lost its
-/// effect.
+/// Minimum count of each effect over the two hundred seeds. The usual counts are far higher, so a lower count means that a fault no longer
+/// works.
 const FEWEST: [(&str, u64); 18] = [
     ("processes killed", 80),
     ("power losses", 80),
@@ -74,7 +74,7 @@ fn two_hundred_seeds_pass() {
     });
     println!("{done}");
     assert_eq!(runs, 200);
-    // Otherwise hardly anything was tested.
+    // Lower counts would mean that the run has tested hardly anything.
     assert!(done.acknowledged > 20_000 && done.unknown > 100, "{done}");
     assert!(done.early > 500 && done.overtaken > 5, "{done}");
     assert!(done.first > 150 && done.returned > 5, "{done}");
