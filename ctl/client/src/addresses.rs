@@ -1,9 +1,9 @@
-//! The addresses of control planes, as users write them.
+//! Parses the addresses of control planes that users give in flags and contexts.
 use ursa_runtime::address;
 
 use crate::error::{Error, Result};
 
-/// The port of the REST API unless configured otherwise.
+/// The default port of the REST API.
 const PORT: u16 = 5682;
 
 /// Parses addresses. Accepts URLs, comma-separated lists, and hosts without a port.

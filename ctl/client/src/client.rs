@@ -23,11 +23,11 @@ mod refusal;
 
 /// The `User-Agent` header.
 const AGENT: &str = concat!("ursactl/", env!("CARGO_PKG_VERSION"));
-/// Connect timeout when there is another node to try.
+/// Connect timeout if the context has several nodes. It is short, because the client can try another node.
 const CONNECT_TO_ONE_OF_SEVERAL: Duration = Duration::from_secs(3);
 /// Timeout for checking whether a node responds.
 const PROBE: Duration = Duration::from_secs(5);
-/// Attempts per request when connections break or the outcome is unknown.
+/// Maximum number of attempts for a request whose connection breaks or whose outcome is unknown.
 const ATTEMPTS: usize = 4;
 /// Maximum page size of the API.
 pub const PAGE: usize = 1000;
@@ -43,7 +43,7 @@ pub struct Answer {
     pub text: String,
     /// The revision of the returned state, or of the change that the request made.
     pub revision: u64,
-    /// The history that the revision belongs to.
+    /// The id of the store history that `revision` belongs to. Revisions of different histories cannot be compared.
     pub history: String,
     /// The resource's `ETag`, for a conditional write.
     pub tag: String,
@@ -98,7 +98,7 @@ impl Client {
         })
     }
 
-    /// Another connection to the same control plane, for another thread.
+    /// Creates a second client for the same control plane, for use on another thread.
     pub fn another(&self) -> Result<Self> {
         Ok(Self {
             runtime: runtime()?,
@@ -111,7 +111,7 @@ impl Client {
         })
     }
 
-    /// Sets a short timeout and turns retries off.
+    /// Sets the response timeout to `patience` and turns retries off.
     pub fn without_retries(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self.attempts = 1;
@@ -125,7 +125,7 @@ impl Client {
             alone.addresses = vec![address.to_owned()];
             alone.get("/")
         });
-        // A node that denies access has responded.
+        // "Access denied" is a response, so it shows that the node is reachable.
         asked.err().filter(|error| error.exit() != Exit::Denied)
     }
 
@@ -138,7 +138,7 @@ impl Client {
         self.call(Method::GET, path, None).map(|answer| answer.body)
     }
 
-    /// Like [`Client::get`], for an answer of a known type. An answer in another form is an error.
+    /// Like [`Client::get`], but deserializes the response into `T`. Fails if the response does not match that type.
     pub fn read_as<T: serde::de::DeserializeOwned>(&mut self, path: &str) -> Result<T> {
         typed(&self.get(path)?)
     }
@@ -152,7 +152,7 @@ impl Client {
         }
     }
 
-    /// All items of a list, over all its pages, up to `limit`.
+    /// Fetches a list page by page, and returns at most `limit` items.
     pub fn list(&mut self, path: &str, limit: usize) -> Result<Vec<Value>> {
         let limit = limit.min(MAX_ITEMS);
         let joint = if path.contains('?') { '&' } else { '?' };
@@ -175,7 +175,7 @@ impl Client {
         self.send(&method, path, body, "")
     }
 
-    /// Makes a change, and returns the answer.
+    /// Sends the request for `change`, and returns the response body.
     pub fn change(&mut self, change: &Change) -> Result<Value> {
         let (method, path, body) = change.request();
         self.call(method, &path, body.as_ref()).map(|answer| answer.body)
@@ -237,7 +237,8 @@ impl Client {
         let value: Option<Value> = serde_json::from_slice(body).ok();
         if !head.status.is_success() {
             let error = refusal::explain(head.status, value.as_ref(), self.address(), &self.token);
-            // The write was not applied, or the outcome is unknown; its id makes a retry safe. If this node has no leader, another node may have one.
+            // After a 503 the write was not applied, and after a 504 its outcome is unknown. The request id makes a retry safe in
+            // both cases. A 503 is retried only if there is another node, which may have a leader.
             return Err(match head.status {
                 StatusCode::GATEWAY_TIMEOUT => Broken::Later(error),
                 StatusCode::SERVICE_UNAVAILABLE if self.addresses.len() > 1 => Broken::Later(error),
@@ -287,8 +288,8 @@ fn path_of(link: &str) -> Option<String> {
     uri.path_and_query().map(|path| path.as_str().to_owned())
 }
 
-/// Trusts the context's CA, or this machine's CAs if it has none. A zone's standby nodes forward connections, so a certificate from the context's CA
-/// may name any of the nodes.
+/// Builds a TLS configuration that trusts the context's CA, or this machine's CAs if the context has none. With the context's CA,
+/// the certificate may name any node of the context, because a zone's standby nodes forward connections.
 pub fn tls_config(context: &Context) -> Result<Arc<ClientConfig>> {
     if !context.ca.is_empty() {
         let names = context.addresses.iter().filter_map(|address| server_name(address).ok());

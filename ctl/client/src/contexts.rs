@@ -8,7 +8,7 @@ use ursa_runtime::{document, fs, text};
 
 use crate::error::{Error, Result};
 
-/// Largest configuration file. A context has a CA and a token, which are some KiB.
+/// Maximum size of the configuration file. Each context needs a few KiB for its CA and token.
 const MAX_FILE: u64 = 4 * 1024 * 1024;
 
 /// One control plane and the credentials for it.
@@ -16,7 +16,7 @@ const MAX_FILE: u64 = 4 * 1024 * 1024;
 #[serde(default, deny_unknown_fields)]
 pub struct Context {
     pub name: String,
-    /// `host:port` of its nodes; the first that answers is used.
+    /// The `host:port` of each node. The client uses the first node that responds.
     pub addresses: Vec<String>,
     /// The CA that signed the control plane's certificates, as PEM. If empty, this machine's CAs are trusted.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -115,7 +115,7 @@ impl Contexts {
         self.write()
     }
 
-    /// Adds a context or replaces the one of its name, and makes it the current one.
+    /// Saves a context and makes it the current one. An existing context with the same name is replaced.
     pub fn put(&mut self, context: Context) -> Result<()> {
         self.file.current.clone_from(&context.name);
         match self.file.contexts.iter_mut().find(|known| known.name == context.name) {

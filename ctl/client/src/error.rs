@@ -5,7 +5,7 @@ use std::process::ExitCode;
 /// The exit code of a command that did not finish normally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// Refused by the control plane, or impossible.
+    /// The control plane refused the request, or the command cannot be carried out.
     Failed = 1,
     /// The command line, a file or the configuration is wrong. clap uses the same code.
     Usage = 2,
@@ -13,9 +13,9 @@ pub enum Exit {
     NotFound = 3,
     /// The change was made, but has not reached all zones yet.
     Late = 4,
-    /// No control plane could be reached, or none can answer at the moment: try again.
+    /// The control plane is unreachable or temporarily unavailable. The caller can try again.
     Unreachable = 5,
-    /// Not logged in, or not allowed.
+    /// The user is not logged in, or lacks the permission.
     Denied = 6,
     /// `diff` found differences, which it has shown.
     Differs = 7,

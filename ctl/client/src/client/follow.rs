@@ -58,7 +58,7 @@ impl Reader {
             "id" => value.clone_into(&mut self.event.id),
             "event" => value.clone_into(&mut self.event.kind),
             "data" => self.data += value,
-            // Comments keep the connection alive.
+            // Ignore other lines, such as the comments that the server sends as keep-alives.
             _ => {}
         }
         None
@@ -92,7 +92,7 @@ impl Client {
         }
     }
 
-    /// Follows over one connection. Returns `Ok` if the connection was established and then ended.
+    /// Reads the stream over one connection. Returns `Ok` if the connection was established and then ended.
     fn follow_once(&self, path: &str, last: &mut String, take: &mut dyn FnMut(&Value) -> Result<()>) -> Attempt<()> {
         let headers = [("accept", "text/event-stream"), ("last-event-id", last.as_str())];
         let request = self.request(&Method::GET, path, None, &headers)?;
@@ -111,7 +111,7 @@ impl Client {
             let mut reader = Reader::default();
             while let Ok(Some(piece)) = connection.piece(&mut answer, SILENCE).await {
                 for event in reader.take(&piece).map_err(Broken::Final)? {
-                    // The server ends the stream with this message. The next connection resumes.
+                    // The server ends the stream with this message. The next connection resumes after the last event.
                     if event.kind == "end" {
                         return Ok(());
                     }
