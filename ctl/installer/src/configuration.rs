@@ -10,14 +10,14 @@ use crate::plane::Plane;
 use crate::record::Workload;
 use crate::units::{DIAGNOSTICS, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS};
 
-/// Longest name of a Dataplane: a DNS label.
+/// Maximum length of a Dataplane's name, which must be a DNS label.
 const MAX_NAME: usize = 63;
 /// Size limit of Envoy's log. The log folder is in memory and holds two such files.
 const LOG_BYTES: u32 = 8 * 1024 * 1024;
 
 const FILE_HEADER: &str = "# Written by `ursactl vm`, and yours from now on: it is not written again. After a change:";
 
-/// Where proxies find the CA of their control plane.
+/// Path of the CA certificate with which proxies verify their control plane.
 pub(crate) fn ca_file() -> String {
     format!("{CREDENTIALS}/zone-ca.crt")
 }
@@ -73,7 +73,7 @@ pub(crate) fn zone_cp(zone: &str, global: &[String], names: &[String]) -> File {
     File::new(Plane::Zone.configuration(), text, Reader::ControlPlane)
 }
 
-/// The configuration of a global control plane. `names` go into its certificate.
+/// Generates the configuration of a global control plane. `names` are the extra host names and addresses for its certificate.
 pub(crate) fn global_cp(names: &[String]) -> File {
     let text = format!(
         "{FILE_HEADER} systemctl restart ursa-global-cp\n\
@@ -170,7 +170,7 @@ pub(crate) fn names(workload: &Workload) -> File {
     File::new(format!("{WORKLOADS}/{}/names", workload.name), text, Reader::Proxies)
 }
 
-/// The first sidecar, which handles the machine's outbound connections and DNS queries.
+/// Returns the workload with the lowest slot. Its sidecar handles the machine's outbound connections and DNS queries.
 pub(crate) fn first(workloads: &[Workload]) -> Option<&Workload> {
     workloads.iter().min_by_key(|workload| workload.slot)
 }
@@ -198,7 +198,7 @@ pub(crate) fn dataplane_name(workload: &str, hostname: &str, address: IpAddr) ->
     format!("{}-{address}", name.trim_end_matches('-'))
 }
 
-/// The redirection settings for `dataplane transparent-proxy install --config`. `None` if there are no sidecars.
+/// Builds the settings for `dataplane transparent-proxy install --config`. Returns `None` if there are no sidecars.
 pub(crate) fn redirection(workloads: &[Workload]) -> Option<Value> {
     let texts = |workload: &Workload| workload.ports.iter().map(u16::to_string).collect::<Vec<_>>();
     let first = first(workloads)?;

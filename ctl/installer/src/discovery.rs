@@ -18,7 +18,8 @@ use crate::units::CONTROL_PLANE;
 /// Maximum number of addresses in a list: enough for a few nodes and their former addresses.
 const MAX_ADDRESSES: usize = 16;
 
-/// Adds the nodes of the enrolling control plane to the record. `ca` is its CA. A failure is only printed, because the known nodes stay in use.
+/// Asks the control plane that enrolled this machine for its nodes, and adds them to the record. `ca` is that control plane's CA.
+/// A failure is only printed, because the known nodes stay in use.
 pub(crate) fn learn(record: &mut Record, ca: &str) {
     if record.entrance.is_empty() {
         return;
@@ -43,7 +44,8 @@ pub(crate) fn learn(record: &mut Record, ca: &str) {
     }
 }
 
-/// Adds hosts to a list of URLs, with the scheme and port of the first URL. It removes none, because an entry may be a name for all nodes.
+/// Adds hosts to a list of URLs, with the scheme and port of the first URL. Existing entries are never removed, because an entry
+/// may be a DNS name for all nodes.
 fn add(urls: &mut Vec<String>, hosts: &[String]) {
     let Some((scheme, port)) = urls.first().and_then(|first| {
         let (scheme, rest) = first.split_once("://")?;
@@ -59,7 +61,7 @@ fn add(urls: &mut Vec<String>, hosts: &[String]) {
     }
 }
 
-/// Updates the record and the configuration files of this machine's programs. A sidecar uses the new addresses from its next start.
+/// Writes the current node addresses into the record and the configuration files. A sidecar uses them after its next start.
 pub(crate) fn update(record: &mut Record) -> Result<()> {
     let before = record.clone();
     if let Some(plane) = record.plane().filter(|_| record.node > 0) {

@@ -228,7 +228,7 @@ fn token(findings: &mut Findings, path: &str, reader: Reader) {
         Some((left, _)) if left <= 0 => {
             findings.failure(format!("the token {path} has expired"), "enrol the machine again with a new token")
         }
-        // Renewal is due when a third of the lifetime is left, so it has failed.
+        // A token is renewed when a third of its lifetime is left. If only a quarter is left, the renewal has failed.
         Some((left, life)) if left < life / 4 => {
             findings.warning(
                 format!("the token {path} expires in {} days, and was not renewed", left / 86_400),

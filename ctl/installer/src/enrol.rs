@@ -15,9 +15,9 @@ use crate::token::Token;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Admission {
-    /// PEM of the CA of the control plane's certificates.
+    /// The CA that signed the control plane's certificates, as PEM.
     pub ca: String,
-    /// The addresses to connect to: a global control plane's for a zone, or a zone's for a proxy.
+    /// The addresses to connect to. A zone gets those of the global control plane, and a proxy gets those of its zone.
     pub addresses: Vec<String>,
     pub token: String,
     /// When the new token expires, in RFC 3339.
@@ -55,7 +55,7 @@ impl Issuer {
         Ok(Self { client, address })
     }
 
-    /// Redeems the token. One `installation` may repeat the request if the response was lost.
+    /// Redeems the token. If the response is lost, a request with the same `installation` id may redeem it again.
     pub(crate) fn enter(&mut self, token: &Token, installation: &str) -> Result<Admission> {
         let shown = json!({"secret": token.secret, "installation": installation});
         let path = format!("/enrolments/{}/redeem", token.id);

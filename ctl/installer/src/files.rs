@@ -36,7 +36,7 @@ impl Reader {
         if self == Self::Root { 0o600 } else { 0o640 }
     }
 
-    /// The group's id. The package makes the groups.
+    /// Looks up the group's id. The package creates the groups when it is installed.
     pub(crate) fn id(self) -> Result<u32> {
         let groups = fs::read_to_string("/etc/group").map_err(|error| Stop::because("cannot read /etc/group", &error))?;
         group_id(&groups, self.group()).ok_or_else(|| {
@@ -117,7 +117,7 @@ impl Journal {
         replace(&file.path, file.text.as_bytes(), mode, 0, group).map_err(failed)
     }
 
-    /// Writes a file that the operator may edit. If the existing file differs, it keeps that file and prints the diff, unless `force` is set.
+    /// Writes a file that the operator may have edited. Without `force`, an existing file that differs is kept, and the diff is printed.
     pub(crate) fn offer(&mut self, file: &File, force: bool) -> Result<()> {
         match file.other() {
             Some(theirs) if !force => {
@@ -135,7 +135,7 @@ impl Journal {
         }
     }
 
-    /// Enables and starts a service. Restarts a running one if one of `files` has changed.
+    /// Enables and starts a service. If the service is already running, restarts it when one of `files` has changed.
     pub(crate) fn start(&mut self, unit: &str, files: &[&Path]) -> Result<()> {
         let ran = system::is_active(unit);
         let changed = self.files.iter().any(|before| files.contains(&before.path.as_path()));

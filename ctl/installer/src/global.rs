@@ -65,7 +65,7 @@ fn take_name(arguments: &Install, record: &mut Record) {
     }
 }
 
-/// All names of this machine, for the certificate.
+/// Returns all host names and addresses of this machine, which its certificate must cover.
 fn names(record: &Record, address: IpAddr) -> Vec<String> {
     let mut names = vec![record.advertised.clone(), address.to_string()];
     names.retain(|name| !name.is_empty());

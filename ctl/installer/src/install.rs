@@ -24,7 +24,7 @@ use crate::units::{
 use crate::workload::{Credentials, join, plan};
 use crate::{Check, global, node};
 
-/// The mesh of the ingress. A zone has one ingress for each mesh, and this command makes the first.
+/// The mesh of the ingress that this command installs. A zone needs one more ingress for each further mesh.
 const MESH: &str = "default";
 /// How long a zone may take to connect to its global control plane and get the mesh.
 const ONLINE: Duration = Duration::from_secs(60);
@@ -218,7 +218,7 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
     journal.start(CONTROL_PLANE, &[&file.path])?;
     ready(CONTROL_PLANE, DIAGNOSTICS)?;
     let mut local = Local::of(Plane::Zone)?;
-    // A standby node has no connection of its own to the global control plane.
+    // A standby node counts as online, because only the active node connects to the global control plane.
     let mut online = || ((plane::is_online() || node::stands_by()) && local.has_mesh(MESH)).then_some(());
     if online().is_none() {
         eprintln!("Waiting until the zone is online at {}", record.global.join(", "));

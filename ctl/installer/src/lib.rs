@@ -62,7 +62,7 @@ pub enum Command {
     Uninstall(uninstall::Uninstall),
 }
 
-/// Returns, as text, the problems that `ursactl check` finds at a control plane.
+/// A function that runs `ursactl check` against a control plane, and returns the problems as text.
 pub type Check = fn(Context) -> Result<String>;
 
 /// Runs one command. It prints its own messages: results on standard output, all else on standard error.

@@ -12,7 +12,8 @@ use crate::stop::{Result, Stop};
 /// Name of the context for a global control plane. A zone's context has the zone's name.
 const GLOBAL: &str = "global";
 
-/// Returns the path of root's context file. It ignores the environment: under sudo, that could put a root-owned file in another user's home.
+/// Returns the path of root's context file. `HOME` is ignored: under sudo it may be another user's home, which must not get a
+/// root-owned file.
 fn file() -> Result<PathBuf> {
     let users = std::fs::read_to_string("/etc/passwd").map_err(|error| Stop::because("cannot read /etc/passwd", &error))?;
     let home = home(&users).unwrap_or("/root");

@@ -1,9 +1,9 @@
 //! Sets up a control plane with several nodes, which share its store. In a zone, one node is active and the others stand by. In a global control
 //! plane, all nodes serve requests.
 //!
-//! The first machine becomes node 1 when it invites the second. A node token contains the control plane's secrets: the CA key, an administrator's
-//! token and, for a zone, its token for the global control plane. So it must be protected like the machines themselves, although only one machine can
-//! join with it.
+//! The first machine becomes node 1 when it invites the second. A node token contains the control plane's secrets: the CA key, an
+//! administrator's token and, for a zone, its token for the global control plane. Only one machine can join with a node token,
+//! but the token must be protected as well as the machines themselves.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -76,7 +76,7 @@ fn signer(material: &CaMaterial, name: &str) -> Result<ClusterCa> {
     ClusterCa::of_servers(material, name).map_err(|error| Stop::because("the CA of the control plane", &error))
 }
 
-/// Issues a node's certificate and key, valid for the other nodes and for clients that use one of `names`.
+/// Issues a node's certificate and key. Other nodes accept the certificate, and so do clients that connect to one of `names`.
 fn certificate(ca: &ClusterCa, id: u64, names: &[String]) -> Result<(String, String)> {
     let mut all = ursa_runtime::tls::local_names();
     all.extend(names.iter().cloned());
@@ -127,7 +127,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
         become_first(&mut record, plane, &ca, &material)?;
     }
     let mut local = Local::of(plane)?;
-    // Do not use the record: it also lists machines that never joined, and those may be invited again.
+    // Ask the control plane for its nodes. The record also lists machines that never joined, which may be invited again.
     if local.nodes()?.values().any(|node| *node == host_port(arguments.address, PORT)) {
         return Err(node_already());
     }
@@ -223,7 +223,8 @@ pub(crate) fn take(record: &mut Record, token: Token, share: Share, plane: Plane
     };
     let mut names = names.to_vec();
     if plane == Plane::Zone {
-        // A standby node forwards connections unchanged, so a client that knows only an earlier node gets this certificate when this node is active.
+        // A standby node forwards connections without terminating TLS. A client that connects to another node's address can
+        // therefore get this node's certificate, so the certificate must cover those addresses.
         names.extend(hosts(&share.members).map(|host| host.trim_matches(['[', ']']).to_owned()));
     }
     let (certificate, key) = certificate(&signer(&material, &token.name)?, share.id, &names)?;
@@ -283,7 +284,7 @@ pub(crate) fn can_leave() -> bool {
     others.is_empty() || others.iter().filter(|works| **works).count() > others.len() / 2
 }
 
-/// Whether this node has other nodes and a quorum.
+/// Whether the group has other nodes and a quorum.
 pub(crate) fn is_among_others() -> bool {
     !others().is_empty()
 }

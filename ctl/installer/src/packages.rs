@@ -1,7 +1,7 @@
-//! The package `ursa` of this machine: a .deb or a .rpm, from a bundle.
+//! Installs, replaces and removes the package `ursa`, which is a .deb or .rpm file from a bundle.
 //!
-//! Only one program can use dpkg at a time, and a new machine installs updates for minutes. So the installer takes dpkg's lock before it stops
-//! anything, and holds it to the end. Source: dpkg, `doc/frontend-api.txt`. rpm waits by itself.
+//! Only one program can use dpkg at a time, and a new machine installs updates for minutes. So the installer takes dpkg's lock
+//! before it stops anything, and holds the lock until it exits. Source: dpkg, `doc/frontend-api.txt`. rpm waits for its own lock.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
@@ -27,7 +27,7 @@ pub(crate) const PRESENT: &str = "/var/lib/ursa/package";
 const FRONTEND: &str = "/var/lib/dpkg/lock-frontend";
 /// Environment variable that tells dpkg that its caller holds the frontend lock.
 const LOCKED: &str = "DPKG_FRONTEND_LOCKED=true";
-/// The lock that apt holds, even while it only downloads. apt fails instead of waiting for it.
+/// A lock that apt holds even while it only downloads. A second apt fails instead of waiting for this lock.
 const ARCHIVES: &str = "/var/cache/apt/archives/lock";
 /// Maximum wait for a lock. Updates of a new machine take minutes.
 const PATIENCE: Duration = Duration::from_secs(15 * 60);
@@ -54,7 +54,7 @@ fn take(path: &str) -> Result<Option<fs::File>> {
     locked().map_err(|error| Stop::because(format_args!("cannot lock {path}"), &error))
 }
 
-/// Waits until nobody has the lock.
+/// Waits until the lock on `path` is free, and takes it.
 fn await_lock(path: &str) -> Result<fs::File> {
     if let Some(lock) = take(path)? {
         return Ok(lock);
@@ -69,7 +69,7 @@ fn await_lock(path: &str) -> Result<fs::File> {
 }
 
 impl Packages {
-    /// Waits until no other program installs packages, and then locks them out.
+    /// Waits until no other program is installing packages, and takes the package manager's lock.
     pub(crate) fn lock(self) -> Result<Lock> {
         match self {
             Self::Deb => await_lock(FRONTEND).map(|file| Lock { _file: Some(file) }),
@@ -77,7 +77,7 @@ impl Packages {
         }
     }
 
-    /// Detects the distribution's package format. `None` if it has neither apt-get nor dnf.
+    /// Detects the distribution's package format. Returns `None` if the machine has neither apt-get nor dnf.
     fn usual() -> Option<Self> {
         let has = |program: &str| Path::new("/usr/bin").join(program).exists();
         if has("apt-get") {
@@ -86,7 +86,7 @@ impl Packages {
         has("dnf").then_some(Self::Rpm)
     }
 
-    /// Returns the format in which `ursa` is installed, even if only partly. On Debian it does not ask rpm, which would create a database.
+    /// Returns the format in which `ursa` is fully or partly installed. rpm is not run on Debian, because it would create a database there.
     pub(crate) fn of_machine() -> Option<Self> {
         Self::usual().filter(|kind| match kind {
             Self::Deb => {
@@ -136,7 +136,7 @@ impl Packages {
         let path = package.to_string_lossy();
         match self {
             Self::Deb => loop {
-                // apt takes both locks itself. Another program may take them first, hence the loop.
+                // Wait for both locks and release them, because apt takes them itself. Retry if another program takes them first.
                 drop((await_lock(FRONTEND)?, await_lock(ARCHIVES)?));
                 let wait = format!("DPkg::Lock::Timeout={}", PATIENCE.as_secs());
                 let installed = system::run("apt-get", &["-o", &wait, "install", "-qy", "--no-install-recommends", &path]);
@@ -157,7 +157,7 @@ impl Packages {
         .map(drop)
     }
 
-    /// The only package in a folder.
+    /// Returns the package file in a folder, or `None` unless there is exactly one.
     pub(crate) fn find(self, folder: &Path) -> Option<PathBuf> {
         let files = fs::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
         let mut packages = files.filter(|path| path.extension().is_some_and(|extension| extension == self.extension()));
@@ -183,7 +183,8 @@ pub(crate) fn keep(package: &Path) -> Result<()> {
     copy(package, Path::new(PRESENT))
 }
 
-/// Runs `work` with the package installed. A missing package is installed from the bundle, and removed again if `work` refuses to change anything.
+/// Runs `work` with the package installed. A missing package is first installed from the bundle. In that case it is removed again
+/// if `work` fails with a usage error or a failed check.
 pub(crate) fn with_package(bundle: Option<&Path>, work: impl FnOnce() -> Result<()>) -> Result<()> {
     if Packages::of_machine().is_some() {
         return work();

@@ -47,7 +47,7 @@ impl Plane {
         }
     }
 
-    /// Path of a credential that a further node received in its token.
+    /// Path of a credential that this node received in its node token when it joined.
     pub(crate) fn given(self, what: &str) -> String {
         match self {
             Self::Zone => format!("{CREDENTIALS}/zone-{what}"),
@@ -55,7 +55,8 @@ impl Plane {
         }
     }
 
-    /// Returns the path `given` if it exists (a further node), or else the file that the control plane generated (the first node).
+    /// Returns the path `given` if that file exists, as it does on a node that joined. Otherwise returns the path of the file
+    /// `made`, which the control plane generated on the first node.
     fn either(self, given: String, made: &str) -> String {
         if Path::new(&given).exists() {
             given
@@ -81,7 +82,7 @@ impl Plane {
     }
 }
 
-/// The control plane on this machine.
+/// An administrator's client for the control plane on this machine.
 pub(crate) struct Local(Client);
 
 impl Local {
@@ -146,10 +147,10 @@ impl Local {
         Ok(answer.text.trim().to_owned())
     }
 
-    /// Issues an enrolment token for a workload's machine. `addresses` are the URLs at which it reaches the zone.
+    /// Issues an enrolment token for a workload's machine. `addresses` are the URLs at which that machine reaches the zone.
     pub(crate) fn invite(&mut self, mesh: &str, workload: &str, addresses: &[String], valid_for: &str, machines: u32) -> Result<Value> {
         let mut invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for});
-        // An older control plane refuses this field.
+        // Omit the field if it has the default value, because an older control plane refuses it.
         if machines != 1 {
             invited["machines"] = machines.into();
         }
@@ -187,7 +188,7 @@ pub(crate) fn is_online() -> bool {
     system::ask(DIAGNOSTICS, "/metrics").is_some_and(|(_, metrics)| has_connection(&metrics))
 }
 
-/// Whether the metrics show a connection to the global control plane. Before the first one, the metric is missing.
+/// Whether the metrics show a connection to the global control plane. The metric is missing until the zone first connects.
 fn has_connection(metrics: &str) -> bool {
     let samples = metrics.lines().filter(|line| line.starts_with("kds_zone_active_connections"));
     samples

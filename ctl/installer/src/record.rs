@@ -17,9 +17,9 @@ const MAX_BYTES: u64 = 4 * 1024 * 1024;
 pub(crate) struct Workload {
     pub name: String,
     pub mesh: String,
-    /// Where the service listens.
+    /// The ports on which the service listens.
     pub ports: Vec<u16>,
-    /// The protocol of these ports.
+    /// The protocol that the service uses on its ports.
     pub protocol: String,
     /// The sidecar's index on this machine, which determines its ports.
     pub slot: u16,
@@ -75,9 +75,9 @@ pub(crate) struct Record {
     pub advertised: String,
     /// The addresses at which this zone connects to its global control plane.
     pub global: Vec<String>,
-    /// URLs of the zone control plane that the proxies ask.
+    /// URLs of the zone control plane that this machine's proxies connect to.
     pub control_planes: Vec<String>,
-    /// This machine's number among the nodes of the zone; 0 while it is the only one.
+    /// This machine's node id in its control plane, or 0 if the control plane is a single standalone node.
     pub node: u64,
     /// The known addresses of the nodes, by node id.
     pub members: BTreeMap<u64, String>,
@@ -143,7 +143,7 @@ impl Record {
         self.workloads.iter().find(|workload| workload.name == name)
     }
 
-    /// The first slot that no sidecar has.
+    /// Returns the lowest slot that no sidecar uses.
     pub(crate) fn free_slot(&self) -> Option<u16> {
         (0..MAX_WORKLOADS).find(|slot| self.workloads.iter().all(|workload| workload.slot != *slot))
     }

@@ -12,7 +12,7 @@ pub enum Left {
     AsBefore = 1,
     /// The command line is wrong; nothing was done.
     WrongUse = 2,
-    /// A check refused; nothing was changed.
+    /// A precondition check failed, and nothing was changed.
     Refused = 3,
     /// Everything is installed and running, but did not become ready in time.
     NotReady = 4,

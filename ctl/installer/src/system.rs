@@ -16,7 +16,7 @@ pub(crate) const PROGRAMS: &str = "/usr/lib/ursa/bin";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for connections to this machine. A program that takes longer is stuck.
 const LOCAL: Duration = Duration::from_secs(5);
-/// Largest answer of a diagnostics port.
+/// Maximum size of a response from a diagnostics port.
 const MAX_ANSWER: u64 = 16 * 1024 * 1024;
 
 /// Runs a program to its end and returns what it printed.
@@ -37,7 +37,7 @@ pub(crate) fn run_with(program: &str, arguments: &[&str], input: &str) -> Result
         .stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A program that stops reading prints its own error.
+        // Ignore a write error: a program that stops reading its input prints its own error.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().map_err(failed)?;
@@ -49,7 +49,7 @@ pub(crate) fn run_with(program: &str, arguments: &[&str], input: &str) -> Result
         .into_iter()
         .find(|text| !text.is_empty())
         .unwrap_or_else(|| output.status.to_string());
-    // Ursa's programs print complete messages. For other programs, add the command.
+    // Ursa's programs print complete error messages. For other programs, add the command line to the message.
     Err(Stop::failed(match output_text.strip_prefix("error: ").filter(|_| is_ours) {
         Some(output_text) => output_text.to_owned(),
         None => format!("`{}` failed: {output_text}", shown()),
@@ -104,7 +104,7 @@ pub(crate) fn answers(address: IpAddr, port: u16) -> bool {
     TcpStream::connect_timeout(&SocketAddr::from((address, port)), LOCAL).is_ok()
 }
 
-/// Returns the name of the program that uses a port, or "another program" if the name is unknown. `None`: the port is free.
+/// Returns the name of the program that uses a port, or "another program" if the name is unknown. Returns `None` if the port is free.
 pub(crate) fn taken_by(port: u16) -> Option<String> {
     if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok() {
         return None;
@@ -115,7 +115,7 @@ pub(crate) fn taken_by(port: u16) -> Option<String> {
     Some(name.unwrap_or_else(|| "another program".to_owned()))
 }
 
-/// The address of this machine by which it reaches `peer` (`host:port`). No packet is sent.
+/// Returns the source address that this machine uses to reach `peer` (`host:port`). No packet is sent.
 pub(crate) fn address_towards(peer: &str) -> Option<IpAddr> {
     let peer = peer.to_socket_addrs().ok()?.next()?;
     let any: SocketAddr = if peer.is_ipv4() {
@@ -160,7 +160,7 @@ pub(crate) fn check_rights() -> Result<()> {
     Ok(())
 }
 
-/// Free MiB of the file system that a folder is in.
+/// Returns the free space, in MiB, of the file system that contains `folder`.
 pub(crate) fn free_mebibytes(folder: &str) -> Option<u64> {
     let shown = run("df", &["-Pm", folder]).ok()?;
     shown.lines().nth(1)?.split_whitespace().nth(3)?.parse().ok()

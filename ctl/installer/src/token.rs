@@ -134,7 +134,7 @@ pub(crate) struct Share {
     pub join: String,
     pub certificate: String,
     pub key: String,
-    /// The private key of the control plane's CA, with which this node can invite others.
+    /// The private key of the control plane's CA. The new node needs it to invite more nodes.
     pub ca_key: String,
     /// An administrator's token of the control plane.
     pub admin: String,
@@ -170,7 +170,7 @@ mod tests {
         let content = serde_json::json!({"kind": "node", "id": "i", "secret": "", "name": "east", "addresses": ["https://a:5682"],
             "ca": "-----BEGIN CERTIFICATE-----", "expires": "2020-01-01T00:00:00Z"});
         assert_eq!(Token::parse(&encode(&content)).unwrap().kind, Kind::Node);
-        // A terminal or a mail may have broken it into lines.
+        // A terminal or a mail program may have wrapped the token over several lines.
         let (begin, end) = ZONE.split_at(100);
         assert_eq!(Token::parse(&format!("{begin}\n{end}")), Ok(token));
     }

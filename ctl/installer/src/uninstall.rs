@@ -65,7 +65,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
             eprintln!("warning: {why}");
         }
     }
-    // The connections through the sidecars have ended, so the last rules can be removed.
+    // The connections through the sidecars have ended, so the remaining redirection rules can be removed.
     redirect_to(&[])?;
     if let Some((package, lock)) = package {
         package.remove(&lock)?;
@@ -105,9 +105,9 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
     }
     match Local::of(plane).and_then(|mut local| local.remove_node(id)) {
         Ok(()) => Ok(()),
-        // The leader knows better than this node which nodes respond.
+        // The leader refused the removal. It has a better view than this node of which nodes respond.
         Err(why) if node::is_among_others() => refused(&format!(": {why}")),
-        // The control plane ends with its only node, and a broken node cannot ask to be removed.
+        // Continue anyway: the last node has no group to leave, and a broken node cannot ask to be removed.
         Err(why) => {
             eprintln!(
                 "warning: this machine has not left its control plane: {why}\nIf there are other machines, on one of them: ursactl cluster remove {id}"

@@ -1,4 +1,4 @@
-//! The systemd units of Ursa: their names and ports, and the wait until one is ready.
+//! The names and ports of Ursa's systemd units, and a function that waits until a unit is ready.
 use std::time::Duration;
 
 use crate::stop::{Result, Stop};
@@ -13,20 +13,20 @@ pub(crate) const DIAGNOSTICS: u16 = 5680;
 pub(crate) const INGRESS_READINESS: u16 = 9902;
 pub(crate) const INGRESS_PORT: u16 = 10001;
 pub(crate) const EGRESS_PORT: u16 = 10002;
-/// The name, workload and Dataplane name that `zone-ingress` uses for itself.
+/// The name of the ingress. It is also the name of its workload and of its Dataplane.
 pub(crate) const INGRESS: &str = "zone-ingress";
 /// Maximum time for a sidecar to fetch its configuration and certificate.
 pub(crate) const READY: Duration = Duration::from_secs(60);
 /// A service has failed if it exits this many times while starting.
 const MAX_START_FAILURES: u32 = 5;
 
-/// Waits until a service is ready. A service that keeps exiting has failed; a slow one is left running.
+/// Waits until a service is ready. Fails if the service keeps exiting. A service that is only slow is left running and reported as late.
 pub(crate) fn ready(unit: &str, port: u16) -> Result<()> {
     if is_ready(port) {
         return Ok(());
     }
     eprintln!("Waiting until {unit} is ready");
-    // systemd does not reset the counter if a service is stopped while waiting to restart.
+    // Count restarts from now on, because systemd does not reset the counter if a service is stopped while waiting to restart.
     let counted = || property(unit, "NRestarts").parse::<u32>().unwrap_or_default();
     let before = counted();
     let restarts = || counted().saturating_sub(before);

@@ -1,7 +1,7 @@
 //! Upgrades the package, and rolls back if the new version does not work.
 //!
-//! The old package and the control plane's data are copied before anything is replaced. Proxies keep running while the control plane is down. Then
-//! they are drained and restarted one by one.
+//! The old package and the control plane's data are copied before anything is replaced. Proxies keep running while the control
+//! plane is down. Afterwards the proxies are drained and restarted one by one.
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -96,7 +96,8 @@ fn prepare(present: &Path, record: &Record) -> Result<()> {
         copy(present, Path::new(UNFINISHED))?;
         if let Some(plane) = record.plane() {
             system::run("systemctl", &["stop", plane.unit()])?;
-            // In a group, the other nodes have the data. Restoring an older copy would undo what this node has acknowledged to them.
+            // Do not copy the data of a group member, because the other nodes have it. Restoring an older copy would lose writes
+            // that this node has acknowledged.
             if record.node > 0 {
                 return Ok(());
             }
@@ -126,7 +127,8 @@ fn kept_data(folder: &str, plane: Plane) -> PathBuf {
     Path::new(folder).join(name)
 }
 
-/// Whether the control plane works: a zone is connected to the global one or is on standby, and a global one has a leader.
+/// Whether the control plane works. A zone must be connected to the global control plane or be on standby. A global control plane
+/// must have a leader.
 fn is_connected(record: &Record) -> bool {
     match record.plane() {
         Some(Plane::Zone) => plane::is_online() || node::stands_by(),
@@ -155,7 +157,7 @@ fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
 fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool, lock: &Lock) -> Result<()> {
     kind.replace(package, lock)?;
     start_all(record)?;
-    // A zone's active machine is on standby after its upgrade, because another one has taken over.
+    // Standby counts as connected: when a zone's active node is upgraded, another node takes over.
     if was_connected && wait_for(ONLINE, || is_connected(record).then_some(())).is_none() {
         return Err(Stop::failed("the control plane does not connect to the others any more"));
     }
@@ -171,7 +173,7 @@ fn start_all(record: &Record) -> Result<()> {
         restart(INGRESS_UNIT, INGRESS_READINESS)?;
     }
     if !record.workloads.is_empty() {
-        // Each version has its own unit for the redirection, and its own rules.
+        // Reinstall the redirection, because its systemd unit and its rules can differ between versions.
         redirect_to(&record.workloads)?;
         system::run("systemctl", &["restart", "ursa-redirect.service"])?;
     }

@@ -79,7 +79,7 @@ pub struct Remove {
 /// The credentials with which a sidecar joins the mesh.
 pub(crate) struct Credentials {
     pub token: String,
-    /// PEM of the CA of the zone control plane.
+    /// The CA of the zone control plane, as PEM.
     pub ca: String,
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn add(arguments: &Add) -> Result<()> {
 /// Checks whether the machine can have this workload, and chooses its sidecar's ports. Changes nothing.
 pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &Service, force: bool) -> Result<Workload> {
     let workload = choose(record, name, mesh, service, force)?;
-    // The redirection's dry run rejects what is not allowed, such as the SSH server's ports.
+    // A dry run of the redirection rejects forbidden settings, such as redirecting the SSH server's ports.
     redirect(&with(record, &workload), &["--dry-run"]).map_err(Stop::before_any_change)?;
     let sidecar = workload.redirect_ports().0;
     let closed = closed_ports(&[], Some(sidecar).filter(|_| !workload.ports.is_empty()).as_slice());
@@ -189,7 +189,7 @@ fn with(record: &Record, workload: &Workload) -> Vec<Workload> {
     others.chain([workload]).cloned().collect()
 }
 
-/// Starts the sidecar, waits for it, and redirects the service's port to it. After a failure the service is as it was.
+/// Starts the sidecar, waits until it is ready, and redirects the service's ports to it. A failure rolls the changes back.
 pub(crate) fn join(record: &mut Record, workload: Workload, credentials: Credentials, force: bool) -> Result<()> {
     let address: IpAddr = record
         .address
@@ -284,7 +284,7 @@ pub(crate) fn redirect_to(workloads: &[Workload]) -> Result<()> {
         if resolver == Some(workload.slot) {
             Journal::default().write(&file)?;
         } else {
-            // The file exists only if this sidecar was the first one before.
+            // Ignore errors: the marker file exists only if this sidecar handled DNS before.
             let _ = std::fs::remove_file(file.path);
         }
     }
@@ -349,7 +349,8 @@ pub(crate) fn remove(arguments: &Remove) -> Result<()> {
 /// Stops a sidecar, which drains its connections, and removes its files.
 pub(crate) fn end(workload: &Workload) -> Result<()> {
     eprintln!("Draining the sidecar of {}", workload.name);
-    // Otherwise stopping this sidecar would remove the DNS redirection that another sidecar has taken over.
+    // Remove the DNS marker file first. Otherwise, stopping this sidecar would remove the DNS redirection that another sidecar
+    // has taken over.
     let _ = std::fs::remove_file(names(workload).path);
     system::run("systemctl", &["disable", "--now", "--quiet", &workload.unit()])?;
     let _ = std::fs::remove_file(workload.token_file());
