@@ -1,6 +1,6 @@
 //! Chooses the control plane and the credentials of a command, from flags, environment variables and contexts.
 //!
-//! A token is only sent to the control plane that it is for: with `--address` alone, nothing of the current context is used.
+//! A token is only sent to the control plane that it belongs to. So `--address` without `--context` uses nothing from the current context.
 use std::ffi::OsStr;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -54,7 +54,8 @@ pub struct InMesh {
     pub access: Access,
 }
 
-/// Applies a flag that was given before the command. It overrides the environment variable, but not the same flag after the command.
+/// Sets `own` from a flag that was given before the subcommand. That flag overrides the environment variable, but not the same
+/// flag after the subcommand.
 pub(crate) fn fill<T: AsRef<OsStr>>(own: &mut Option<T>, early: Option<T>, variable: &str) {
     let of_environment = std::env::var_os(variable);
     let is_flag = own.as_ref().is_some_and(|own| Some(own.as_ref()) != of_environment.as_deref());

@@ -18,7 +18,8 @@ use crate::terminal::{line, print};
 /// Timeout for fetching completions.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Appended to the generated script to complete types and names. If the program finds none, the generated completion is used.
+/// Bash code that is appended to the generated script to complete types and names. If `ursactl _complete` prints nothing, the
+/// generated completion is used.
 const BASH: &str = r#"
 _ursactl_with_names() {
     _ursactl "$@"
@@ -127,7 +128,7 @@ fn suggestions(client: &mut Client, mesh: &str, wanted: &WordKind, last: &str) -
         Ok(all.iter().map(|resource| format!("{prefix}{}", name(resource))).collect())
     };
     match wanted {
-        // `TYPE/NAME`.
+        // After a slash, complete the name in `TYPE/NAME`.
         WordKind::Type => match last.split_once('/') {
             Some((word, _)) => names(word, &format!("{word}/")),
             None => Ok(kinds.all().iter().map(|kind| kind.path.clone()).collect()),

@@ -9,7 +9,7 @@ use crate::terminal::{Colour, Paint, safe};
 /// Lines of context around a change.
 const CONTEXT_LINES: usize = 3;
 
-/// Returns the diff of two states, which is empty if they are equal. `None` means that the resource does not exist.
+/// Returns the diff of two states, which is empty if they are equal. Pass `None` for a state in which the resource does not exist.
 pub(crate) fn lines(before: Option<&Value>, after: Option<&Value>, paint: Paint) -> Result<String> {
     let text = |side: Option<&Value>, other: Option<&Value>| {
         side.map_or(Ok(String::new()), |side| yaml(&masked(side, other, side_name(other.is_some()))))

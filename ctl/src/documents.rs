@@ -13,7 +13,7 @@ use crate::kinds::{Kind, Kinds};
 
 mod kubernetes;
 
-/// Largest file. A control plane takes 2 MiB for one resource.
+/// Maximum size of an input file. A control plane accepts at most 2 MiB for one resource.
 const MAX_FILE: u64 = 64 * 1024 * 1024;
 /// Maximum number of resources per command.
 const MAX_RESOURCES: usize = 100_000;
@@ -26,7 +26,7 @@ const IDENTITY: [&str; 4] = ["type", "mesh", "name", "labels"];
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Document {
     pub kind: Kind,
-    /// Empty for types that are in no mesh.
+    /// The resource's mesh. Empty if its type does not belong to a mesh.
     pub mesh: String,
     pub name: String,
     pub value: Value,
@@ -243,7 +243,7 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
         };
         match value {
             Value::Null => {}
-            // A list, as `get -o json` prints it.
+            // Unpack a list of resources, such as the output of `get -o json`.
             Value::Object(mut list)
                 if !list.keys().any(|key| key.eq_ignore_ascii_case("type")) && list.get("items").is_some_and(Value::is_array) =>
             {

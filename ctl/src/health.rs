@@ -1,4 +1,5 @@
-//! Reads and shows the health that the control plane gives. For Kuma and earlier releases, which give none, it applies the same rules itself.
+//! Reads and formats the health that the control plane reports. Kuma and earlier releases report none, so for them this module
+//! computes the health with the same rules.
 use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_ctl_client::client::{Client, typed};
@@ -15,7 +16,7 @@ use crate::resource::{items, text};
 use crate::table::Cell;
 use crate::terminal::Colour;
 
-/// The parts of an overview, or of a service, that tell its health. [`judge`] adds `health` and `proxies` to a service.
+/// The fields of an overview or a service that determine its health. [`judge`] adds `health` and `proxies` to a service.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Overview {
@@ -98,7 +99,7 @@ impl Overview {
         of_proxy.or(of_zone).unwrap_or_default()
     }
 
-    /// Like [`Overview::connection`], and empty unless the connection is open.
+    /// Like [`Overview::connection`], but returns empty values if the connection is closed.
     pub(crate) fn open_connection(&self) -> Connection {
         Some(self.connection())
             .filter(|connection| connection.open_since.is_some())
@@ -128,7 +129,8 @@ pub(crate) fn reason(health: &Health) -> String {
     }
 }
 
-/// Adds the health that includes call statistics to zones or MeshServices. Does nothing for other kinds, or if the control plane does not report it.
+/// Adds the control plane's health verdict, which includes call statistics, to each zone or MeshService. Does nothing for other
+/// types, or if the control plane does not report health.
 pub(crate) fn judge(client: &mut Client, kind: &str, mesh: &str, resources: &mut [Value]) -> Result<()> {
     let path = match kind {
         "Zone" => "/_health".to_owned(),

@@ -31,7 +31,7 @@ pub(crate) struct Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     pub kind: Kind,
-    /// Empty for types that are in no mesh.
+    /// The mesh. Empty if the type does not belong to a mesh.
     pub mesh: String,
     pub name: Option<String>,
 }
@@ -171,7 +171,7 @@ impl Kinds {
                 .find(|kind| kind.words().iter().any(is_called))
                 .filter(|_| !wanted.is_empty())
         };
-        // `services` are MeshServices, `timeouts` MeshTimeouts.
+        // The prefix `mesh` is optional: `services` means MeshServices, and `timeouts` means MeshTimeouts.
         let of_mesh = || called(&format!("mesh{wanted}")).filter(|_| !wanted.is_empty());
         if let Some(kind) = called(&wanted).or_else(of_mesh) {
             return Ok(kind);
@@ -190,7 +190,7 @@ impl Kinds {
         Err(Error::usage(format!("there is no type {word:?}; {hint}")))
     }
 
-    /// Understands `TYPE NAME…`, `TYPE,TYPE`, `TYPE/NAME…` and `TYPE/MESH/NAME…`.
+    /// Parses command line words of the forms `TYPE NAME…`, `TYPE,TYPE`, `TYPE/NAME…` and `TYPE/MESH/NAME…`.
     pub(crate) fn targets(&self, words: &[String], mesh: &str) -> Result<Vec<Target>> {
         let Some((first, names)) = words.split_first() else {
             return Err(Error::usage("the type is missing; `ursactl types` lists all"));

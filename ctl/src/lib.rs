@@ -1,7 +1,8 @@
-//! The command line of Ursa: works with global and zone control planes through their REST API, and makes machines into zones ([`ursa_installer`]).
+//! The command line tool of Ursa. It manages global and zone control planes through their REST API, and installs Ursa on machines
+//! ([`ursa_installer`]).
 //!
-//! A command reads its flags ([`access`]), asks the control plane ([`ursa_ctl_client`]) and prints what it learned ([`table`], [`terminal`]). Only the API's
-//! public routes are used, so all of it works with any control plane that the user can reach.
+//! A command reads its flags ([`access`]), queries the control plane ([`ursa_ctl_client`]) and prints the result ([`table`],
+//! [`terminal`]). Commands use only the API's public routes, so they work with any control plane that the user can reach.
 #![warn(unreachable_pub)]
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests may wait and measure"))]
 use std::path::PathBuf;

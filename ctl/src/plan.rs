@@ -1,4 +1,4 @@
-//! A plan as text: for each zone, which proxies would change, and how their Envoy configuration would differ. Pure.
+//! Formats a plan as text: for each zone, which proxies would change, and how their Envoy configuration would differ. Does no I/O.
 use ursa_state::survey::{ProxyGroup, Survey, ZonePlan};
 
 use crate::terminal::{Colour, Paint, safe};
@@ -39,7 +39,7 @@ fn of_group(group: &ProxyGroup, paint: Paint) -> String {
     out + &more(&group.resources, group.resource_count, "    ", "resources")
 }
 
-/// The "and N more" line for a list that is truncated from `count` items.
+/// Returns the "and N more" line for a list that was truncated from `count` items, or an empty string if it was not truncated.
 fn more<T>(list: &[T], count: usize, indent: &str, what: &str) -> String {
     match count.saturating_sub(list.len()) {
         0 => String::new(),

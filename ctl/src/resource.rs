@@ -13,12 +13,12 @@ const LAST: [&str; 2] = ["spec", "status"];
 /// A line width that prevents YAML's line folding, because folded text is hard to edit.
 const NEVER_FOLDED: usize = 1_000_000;
 
-/// The text at a path such as `/labels/team`; empty if there is none.
+/// Returns the string at a JSON pointer such as `/labels/team`, or an empty string if there is none.
 pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The items at a path; none if there is no list.
+/// Returns the array at a JSON pointer, or an empty slice if there is none.
 pub(crate) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }

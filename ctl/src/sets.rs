@@ -1,4 +1,5 @@
-//! Sets of resources: `--set` labels what a command applies, and `--prune` deletes what has that label and is no longer in the files.
+//! Implements `--set` and `--prune`. `--set` labels the applied resources, and `--prune` deletes resources that have this label
+//! but are no longer in the files.
 use std::collections::BTreeSet;
 
 use clap::Args;
@@ -14,7 +15,7 @@ use crate::terminal::{safe, warn};
 
 /// Label with the name of the set that applied a resource.
 const LABEL: &str = "ursa.io/set";
-/// Types whose deletion stops all calls of a mesh.
+/// Types that `--prune` deletes only with `--prune-also`, because deleting them stops all calls in a mesh.
 const GUARDED: [&str; 2] = ["Mesh", "MeshIdentity"];
 
 /// Flags of `apply` and `diff`.
@@ -73,14 +74,15 @@ impl Set {
                 document.kind.title(&document.mesh, &document.name)
             ));
         }
-        // The control plane refuses labels of another type, and says so.
+        // If `labels` is not an object, leave it unchanged. The control plane then refuses it with a clear message.
         let labels = &mut document.value["labels"];
         if labels.is_null() || labels.is_object() {
             labels[LABEL] = name.as_str().into();
         }
     }
 
-    /// Returns what `--prune` deletes. Labels are synced, so it skips the resources that another control plane owns.
+    /// Returns the resources that `--prune` deletes. It skips resources that another control plane owns, whose set label was
+    /// synced from there.
     pub(crate) fn pruned<'a>(&self, client: &mut Client, kinds: &Kinds, kept: impl Iterator<Item = &'a Document>) -> Result<Vec<Pruned>> {
         let Some(name) = self.name.as_ref().filter(|_| self.prune) else {
             return Ok(Vec::new());

@@ -7,7 +7,7 @@ use crate::text::wrap;
 
 /// Columns that are dropped, in this order, if the terminal is too narrow. `describe` shows their content.
 const SPARE: [&str; 3] = ["AGE", "CONNECTED", "VERSION"];
-/// The last column is only broken into lines if it has this much room.
+/// Minimum width of a wrapped last column.
 const LEAST_TEXT: usize = 24;
 const GAP: &str = "  ";
 
@@ -40,7 +40,7 @@ impl Cell {
 pub(crate) struct Table {
     head: Vec<&'static str>,
     rows: Vec<Vec<Cell>>,
-    /// The last column is a sentence, which is shown whole.
+    /// Whether the last column is free text, which is wrapped to fit the terminal.
     text: bool,
 }
 
@@ -53,7 +53,7 @@ impl Table {
         }
     }
 
-    /// The last column is a sentence: it is broken into lines instead of being cut.
+    /// Marks the last column as free text, which is wrapped to fit the terminal.
     #[must_use]
     pub(crate) fn with_text(mut self) -> Self {
         self.text = true;
@@ -119,7 +119,7 @@ impl Table {
         rows.map(|row| self.lines(row, &widths, paint)).collect()
     }
 
-    /// A width of 0 leaves a column out.
+    /// Adjusts the column `widths` to fit a terminal of `width`. A column that is dropped gets the width 0.
     fn fit(&self, widths: &mut [usize], width: usize) {
         let needed = |widths: &[usize]| -> usize {
             let last = widths.len().saturating_sub(1);

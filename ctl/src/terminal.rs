@@ -23,7 +23,7 @@ pub(crate) enum Colour {
 pub(crate) struct Paint(pub bool);
 
 impl Paint {
-    /// Colours only on a terminal, and not if the user wants none. Source: <https://no-color.org>.
+    /// Enables colours only on a terminal, and only if the user has not disabled them. Source: <https://no-color.org>.
     fn on(is_terminal: bool) -> Self {
         let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|term| term == OsStr::new("dumb"));
@@ -63,7 +63,7 @@ pub(crate) fn safe(text: &str) -> String {
     escaped(text, |character| matches!(character, '\n' | '\t'))
 }
 
-/// As [`safe`], on one line.
+/// Like [`safe`], but replaces newlines and tabs with spaces, so that the result is one line.
 pub(crate) fn line(text: &str) -> String {
     escaped(&text.replace(['\n', '\t'], " "), |_| false)
 }

@@ -1,7 +1,7 @@
 //! Truncates and wraps text by display width: some characters take two columns, and some take none.
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
-/// The text, cut to a width; an ellipsis shows that there was more.
+/// Truncates a text to `width` columns. A truncated text ends with an ellipsis.
 pub(crate) fn cut(text: &str, width: usize) -> String {
     if text.width() <= width {
         return text.to_owned();

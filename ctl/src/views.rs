@@ -1,4 +1,4 @@
-//! Tables of resources: which columns each type has. Pure.
+//! Defines the table columns of each resource type, and computes their cells. Does no I/O.
 use serde_json::Value;
 
 use crate::health::{self, Overview, of_conditions};
@@ -58,7 +58,7 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     head
 }
 
-/// Computes a cell that comes from the health of a proxy, a zone or a service. `None` for other columns.
+/// Computes a cell from the health of a proxy, a zone or a service. Returns `None` if the column is not about health.
 fn health_field(overview: &Overview, column: &str) -> Option<Cell> {
     let networking = || overview.dataplane.as_ref().map(|dataplane| &dataplane.networking);
     Some(match column {
@@ -80,7 +80,7 @@ fn health_field(overview: &Overview, column: &str) -> Option<Cell> {
     })
 }
 
-/// Computes one cell. A type-specific column is requested only for its type.
+/// Computes one cell. A type-specific column must be requested only for resources of that type.
 fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
     match (kind.name.as_str(), column) {
         (_, "NAME") => text(resource, "/name").into(),

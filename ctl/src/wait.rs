@@ -9,7 +9,7 @@ use ursa_runtime::lease::Deadline;
 use crate::kinds::part;
 use crate::terminal::{Progress, note};
 
-/// Duration of one long poll, and so the interval of progress updates.
+/// Duration of one long poll. The progress line is updated after each poll.
 const STEP: Duration = Duration::from_secs(2);
 
 /// What can be waited for.

@@ -1,4 +1,4 @@
-//! `docs/reference/ursactl.md` ends with the help of the program. With `UPDATE_DOCS=1` this test writes it.
+//! Checks that `docs/reference/ursactl.md` ends with the program's help. With `UPDATE_DOCS=1`, the test rewrites that part.
 use std::path::Path;
 
 const BEGIN: &str = "<!-- From here on written by ctl/tests/documentation.rs -->\n";

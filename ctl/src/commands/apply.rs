@@ -65,9 +65,9 @@ pub struct Diff {
 struct Step {
     document: Document,
     before: Option<Value>,
-    /// The resource as the control plane would store it. `None` if it was not asked or cannot tell.
+    /// The resource as the control plane would store it, according to a dry run. `None` if no dry run has returned it.
     after: Option<Value>,
-    /// The active rollout that changes or deletes the stored resource. Zones in its waves do not have `before`.
+    /// The active rollout that changes or deletes the stored resource. Zones that the rollout has reached no longer use `before`.
     rollout: Option<String>,
 }
 
@@ -90,7 +90,7 @@ impl Step {
         self.present().is_some_and(|present| present == self.wanted())
     }
 
-    /// Whether the control plane must get the document. During a rollout it must, even if the document equals the stored resource.
+    /// Whether the document must be sent to the control plane. During a rollout, even a document that equals the stored resource is sent.
     fn needs_write(&self) -> bool {
         !self.is_same() || self.rollout.is_some()
     }
@@ -109,7 +109,8 @@ struct Steps {
     preview: Option<Result<Value>>,
 }
 
-/// Compares the files with the stored resources. `is_dry` also previews new resources and their warnings. `force` lets the write abort rollouts.
+/// Compares the files with the stored resources. With `is_dry`, the preview also covers new resources and their warnings. With
+/// `force`, the previewed write may abort rollouts.
 fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
     if files.files.is_empty() {
         return Err(Error::usage("name the files: -f FILE, a folder, or - for standard input"));
@@ -151,7 +152,7 @@ fn find_rollouts(client: &mut Client, steps: &mut [Step]) -> Result<()> {
     Ok(())
 }
 
-/// The `force` parameter, to append to a non-empty query.
+/// Returns `&force=true` if `force` is set, for appending to a non-empty query.
 fn and_force(force: bool) -> &'static str {
     if force { "&force=true" } else { "" }
 }
@@ -165,7 +166,7 @@ fn preview(client: &mut Client, mut asked: Vec<&mut Step>, force: bool) -> Resul
     let path = format!("/changesets?dryRun=true{}", and_force(force));
     let answer = match client.call(Method::POST, &path, Some(&json!(documents))) {
         Ok(answer) => answer.body,
-        // A read-only user sees the files as written, without normalization.
+        // No dry run is available, for example to a read-only user. The files are then compared as written, without normalization.
         Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Denied) => return Ok(None),
         Err(error) if error.exit() == Exit::Failed => return Ok(Some(Err(error))),
         Err(error) => return Err(error),
@@ -225,7 +226,7 @@ impl Apply {
                     let difference = if self.quiet { String::new() } else { difference };
                     print_step(&format!("{} {what}\n{difference}", step.title()))?;
                 }
-                // These errors would also hit the remaining resources.
+                // Stop here, because the remaining resources would fail with the same error.
                 Err(error) if matches!(error.exit(), Exit::Unreachable | Exit::Denied | Exit::Closed) => {
                     return Err(error.about(step.title()));
                 }
@@ -286,7 +287,7 @@ struct Changes<'a> {
 }
 
 impl Changes<'_> {
-    /// The mesh of the first resource, which is empty for a type without one. `None` if there is nothing to do.
+    /// Returns the mesh of the first resource, or an empty string if its type has no mesh. Returns `None` if there are no changes.
     fn first_mesh(&self) -> Option<&str> {
         let put = self.put.first().map(|document| document.mesh.as_str());
         put.or(self.delete.first().map(Pruned::mesh))
@@ -363,7 +364,7 @@ impl Step {
         if self.rollout.is_none() {
             return Ok(("unchanged", shown));
         }
-        // A control plane of an earlier release accepts this write and lets the rollout go on.
+        // Check that the rollout has ended: a control plane of an earlier release accepts this write but continues the rollout.
         let Document { kind, mesh, name, .. } = &self.document;
         match rollout::changing(&rollout::active(client, mesh)?, &kind.name, name) {
             Some(rollout) => Err(Error::failed(format!(
@@ -453,7 +454,8 @@ impl Diff {
     }
 }
 
-/// Builds the history query for a type or one resource. Without `words`, it filters by mesh only if the user named one.
+/// Builds the history query for the type or resource in `words`. If `words` is empty, the query filters by mesh only if the user
+/// named a mesh.
 pub(crate) fn selection(client: &mut Client, words: &[String], mesh: &str, is_named: bool) -> Result<String> {
     if words.is_empty() {
         return Ok(if is_named { format!("&mesh={}", part(mesh)) } else { String::new() });

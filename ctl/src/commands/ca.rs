@@ -19,7 +19,7 @@ use crate::terminal::{Paint, note, print, print_data, safe, width};
 
 /// Poll interval of `--follow`.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Hexadecimal digits of a fingerprint that are shown.
+/// Number of hexadecimal digits to show of a fingerprint.
 const DIGITS: usize = 12;
 
 #[derive(Subcommand, Clone, Debug)]

@@ -1,6 +1,7 @@
 //! `ursactl check`: checks the health of a control plane, its zones and its proxies, and suggests fixes.
 //!
-//! It first fetches the [`Facts`], then runs each of the [`CHECKS`] on them. A check does no I/O, so tests can give it prepared responses.
+//! The command first fetches the [`Facts`], then runs each of the [`CHECKS`] on them. A check does no I/O, so tests can give it
+//! prepared responses.
 use std::collections::BTreeMap;
 
 use clap::Args;
@@ -101,10 +102,10 @@ struct Facts {
     /// Each node's address, with the error if it does not respond.
     nodes: Vec<(String, Option<String>)>,
     context: Context,
-    /// The flags that chose the control plane. A printed command repeats them.
+    /// The flags that selected the control plane. Suggested commands include the same flags.
     access: Access,
     now: Option<OffsetDateTime>,
-    /// How this machine's clock differs from the control plane's, if that matters.
+    /// The offset of this machine's clock from the control plane's. `None` if it is unknown or too small to matter.
     own_clock: Option<ClockError>,
 }
 
@@ -169,7 +170,7 @@ impl Facts {
         self.get(path).map_or(&[], |answer| crate::resource::items(answer, "/items"))
     }
 
-    /// The findings of one of the control plane's own checks, or those of `fallback` if it has none.
+    /// Returns the findings of the control plane's own check `name`. Runs `fallback` instead if the control plane has no checks of its own.
     fn of_control_plane(&self, name: &str, fallback: fn(&Self) -> Vec<Finding>) -> Vec<Finding> {
         let Some(report) = &self.health else { return fallback(self) };
         let own = report.checks.iter().filter(|check| check.check == name);
@@ -183,7 +184,7 @@ impl Facts {
             .map(|resource| (mesh::name(resource), Overview::of(resource)))
     }
 
-    /// The health of the resources of a list of overviews.
+    /// Returns the name and health of each resource in the overview list at `path`.
     fn healths(&self, path: &str) -> Vec<Named> {
         let named = |(name, overview): (&str, Overview)| Named {
             name: name.to_owned(),
@@ -197,7 +198,7 @@ impl Facts {
     }
 }
 
-/// All findings, each with the name of its check.
+/// Runs all checks. Returns each finding with the name of its check.
 fn look(context: Context, access: Access) -> Result<Vec<(&'static str, Finding)>> {
     let facts = Facts::read(context, access)?;
     let of_row = |(name, check): &Row| {
@@ -217,7 +218,7 @@ pub(super) fn all(access: &Access) -> Result<Vec<check::Check>> {
     look(access.resolve()?, access.clone()).map(named)
 }
 
-/// The warnings and failures as text, printed at the end of an installation.
+/// Runs all checks, and returns the warnings and failures as text. The installer prints this text when it finishes.
 pub(crate) fn problems(context: Context) -> Result<String> {
     let mut found = look(context, Access::default())?;
     found.retain(|(_, finding)| finding.verdict > Verdict::Ok);
@@ -243,7 +244,7 @@ impl Check {
 
 fn text(found: &[(&str, Finding)]) -> String {
     let (width, paint) = (width(), Paint::stdout());
-    // A line break would cut a command in two.
+    // Do not wrap the findings of the retries check: they contain a shell command, which a line break would split.
     let line = |(name, finding): &(&str, Finding)| render(finding, width.filter(|_| *name != retries::NAME), paint);
     let lines: String = found.iter().map(line).collect();
     let count = |verdict: Verdict| found.iter().filter(|(_, finding)| finding.verdict == verdict).count();

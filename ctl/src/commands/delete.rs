@@ -97,7 +97,7 @@ impl Delete {
         }
     }
 
-    /// Asks for confirmation if the deletion cascades. Without a terminal it prints a warning and continues.
+    /// Asks for confirmation if the deletion also deletes other resources. Without a terminal, prints a warning and continues.
     fn may_go_on(&self, client: &mut Client, targets: &[Target]) -> Result<bool> {
         let is_owner = |target: &&Target| target.name.is_some() && !target.kind.is_in_mesh();
         let owners: Vec<&Target> = targets.iter().filter(is_owner).collect();
@@ -108,7 +108,7 @@ impl Delete {
         let body = json!({"delete": references.collect::<Vec<_>>()});
         let others = match client.call(Method::POST, "/changesets?dryRun=true", Some(&body)) {
             Ok(answer) => others(items(&answer.body, "/changes"), targets),
-            // The deletion itself reports these errors, and not every control plane has dry runs.
+            // Skip the prompt. Either the control plane has no dry runs, or the deletion itself will report the error.
             Err(error) if matches!(error.exit(), Exit::Failed | Exit::NotFound | Exit::Denied) => None,
             Err(error) => return Err(error),
         };
@@ -125,7 +125,8 @@ impl Delete {
     }
 }
 
-/// Summarizes the resources that are deleted in addition to the named ones: counts per type, largest first. `None` if there are none.
+/// Summarizes the resources that are deleted in addition to the named ones, as counts per type with the largest first. Returns
+/// `None` if there are no such resources.
 fn others(changes: &[Value], named: &[Target]) -> Option<String> {
     let is_named = |change: &&Value| {
         let of = |field: &str| text(change, field);

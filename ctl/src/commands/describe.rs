@@ -167,7 +167,7 @@ fn state(page: &mut Page, health: &Health, events: &[EventBody]) {
     }
 }
 
-/// The connection, its versions and the certificate of a proxy or zone.
+/// Adds the connection, versions and certificate of a proxy or zone to the page.
 fn connected(page: &mut Page, overview: &Overview) {
     let connection = overview.connection();
     if let Some(since) = &connection.open_since {

@@ -38,7 +38,7 @@ impl Edit {
         let path = target.kind.item(&target.mesh, &name);
         let title = target.kind.title(&target.mesh, &name);
         let read = client.call(Method::GET, &path, None).map_err(|error| error.about(&title))?;
-        // Keep the control plane's own labels, because users can set some of them, such as the origin.
+        // Keep the `kuma.io/` labels in the text to edit, because users can set some of them, such as the origin.
         let before = written(&read.body, Some(&read.body));
         let mut content = yaml(&before)?;
         let mut problem = String::new();
@@ -109,7 +109,7 @@ fn save(path: &Path, text: &str) -> Result<()> {
     written.map_err(|error| Error::failed(format!("cannot write {}: {error}", path.display())))
 }
 
-/// Runs the editor through a shell, as git does, because it may have arguments: `code --wait`.
+/// Runs the editor through a shell, as git does, because the editor's command may have arguments, such as `code --wait`.
 fn open_editor(path: &Path) -> Result<()> {
     let named = ["URSACTL_EDITOR", "VISUAL", "EDITOR"]
         .into_iter()

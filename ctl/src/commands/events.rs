@@ -49,7 +49,7 @@ impl Events {
     pub fn run(&self) -> Result<()> {
         let (mut client, mesh) = self.place.open()?;
         let mut query = vec![("subject", self.subject(&mut client, &mesh)?)];
-        // Otherwise events about zones and nodes, which are in no mesh, would be missing.
+        // Filter by mesh only if the user named one. The default mesh would hide events about zones and nodes, which are in no mesh.
         query.push(("mesh", self.place.mesh.clone().unwrap_or_default()));
         query.push(("type", if self.warnings { "Warning".to_owned() } else { String::new() }));
         for (name, value) in [
@@ -119,7 +119,7 @@ impl Events {
     }
 }
 
-/// The `GET /events` subject for a node or a user. They have events, but are not resources.
+/// Returns the `GET /events` subject if `words` name a node or a user. Nodes and users have events, but are not resources.
 fn no_resource(words: &[String]) -> Option<String> {
     let (kind, name) = match words {
         [word] => word

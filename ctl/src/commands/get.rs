@@ -213,7 +213,8 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
     }
 }
 
-/// The proxies that died in the last day, as extra rows for the Dataplanes of `list`. Only Ursa's control planes report them.
+/// Returns a table row for each proxy that was lost in the last day. `list` is the path of the Dataplane list. Only Ursa's
+/// control planes report lost proxies.
 fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
     let lost = client.get(&format!("{list}/_lost")).unwrap_or_default();
     let row = |lost: LostProxy| {

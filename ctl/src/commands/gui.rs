@@ -1,7 +1,8 @@
 //! `ursactl gui`: serves a control plane's GUI to a local browser, with no certificate warning and no token to paste.
 //!
-//! It listens on loopback and forwards requests over TLS, verified with the context's CA. The printed URL contains a key that replaces the token, so
-//! the browser never sees the token. Anyone who has the URL acts as the user. Other pages in the browser get no access.
+//! The command listens on loopback and forwards requests over TLS, verified with the context's CA. The printed URL contains a key
+//! that replaces the token, so the browser never sees the token. Anyone who has the URL acts as the user. Other pages in the
+//! browser get no access.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -27,9 +28,9 @@ use crate::terminal::{note, print};
 
 /// If a node does not respond within this time, the next node is tried in parallel.
 const SILENCE: Duration = Duration::from_secs(2);
-/// A control plane answers within a minute.
+/// Timeout for a forwarded request. A control plane responds within a minute.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Header with the id that makes a repeated write apply only once.
+/// The header with a request's id, which lets the control plane apply a repeated write only once.
 const REQUEST_ID: &str = "ursa-request-id";
 /// Maximum request size. The API's own limit is lower.
 const MAX_BODY: usize = 16 * 1024 * 1024;
@@ -157,7 +158,8 @@ impl Forwarder {
             .unwrap_or_else(|why| refuse(StatusCode::BAD_GATEWAY, "The control plane does not answer", &why))
     }
 
-    /// Returns the first response from any node. A hung node still accepts connections, so the next one is tried in parallel.
+    /// Returns the first response from any node. If a node is slow, the next one is tried in parallel, because a hung node still
+    /// accepts connections.
     fn first_answer<'a>(
         &'a self,
         nodes: &'a [usize],

@@ -19,7 +19,7 @@ use envoy::{Details, View};
 
 /// Maximum number of a service's proxies whose rules are read.
 const PROXIES: usize = 20;
-/// Calls are checked only for a proxy that has at most this many services.
+/// Maximum number of destinations for which `inspect` checks whether calls work. With more destinations, none is checked.
 const SERVICES: usize = 20;
 /// The policy type that allows or denies callers.
 const PERMISSION: &str = "MeshTrafficPermission";
@@ -50,7 +50,7 @@ impl Inspect {
             let target = &target.locate(&mut client)?;
             let Some(name) = &target.name else {
                 let mut target = target.clone();
-                // The status of meshes is in a separate type.
+                // The status of a mesh is in its MeshInsight, so list that type instead.
                 if target.kind.name == "Mesh" {
                     target.kind = kinds.find("MeshInsight")?.clone();
                 }
@@ -83,7 +83,8 @@ impl Inspect {
         }
         let rules = client.get(&format!("{path}/_rules"))?;
         let layout = client.get(&format!("{path}/_layout"))?;
-        // An offline proxy, an older zone and a user without that access give no answer. The layout then shows what the proxy may call.
+        // This request fails if the proxy is offline, its zone is of an older version, or the user lacks access. The output then
+        // lists all services that the proxy may call, from the layout.
         let loaded = client.read_as::<Loaded>(&format!("{path}/_destinations")).ok();
         if self.json {
             return print_data(&as_json(&json!({"rules": rules, "layout": layout, "destinations": loaded}))?);
@@ -197,7 +198,7 @@ fn by(origins: &[Value]) -> String {
     names.join(", ")
 }
 
-/// Returns rows of port, caller, decision and the deciding policy.
+/// Returns a row for each permission entry: port, caller, decision, and the policy that made the decision.
 fn permissions(rules: &Value) -> Vec<[String; 4]> {
     let mut found = Vec::new();
     let of_kind = items(rules, "/rules").iter().filter(|rules| text(rules, "/type") == PERMISSION);
@@ -224,7 +225,7 @@ fn permissions(rules: &Value) -> Vec<[String; 4]> {
     found
 }
 
-/// Formats an entry of a permission: its callers, and its requests if it names some.
+/// Formats a permission entry: the callers that it matches and, if it is limited to certain requests, those requests.
 fn caller(entry: &Value) -> String {
     let access = serde_json::from_value::<ursa_model::kind::mesh_traffic_permission::Access>(entry.clone());
     match access.ok().filter(|access| access.names_requests()) {
@@ -252,18 +253,19 @@ fn callers(rules: &Value) -> Table {
     table
 }
 
-/// Says why a proxy with destinations on demand has the service of a port. `None` if it lacks it.
+/// Returns why a proxy that loads destinations on demand has loaded the service of `port`, or `None` if it has not loaded that service.
 fn cause(loaded: &Loaded, port: &str) -> Option<&'static str> {
-    // A service's KRI ends in an underscore. A port's KRI adds the section after it.
+    // A port's KRI is its service's KRI, which ends in an underscore, followed by the section name.
     let service = loaded.items.iter().find(|service| port.starts_with(&service.kri))?;
     Some(service.cause.text())
 }
 
-/// Formats a proxy's destinations. For each outbound, `causes` says why the proxy has it, and `verdicts` whether its calls arrive.
+/// Formats a proxy's destinations. For each outbound, `causes` says why the proxy has loaded it, and `verdicts` says whether
+/// calls to it work.
 fn destinations(outbounds: &[&Value], causes: &[&str], verdicts: Option<&[String]>) -> Table {
     let mut table = Table::new(["SERVICE", "ZONE", "PORT", "PROTOCOL", "LOADED BECAUSE", "WORKS"]).with_text();
     for (number, outbound) in outbounds.iter().enumerate() {
-        // kri_<type>_<mesh>_<zone>_<namespace>_<name>_<section>
+        // A KRI has the form kri_<type>_<mesh>_<zone>_<namespace>_<name>_<section>.
         let kri: Vec<&str> = text(outbound, "/kri").split('_').collect();
         let of = |index: usize| kri.get(index).copied().unwrap_or_default();
         let verdict = verdicts.and_then(|verdicts| verdicts.get(number));

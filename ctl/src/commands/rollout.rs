@@ -56,7 +56,7 @@ impl InWaves {
         if self.force { "?force=true" } else { "" }
     }
 
-    /// Starts the rollout. `request`: an object with `put` or `delete`.
+    /// Starts the rollout. `request` is an object with the field `put`, `delete` or both.
     pub(crate) fn start(&self, client: &mut Client, mesh: &str, mut request: Value) -> Result<()> {
         request["waves"] = json!(self.rollout);
         request["bake"] = json!(self.bake.map(|bake| format!("{}s", bake.as_secs())));
@@ -146,7 +146,7 @@ pub(crate) fn active(client: &mut Client, mesh: &str) -> Result<Vec<Value>> {
     }
 }
 
-/// The name of the rollout that changes a resource. `rollouts` are those of the resource's mesh.
+/// Returns the name of the rollout that changes a resource. Pass the rollouts of the resource's mesh.
 pub(crate) fn changing(rollouts: &[Value], kind: &str, name: &str) -> Option<String> {
     let is_meant = |change: &Value| text(change, "/type") == kind && text(change, "/name") == name;
     let found = rollouts.iter().find(|rollout| items(rollout, "/spec/changes").iter().any(is_meant));

@@ -49,13 +49,14 @@ impl Suggest {
             _ => error,
         })?;
         let doubts = doubts(&answer, window, text(&index, "/zone"));
-        // Warn on standard error too, because the output usually goes into a file.
+        // Print the warnings to standard error too, because standard output is usually redirected to a file.
         doubts.iter().for_each(|doubt| warn(doubt));
         print_data(&document(self.what, &answer, &doubts)?)
     }
 }
 
-/// Returns the reasons why calls may be missing. `zone` is the control plane's zone, or empty at a global one.
+/// Returns warnings about calls that the suggestions may have missed. `zone` is the control plane's zone, or empty for a global
+/// control plane.
 fn doubts(answer: &SuggestionsBody, window: u64, zone: &str) -> Vec<String> {
     let missing = answer.missing.iter();
     let missing = missing.map(|zone| format!("the calls from zone {} are missing: {}", zone.zone, zone.reason));
@@ -76,7 +77,7 @@ fn doubts(answer: &SuggestionsBody, window: u64, zone: &str) -> Vec<String> {
 }
 
 fn document(what: What, answer: &SuggestionsBody, doubts: &[String]) -> Result<String> {
-    // A line break in a name must not end the comment.
+    // Remove line breaks, which would end the YAML comment if a name contained one.
     let comment = |text: &str| format!("# {}\n", line(text));
     let list = |title: &str, all: Vec<String>| match all.is_empty() {
         true => String::new(),

@@ -1,7 +1,7 @@
-//! `ursactl support-bundle`: writes one JSON file with what somebody else needs to find a fault.
+//! `ursactl support-bundle`: writes one JSON file with the information that somebody else needs to diagnose a problem.
 //!
-//! It reads a fixed list of routes, none of which returns Secrets, and passes every answer through [`redact`]. A part that cannot be read is
-//! listed with the reason.
+//! The command reads a fixed list of routes, none of which returns Secrets, and passes every response through [`redact`]. The
+//! bundle lists each part that could not be read, with the reason.
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -39,7 +39,7 @@ const LISTS: [(&str, &str); 3] = [
     ("proxies", "/dataplanes/_overview"),
     ("events", "/events?since=24h"),
 ];
-/// The parts of a chosen proxy, with their routes below the proxy.
+/// The parts that are collected for each `--proxy`, with their routes relative to the proxy's path.
 const OF_PROXY: [(&str, &str); 5] = [
     ("overview", "_overview"),
     ("configDump", "xds?include_eds=true"),
@@ -49,7 +49,7 @@ const OF_PROXY: [(&str, &str); 5] = [
 ];
 /// Maximum number of items of a list. Events are read newest first.
 const MAX_ITEMS: usize = 10_000;
-/// Maximum number of chosen proxies. The configuration of one can have many megabytes.
+/// Maximum number of `--proxy` flags. The configuration of a single proxy can be many megabytes.
 const MAX_PROXIES: usize = 20;
 
 #[derive(Args, Clone, Debug)]
@@ -139,7 +139,7 @@ impl SupportBundle {
             ursactl: version::TEXT,
             ..Bundle::default()
         };
-        // Check the names first, so that a misspelt one fails before the slow requests.
+        // Read the named proxies first, so that a misspelt name fails before the slow requests.
         for name in &self.proxies {
             for target in kinds.targets(&["dataplanes".to_owned(), name.clone()], &mesh)? {
                 let target = target.locate(&mut client)?;

@@ -21,7 +21,7 @@ use crate::wait::duration;
 const PAUSE: Duration = Duration::from_secs(2);
 /// Clears the screen and moves to its first line. Source: <https://man7.org/linux/man-pages/man4/console_codes.4.html>.
 const CLEAR: &str = "\x1b[H\x1b[J";
-/// Shares of failed or refused calls are shown in red from this value on.
+/// The share of failed or refused calls is shown in red if it is at least this value.
 const RED_SHARE: f64 = 0.01;
 
 #[derive(Args, Clone, Debug)]
@@ -88,7 +88,7 @@ impl Traffic {
         let (picture, alarms) = ask(&mut client, &question)?;
         if self.json {
             let mut alarms = alarms["alarms"].clone();
-            // Scripts also find an alarm's changes in its cause.
+            // Copy each alarm's `changes` into its `cause`, because scripts also read them there.
             for alarm in alarms
                 .as_array_mut()
                 .into_iter()
@@ -206,7 +206,7 @@ fn bytes(count: u64) -> String {
     }
 }
 
-/// Names the zones whose numbers an answer lacks.
+/// Formats a warning line for each zone whose statistics are missing from a response.
 fn missing(zones: &[Missing], paint: Paint) -> String {
     let text = |Missing { zone, reason }: &Missing| line(&format!("zone {zone} is missing here: {reason}"));
     zones.iter().map(|zone| paint.paint(Colour::Yellow, &text(zone)) + "\n").collect()
@@ -224,7 +224,7 @@ fn over_time(history: &History, paint: Paint) -> String {
 
 /// Formats an alarm: what is wrong, since when, why, and what to do.
 fn sentence(incident: &Incident, paint: Paint) -> String {
-    // An earlier release sends the alarm without a description.
+    // An earlier release sends the alarm without a description, so build the description here.
     let plain = incident
         .summary
         .is_empty()

@@ -20,7 +20,7 @@ use crate::views;
 /// Maximum number of queued changes. When the queue is full, reading from the connection pauses.
 const QUEUE: usize = 256;
 
-/// Mesh and name.
+/// Identifies a resource by its mesh and name.
 type Key = (String, String);
 
 /// An event from a watched list.
@@ -46,7 +46,7 @@ fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<WatchEvent>>
                 listed.insert(key, resource);
                 return Ok(());
             }
-            // A mark without a total only means that nothing has changed.
+            // A mark with a total ends the initial list. Other marks only say that nothing has changed.
             "mark" if message["total"].is_u64() => WatchEvent::Listed(std::mem::take(&mut listed)),
             "put" => {
                 let (key, resource) = resource();
@@ -55,7 +55,7 @@ fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<WatchEvent>>
             "delete" => WatchEvent::Deleted(resource().0),
             _ => return Ok(()),
         };
-        // The receiver is gone, so the program is exiting.
+        // Sending fails only if the receiver was dropped, which means that the program is exiting.
         news.send(Ok(told)).map_err(|_| Error::failed("the output was closed"))
     });
     ended.err().unwrap_or_else(|| Error::failed("the control plane sends no changes"))
@@ -181,7 +181,8 @@ impl<'a> Screen<'a> {
         Ok(())
     }
 
-    /// Whether a resource is unchanged for the user. Overviews change constantly, so for them only the visible columns count, except ages.
+    /// Whether a resource looks unchanged to the user. Overviews change constantly, so only their visible columns are compared,
+    /// without the columns that show ages.
     fn is_same(&self, known: &Value, resource: &Value) -> bool {
         if !self.has_overview {
             return known == resource;

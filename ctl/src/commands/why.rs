@@ -93,8 +93,8 @@ fn text(answer: &Answer) -> Result<String> {
     Ok(out)
 }
 
-/// Returns a short verdict for each service that a proxy calls. It skips Envoy statistics, so it waits for no proxy. `None` if the control plane
-/// gives no verdicts.
+/// Returns a short verdict for each service that a proxy calls, or `None` if the control plane gives no verdicts. It does not
+/// request Envoy statistics, so it never waits for a proxy.
 pub(crate) fn verdicts(client: &mut Client, mesh: &str, caller: &str, services: &[&str]) -> Option<Vec<String>> {
     let mut verdict = |service: &&str| {
         let answer: Answer = client.read_as(&(path(mesh, caller, service) + "?statistics=false")).ok()?;

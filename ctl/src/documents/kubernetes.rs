@@ -7,10 +7,10 @@ use ursa_runtime::document;
 /// The usual namespaces of a control plane. A policy there applies to the whole mesh, as one in the REST API does.
 const SYSTEM: [&str; 2] = ["ursa-system", "kuma-system"];
 
-/// Returns the resource that an object stands for.
+/// Converts a Kubernetes object into the equivalent REST API resource.
 ///
 /// # Errors
-/// The object is of another group, or its namespace limits what it applies to.
+/// Fails if the object is not in the group `kuma.io`, or is in a namespace that limits what it applies to.
 pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Map<String, Value>> {
     if object.remove("apiVersion").is_none_or(|version| version != "kuma.io/v1alpha1") {
         let told = document::for_kubernetes("`type`, `mesh`, `name`", "`spec` stays as it is");

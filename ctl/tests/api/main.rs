@@ -169,7 +169,7 @@ fn a_mesh_takes_what_is_in_it_along_and_that_is_said() {
     assert_eq!((meant.code, meant.err.as_str()), (0, ""));
 }
 
-/// As `ursactl … | head -1`: nobody reads the output any more.
+/// Simulates `ursactl … | head -1`, where the reader closes the output early.
 #[test]
 fn work_goes_on_when_the_output_is_closed() {
     let bed = Bed::new();
@@ -330,7 +330,7 @@ fn each_failure_has_its_exit_code_and_says_what_to_do() {
 fn a_write_whose_outcome_is_unknown_is_sent_again_with_the_same_id() {
     let bed = Bed::new();
     let file = bed.file("mesh.yaml", "type: Mesh\nname: default\n");
-    // The first two requests are those for the types and for the present state.
+    // The first two responses answer the requests for the types and for the stored resource.
     let first = [
         (StatusCode::OK, types()),
         (StatusCode::NOT_FOUND, json!({"title": "none"})),

@@ -17,9 +17,10 @@ pub struct Api {
     pub revision: u64,
     /// Whether the mock accepts several resources in one changeset.
     pub has_changesets: bool,
-    /// The rollouts of the mesh `default`, if it knows that type. As in earlier releases, no write is refused because of them.
+    /// The rollouts of the mesh `default`, or `None` if the mock does not know that type. As in earlier releases, a rollout never
+    /// blocks a write.
     pub rollouts: Option<Vec<Value>>,
-    /// A write with `force=true` ends the rollouts.
+    /// Whether a write with `force=true` ends the rollouts.
     pub aborts: bool,
     /// Prepared responses for the first requests, whatever they ask for.
     pub first: Vec<(StatusCode, Value)>,
@@ -143,7 +144,7 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
         ("POST", "/changesets") if api.has_changesets => {
             let asked: Value = serde_json::from_slice(&body).unwrap();
             if asked["delete"].is_array() {
-                // Everything is in the mesh.
+                // Report every resource as deleted, because all of them are in the deleted mesh.
                 let gone = api
                     .resources
                     .values()

@@ -6,7 +6,7 @@ use ursa_runtime::clock::ClockError;
 
 use super::Facts;
 
-/// A zone repeats this event every minute or two while the clock is wrong.
+/// The query for `ClockDiffers` events. A zone repeats the event every minute or two while a clock is wrong.
 pub(super) const EVENTS: &str = "/events?type=Warning&reason=ClockDiffers&since=5m";
 const ADVICE: &str =
     "Synchronise both with NTP (`timedatectl set-ntp true`): from five minutes on, new certificates and tokens are rejected";
@@ -24,7 +24,7 @@ pub(super) fn differences(facts: &Facts) -> Vec<Finding> {
             ))
         })
     });
-    // A clock that drifts has several events, which differ after " is ".
+    // Report each clock once. A drifting clock causes several events, whose messages differ only after " is ".
     let mut reported = BTreeMap::new();
     for event in facts.events(EVENTS) {
         let (zone, message) = (&event.subject.name, &event.message);

@@ -10,7 +10,7 @@ use crate::resource::{label, text, written};
 
 pub(super) const NAME: &str = "retries";
 
-/// `http.retryOn` of a new mesh. A test compares it with `shared/policy/src/defaults.rs`.
+/// The `http.retryOn` conditions in the default MeshRetry of a new mesh. A test compares them with `shared/policy/src/defaults.rs`.
 const RETRY_ON: [&str; 9] = [
     "GatewayError",
     "ConnectFailure",
@@ -23,7 +23,7 @@ const RETRY_ON: [&str; 9] = [
     "HttpMethodDelete",
 ];
 
-/// One warning for each mesh, with the command that updates its policy.
+/// Returns a warning for each mesh that has the old default policy, with the command that updates the policy.
 pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
     let finding = |policy: &Value| {
         let mesh = text(policy, "/mesh");
@@ -33,7 +33,7 @@ pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
         }
         let updated = updated(policy)?;
         let message = format!("MeshRetry {name} of mesh {mesh} can deliver one POST, PATCH or gRPC call to an application several times");
-        // A synced copy has a longer name, and can be changed only where it was made.
+        // A policy that was synced here has a longer stored name. Only the control plane that created it can change it.
         let advice = match (stored_name == name, label(policy, "kuma.io/zone")) {
             (true, _) => command(&updated, &facts.access),
             (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
@@ -44,8 +44,8 @@ pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
     facts.items("/meshretries").iter().filter_map(finding).collect()
 }
 
-/// The policy with the conditions of a new mesh, and its other values unchanged. `None`: it needs no update.
-/// A section stays as it is if the user chose its conditions or switched it off.
+/// Returns the policy with the retry conditions of a new mesh, or `None` if it needs no update. Other values are kept. A section
+/// is not changed if the user chose its conditions or switched it off.
 fn updated(policy: &Value) -> Option<Value> {
     let is_old = |section: &Value| {
         section.is_object() && section["numRetries"] != 0 && section["retryOn"].is_null() && section["retriableRequestHeaders"].is_null()
@@ -59,7 +59,7 @@ fn updated(policy: &Value) -> Option<Value> {
         }
         if conf.get("grpc").is_some_and(is_old) {
             conf.remove("grpc");
-            // An item must not be empty. This is Envoy's default.
+            // An item must not be empty, so add a setting that equals Envoy's default.
             if conf.is_empty() {
                 conf.insert("tcp".into(), json!({"maxConnectAttempt": 1}));
             }
@@ -76,7 +76,7 @@ fn command(policy: &Value, access: &Access) -> String {
         ("--context", access.context.clone()),
         ("--address", access.address.clone()),
         ("--ca-file", path(access.ca_file.as_deref())),
-        // Standard input carries the policy.
+        // The token cannot come from standard input, because the command reads the policy from there.
         ("--token-file", path(access.token_file.as_deref()).filter(|file| file != "-")),
     ];
     let flags: String = flags

@@ -8,7 +8,7 @@ fn facts(answers: &[(&'static str, Value)]) -> Facts {
     }
 }
 
-/// The worst verdict of a check, and its sentences.
+/// Runs the check `name` on the given responses. Returns its worst verdict and its messages.
 fn judged(name: &str, answers: &[(&'static str, Value)]) -> (Option<Verdict>, String) {
     let (_, check) = CHECKS.iter().find(|(known, _)| *known == name).unwrap();
     let found = check(&facts(answers));

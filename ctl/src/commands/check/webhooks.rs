@@ -4,7 +4,7 @@ use ursa_diagnosis::{Finding, Verdict};
 
 use super::Facts;
 
-/// A zone repeats this event at least once a minute while the problem lasts.
+/// The query for `WebhooksMissing` events. A zone repeats the event at least once a minute while the problem lasts.
 pub(super) const MISSING: &str = "/events?type=Warning&reason=WebhooksMissing&since=2m";
 pub(super) const RESTORED: &str = "/events?type=Warning&reason=WebhooksRestored&since=1h";
 

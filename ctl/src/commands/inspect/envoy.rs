@@ -54,7 +54,7 @@ pub(crate) struct Details {
 }
 
 impl View {
-    /// The API path segment below the proxy's path. `None` for the policies view.
+    /// Returns the view's API route, relative to the proxy's path. Returns `None` for the policies view.
     fn question(&self) -> Option<&'static str> {
         match self.view {
             _ if self.log_level.is_some() => Some("logging"),
@@ -68,7 +68,7 @@ impl View {
         }
     }
 
-    /// Whether this view needs an Envoy, so that only proxies have it.
+    /// Whether this view shows data of an Envoy. Only proxies have such views.
     pub(super) fn is_of_envoy(&self) -> bool {
         self.question().is_some()
     }

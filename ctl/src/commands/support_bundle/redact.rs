@@ -1,11 +1,13 @@
-//! Removes what may be a credential from the answers in a support bundle.
+//! Removes possible credentials from the responses in a support bundle.
 //!
-//! Control planes already mask their own secrets. Users can also write credentials into policies, as header values or in patches, and those reach
-//! Envoy's configuration. So this module removes values both by field name and by their form. In doubt it removes a value.
+//! Control planes already mask their own secrets. But users can write credentials into policies, as header values or in patches,
+//! and these reach Envoy's configuration. So this module removes values both by field name and by their format. If a value might
+//! be a credential, it is removed.
 use serde_json::Value;
 
 const REDACTED: &str = "***";
-/// All texts below a field whose name contains one of these are removed. The names are compared in lower case, without `_` and `-`.
+/// If a field's name contains one of these words, all strings in and under the field are removed. Names are compared in lower
+/// case, without `_` and `-`.
 const SECRET_FIELDS: [&str; 14] = [
     "password",
     "credential",
@@ -22,9 +24,9 @@ const SECRET_FIELDS: [&str; 14] = [
     "configuration",
     "dynamicmetadata",
 ];
-/// A text is removed if the name of its own field ends like this.
+/// A string is removed if the name of its own field ends with one of these words.
 const SECRET_ENDINGS: [&str; 3] = ["token", "secret", "key"];
-/// Fields that are kept below a secret field, because they only label the value.
+/// Fields that are kept even inside a secret field, because they only name or describe the secret value.
 const LABELS: [&str; 4] = ["key", "name", "@type", "appendaction"];
 
 /// Removes credentials from a JSON value.
@@ -75,7 +77,7 @@ fn without_credentials(text: &str) -> String {
             }
             None => word.to_owned(),
         };
-        // A token begins with `{"` in base64.
+        // A JSON web token begins with `eyJ`, which is `{"` in base64.
         match word.split_once("eyJ") {
             Some((before, rest)) if rest.len() >= 20 => format!("{before}{REDACTED}{end}"),
             _ => word + end,
