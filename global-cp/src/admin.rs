@@ -1,7 +1,7 @@
 //! A client of a control plane's REST API, for the commands of this program that work on a running control plane. The address and the token
 //! come from flags or from the control plane's configuration file.
 //!
-//! The server must have a certificate of the configured CA. The token is sent to that server only, and never printed.
+//! The server's certificate must be signed by the configured CA. The token is sent only to that server, and is never printed.
 
 use std::{
     net::Ipv4Addr,
@@ -25,7 +25,7 @@ use ursa_runtime::{
 
 use crate::config::Config;
 
-/// Largest file with a token.
+/// Maximum size of a token file.
 const MAX_FILE: u64 = 1024 * 1024;
 /// Advice on where to find a valid token.
 const TOKEN_ADVICE: &str = "an administrator's is in the file admin-user-token in the data folder of its nodes";
@@ -59,7 +59,7 @@ impl Access {
     /// Creates the client from the flags and the configuration file.
     ///
     /// # Errors
-    /// A file cannot be read, or the configuration is wrong.
+    /// Fails if a file cannot be read or the configuration is invalid.
     pub fn open(&self) -> Result<Admin> {
         let config = config::load::<Config>(self.config.as_deref(), &serde_json::json!({}))?;
         let address = match &self.address {
@@ -80,7 +80,7 @@ impl Access {
     }
 }
 
-/// The CA file for the server certificate of a control plane with this configuration.
+/// Returns the path of the CA that signed the server certificate of a control plane with this configuration.
 pub fn ca_file(config: &Config) -> PathBuf {
     match (&config.tls.ca_file, &config.tls.cert_file, &config.cluster) {
         (Some(ca), ..) => ca.clone(),
@@ -89,8 +89,8 @@ pub fn ca_file(config: &Config) -> PathBuf {
     }
 }
 
-/// The address at which this machine reaches a server that listens on every address. IPv4 also works in a container that has no IPv6
-/// address.
+/// Returns the address at which this machine reaches the configured API. A wildcard address is replaced by IPv4 loopback, which
+/// also works in a container without IPv6.
 fn reachable(config: &Config) -> String {
     let mut address = config.api.address;
     if address.ip().is_unspecified() {
@@ -103,7 +103,7 @@ impl Admin {
     /// Sends one request. A response that is not JSON, such as a token, is returned as a string.
     ///
     /// # Errors
-    /// There is no answer, or the control plane refuses; the error contains its message.
+    /// Fails if the control plane does not respond or refuses the request. The error contains the control plane's message.
     pub fn call<'a>(&'a self, method: Method, path: &'a str, body: Option<&'a Value>) -> BoxFuture<'a, Result<Value>> {
         Box::pin(async move {
             let request = request(&self.address, &self.token, &method, path, body)?;
@@ -113,10 +113,10 @@ impl Admin {
         })
     }
 
-    /// Makes a change, and returns the answer.
+    /// Sends the request for `change`, and returns the response body.
     ///
     /// # Errors
-    /// As [`Admin::call`].
+    /// Fails in the same cases as [`Admin::call`].
     pub async fn change(&self, change: &Change) -> Result<Value> {
         let (method, path, body) = change.request();
         self.call(method, &path, body.as_ref()).await
@@ -125,7 +125,7 @@ impl Admin {
     /// Streams a large response. On success it passes the headers to `begin`, and then each chunk to `take`.
     ///
     /// # Errors
-    /// As [`Admin::call`]. Also if `take` fails, or the response is cut off or stalls.
+    /// Fails in the same cases as [`Admin::call`], and also if `take` fails or the response is cut off or stalls.
     pub async fn download(
         &self,
         path: &str,

@@ -19,13 +19,13 @@ use ursa_sync::{KdsServer, Metrics, ServerConfig, ServerParts, TokenAuth};
 
 use crate::{config::Config, multi_zone};
 
-/// How often zones should report their state. The connections are checked by HTTP/2 keepalive; this only updates the time that is shown.
+/// How often zones should report their state. The reports only update the displayed time; HTTP/2 keepalive detects dead connections.
 const HEALTH_CHECK: Duration = Duration::from_secs(10);
 
-/// Runs until told to stop. The API serves `gui` to browsers.
+/// Runs the global control plane until it is told to stop. The API serves the files in `gui` to browsers.
 ///
 /// # Errors
-/// The program cannot start; the message says what to do.
+/// Fails if the control plane cannot start. The message says what to do.
 pub fn run(config: Config, gui: GuiFiles) -> BoxFuture<'static, Result<ExitStatus>> {
     Box::pin(async move {
         log_effective(&config);

@@ -1,5 +1,5 @@
-//! The command `global-cp backup`: writes everything that a running control plane holds into one encrypted file, makes keys for it, and
-//! inspects such a file. A backup gets its final name only when it is complete.
+//! `global-cp backup`: writes all data of a running control plane into one encrypted file. Subcommands generate the keys and
+//! inspect a backup. A backup gets its final name only when it is complete.
 
 mod folder;
 
@@ -89,7 +89,8 @@ struct Inspect {
 /// Runs the command and prints the result.
 ///
 /// # Errors
-/// The control plane cannot be asked, or refuses; a file cannot be written, or is no backup; each message says what to do.
+/// Fails if the control plane is unreachable or refuses, if a file cannot be written, or if a file is not a backup. The message
+/// says what to do.
 pub fn run(args: &Args) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         match &args.command {
@@ -130,7 +131,7 @@ pub(crate) fn open(file: &Path, identity: &Path) -> Result<Backup<BufReader<File
     Backup::open(&identities, BufReader::with_capacity(1 << 20, opened)).with_context(|| format!("{}", file.display()))
 }
 
-/// The description of a backup that is printed.
+/// Formats a backup's header for printing.
 pub(crate) fn shown(head: &Head) -> String {
     let kinds: Vec<String> = head.kinds.iter().map(|(kind, count)| format!("  {count} {kind}\n")).collect();
     let origin = head.origin.as_ref().map(|origin| {
@@ -296,7 +297,7 @@ impl Aside {
         let named = (|| {
             self.file.flush()?;
             self.file.get_ref().sync_all()?;
-            // Unlike a rename, a hard link never overwrites a file. Not every file system supports it.
+            // Prefer a hard link, which never overwrites a file. Fall back to a rename if the file system has no hard links.
             match std::fs::hard_link(&aside, &self.path) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => std::fs::rename(&aside, &self.path)?,
                 linked => linked?,

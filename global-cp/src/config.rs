@@ -1,4 +1,4 @@
-//! Configuration of the global control plane: defaults < file < `URSA_…` < flags.
+//! Configuration of the global control plane. Flags override `URSA_…` variables, which override the file, which overrides the defaults.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -25,7 +25,7 @@ pub struct Config {
     pub tls: Tls,
     pub encryption: Encryption,
     pub telemetry: telemetry::Config,
-    /// What `GET /` reports as version; kumactl compares it with its own. Empty: our own.
+    /// The version that `GET /` reports, which kumactl compares with its own. If empty, this program's version is reported.
     pub reported_version: String,
     /// How long running requests may take to end at shutdown. Default 10s.
     #[serde(with = "humantime_serde")]
@@ -46,8 +46,8 @@ pub struct Overrides {
 pub struct Kds {
     /// Address and port to listen on for zones. Default `0.0.0.0:5685`, which is every address of the machine.
     pub address: SocketAddr,
-    /// Zones must present a token bound to their name. Switch it off only for stock Kuma zones on a network of their own: they
-    /// cannot send one, and then anyone who reaches the port can be any zone. Default true.
+    /// Whether zones must present a token that is bound to their name. Default true. Switch it off only for stock Kuma zones,
+    /// which cannot send a token, and only on a private network. Without tokens, anyone who reaches the port can act as any zone.
     pub require_zone_token: bool,
 }
 

@@ -31,7 +31,7 @@ pub enum Command {
 /// Runs the command and prints the result.
 ///
 /// # Errors
-/// The control plane cannot be asked, or refuses.
+/// Fails if the control plane is unreachable or refuses the request.
 pub fn run(command: &Command) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         match command {

@@ -11,8 +11,8 @@ use ursa_global_cp::{
 };
 use ursa_runtime::{config, telemetry, tls};
 
-/// A control plane allocates from all threads, mostly small objects, and runs for months. With the system's allocator it uses a sixth of
-/// the processor time under load, and more memory.
+/// The mimalloc allocator. A control plane allocates mostly small objects, from all threads, and runs for months. The system's
+/// allocator would take a sixth of the processor time under load, and use more memory.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,5 +1,5 @@
-//! The command `global-cp member`: shows and changes the members of a running cluster, by its API. The token for a new node is the only
-//! output on stdout.
+//! `global-cp member`: shows and changes the members of a running cluster, through its API. When a node is added, only its token
+//! is written to stdout.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -77,7 +77,7 @@ fn address(text: &str) -> Result<String, String> {
 /// Runs the command and prints the result.
 ///
 /// # Errors
-/// The control plane cannot be asked, or refuses.
+/// Fails if the control plane is unreachable or refuses the request.
 pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let (access, change) = match command {

@@ -1,7 +1,7 @@
 //! Generates a MeshMultiZoneService for each group of services that have the label `ursa.io/multi-zone`.
 //!
-//! It is an ordinary resource, so the ingresses of older zones and of Kuma zones offer it too. [`wanted`] is pure. Every node runs it when such a
-//! service changes, and the leader stores the result.
+//! The result is an ordinary resource, so the ingresses of older zones and of Kuma zones serve it too. Every node runs the pure
+//! function [`wanted`] when a labelled service changes, and the leader stores the result.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,14 +25,14 @@ use ursa_state::{
     events::{Reason, Recorder, Report},
 };
 
-/// Maximum number of resources in one changeset. The others follow in the next one.
+/// Maximum number of resources in one changeset. The remaining resources are written in the next changeset.
 const AT_ONCE: usize = 500;
 
 /// The writes that make the generated MeshMultiZoneServices match the labelled services.
 #[derive(Debug, Default)]
 struct Corrections {
     ops: Vec<Op>,
-    /// The services that have the label and have not joined, with the reason.
+    /// The labelled services that could not be added to a MeshMultiZoneService, each with the reason.
     left_out: BTreeSet<(ResourceKey, String)>,
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
                 true => drop(cancel.run_until_cancelled(store(&plane)).await),
                 false => backoff.reset(),
             }
-            // A follower keeps trying until the result arrives, because it may become the leader.
+            // A follower also retries until it sees the corrections in the store, because it may become the leader.
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,

@@ -1,5 +1,5 @@
-//! The command `global-cp held-removals`: shows resources that were missing when a zone came back and are not deleted yet, and lets the
-//! operator confirm or cancel the deletion, by the API of a running control plane.
+//! `global-cp held-removals`: shows pending deletions, and lets the operator confirm or cancel them through the API of a running
+//! control plane. A deletion is pending if a resource was missing when its zone reconnected.
 
 use anyhow::Result;
 use clap::Subcommand;
@@ -42,7 +42,7 @@ pub enum Command {
 /// Runs the command and prints the result.
 ///
 /// # Errors
-/// The control plane cannot be asked, or refuses.
+/// Fails if the control plane is unreachable or refuses the request.
 pub fn run(command: Command) -> BoxFuture<'static, Result<()>> {
     Box::pin(async move {
         let (access, change) = match command {

@@ -69,7 +69,7 @@ pub struct Node {
 /// Runs the command and prints which files were made.
 ///
 /// # Errors
-/// Files exist already or cannot be read or written; the CA cannot issue. Nothing is overwritten.
+/// Fails if a file already exists, a file cannot be read or written, or the CA cannot issue the certificate. No file is overwritten.
 pub fn run(command: &Command) -> Result<()> {
     let now = OffsetDateTime::now_utc();
     match command {

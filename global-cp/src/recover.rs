@@ -1,7 +1,7 @@
 //! `global-cp recover`: continues with one node after most nodes of a control plane are permanently lost. It compares the data folders of stopped
 //! nodes, shows what may be lost, and after consent turns one of them into a single-node cluster.
 //!
-//! Without consent nothing is changed. It is also refused while a majority could still be brought together.
+//! The command changes nothing without `--accept-data-loss`. It also refuses to run while a majority of the nodes could still be reached.
 
 use std::{
     collections::BTreeSet,
@@ -54,7 +54,7 @@ pub struct Args {
 /// Runs the command.
 ///
 /// # Errors
-/// A folder cannot be read, is in use, or must not be used; each message says what to do. Then nothing was changed.
+/// Fails if a data folder is unreadable, in use or unsuitable. Nothing was changed in that case, and the message says what to do.
 pub fn run(args: &Args) -> BoxFuture<'_, Result<Outcome>> {
     Box::pin(async move {
         let config = config::load::<Config>(args.config.as_deref(), &args.overrides)?.validate()?;
@@ -145,7 +145,7 @@ pub fn own(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The reason to believe that a majority still exists, if there is one.
+/// Returns an objection to the recovery if the responding nodes suggest that a majority still exists.
 fn quorum(survey: &Survey, answering: &BTreeSet<u64>) -> Option<String> {
     let (mine, voters) = (survey.node, &survey.voters);
     let strangers: Vec<u64> = answering
@@ -240,7 +240,7 @@ mod tests {
 
     use super::*;
 
-    /// The survey of a cluster that also has a member 6 without a vote.
+    /// Returns the survey of a cluster with the given voters and a non-voting member with id 6.
     fn survey(mine: u64, voters: &[u64]) -> Survey {
         Survey {
             dir: PathBuf::new(),
@@ -276,11 +276,11 @@ mod tests {
         assert!(of(1, &[1, 2, 3], &[3]).unwrap().contains("2 of 3"));
         assert_eq!(of(1, &[1, 2, 3, 4, 5], &[3]), None);
         assert!(of(1, &[1, 2, 3, 4, 5], &[3, 4]).is_some());
-        // A member without a vote does not count for a majority, and neither does a node that is not a voter itself.
+        // Non-voting members do not count towards a majority, and this includes the recovering node.
         assert_eq!(of(9, &[1, 2, 3], &[3]), None);
         assert!(of(9, &[1, 2, 3], &[2, 3]).is_some());
         assert_eq!(of(1, &[1, 2, 3], &[6]), None);
-        // The cluster may have continued with other voters.
+        // If unknown nodes respond, the cluster may have continued with other voters.
         assert!(of(1, &[1, 2, 3], &[7, 8]).unwrap().contains("[7, 8]"));
         assert!(of(1, &[1, 2, 3], &[7]).is_some());
         assert_eq!(of(1, &[1], &[1]), None);

@@ -38,8 +38,8 @@ pub struct Args {
 /// Runs the command and prints what was made.
 ///
 /// # Errors
-/// The backup is incomplete, or encrypted to other recipients; the folder is not empty. Each message says what to do, and nothing was
-/// written then.
+/// Fails if the backup is incomplete or encrypted to other recipients, or if the data folder is not empty. Nothing was written in
+/// that case, and the message says what to do.
 pub fn run(args: &Args) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         let config = config::load::<Config>(args.config.as_deref(), &args.overrides)?.validate()?;

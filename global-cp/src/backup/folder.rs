@@ -12,7 +12,7 @@ use ursa_runtime::fs;
 
 const PREFIX: &str = "ursa-";
 const SUFFIX: &str = ".age";
-/// The pattern between prefix and suffix; 0 is any digit.
+/// The pattern of the time in a backup's name. Each `0` stands for any digit.
 const TIME: &str = "0000-00-00T00-00-00Z";
 /// A partial file that has not changed for this long was left by a killed process.
 const ABANDONED: Duration = Duration::from_secs(3600);

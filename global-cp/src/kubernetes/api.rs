@@ -32,7 +32,7 @@ impl Kubernetes {
     /// Connects with the Pod's service account.
     ///
     /// # Errors
-    /// The program is not in a Pod, or the Pod has no token.
+    /// Fails if the program does not run in a Pod, or the Pod has no service account token.
     pub(super) fn connect(place: &PodIdentity) -> Result<Self> {
         let mut config = Config::incluster().context("this command runs in a Pod that has a token of a ServiceAccount")?;
         config.read_timeout = Some(PATIENCE);
@@ -47,7 +47,7 @@ impl Kubernetes {
         })
     }
 
-    /// A Secret, if it is there.
+    /// Reads a Secret. Returns `None` if it does not exist.
     pub(super) async fn secret(&self, name: &str) -> Result<Option<Secret>> {
         self.secrets
             .get_opt(name)
@@ -88,7 +88,7 @@ impl Kubernetes {
         labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
     }
 
-    /// How many Pods a StatefulSet should have; `None` if it is gone or about to be.
+    /// Returns the desired number of replicas of a StatefulSet, or `None` if the StatefulSet is deleted or being deleted.
     pub(super) async fn replicas(&self, set: &str) -> Result<Option<u64>> {
         let found = self
             .sets
@@ -101,7 +101,8 @@ impl Kubernetes {
         Ok(stays.map(|set| u64::try_from(replicas(set)).unwrap_or_default()))
     }
 
-    /// A Service's external host names and addresses, best first. Empty until the cloud assigns one.
+    /// Returns the external host names and addresses of a Service, with the preferred one first. The list is empty until the
+    /// cloud assigns a load balancer.
     pub(super) async fn outside(&self, service: &str) -> Result<Vec<String>> {
         let found = self.services.get_opt(service).await;
         let found = found.with_context(|| format!("cannot read Service {service}"))?;
@@ -115,7 +116,7 @@ pub(super) fn is_refused(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(Error::Api(status)) if matches!(status.code, 401 | 403))
 }
 
-/// One text of a Secret; `None` if it is missing or binary.
+/// Returns the value of one key in a Secret, or `None` if it is missing or is not UTF-8.
 pub(super) fn text(secret: &Secret, key: &str) -> Option<String> {
     let ByteString(bytes) = secret.data.as_ref()?.get(key)?;
     String::from_utf8(bytes.clone()).ok()

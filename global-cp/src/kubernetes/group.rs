@@ -1,5 +1,5 @@
-//! The Secret `NAME-cluster`, with the CA and the founding state that all Pods share. The first Pod creates it. Like the volumes, it outlives the
-//! installation.
+//! The Secret `NAME-cluster`, with the CA and the founding state that all Pods share. The first Pod creates it. Like the volumes,
+//! the Secret remains after an uninstall.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const CA_KEY: &str = "ca.key";
 const FOUNDERS: &str = "founders";
 const FOUNDED: &str = "founded";
 
-/// The group of this installation.
+/// The CA and the founding state of this installation's Raft group, as stored in the shared Secret.
 pub(super) struct Group {
     pub(super) ca: CaMaterial,
     pub(super) founding: Founding,
@@ -31,7 +31,7 @@ impl Group {
     /// Reads the Secret, and makes it if it is missing.
     ///
     /// # Errors
-    /// Kubernetes refuses, or somebody has damaged the Secret.
+    /// Fails if Kubernetes refuses a request or the Secret is damaged.
     pub(super) async fn load(kubernetes: &Kubernetes, place: &PodIdentity) -> Result<Self> {
         let name = place.group_secret();
         loop {
@@ -70,7 +70,8 @@ impl Group {
         Ok(Self { ca, founding, secret })
     }
 
-    /// Records that a Pod's node has joined the group, so that it never founds another one. Returns `false` if the caller must retry.
+    /// Records that a Pod's node has joined the group, so that the Pod never founds a second group. Returns `false` if the caller
+    /// must retry.
     pub(super) async fn note(&mut self, kubernetes: &Kubernetes, place: &PodIdentity, ordinal: u64) -> Result<bool> {
         if !self.founding.done.insert(ordinal) {
             return Ok(true);

@@ -1,7 +1,7 @@
-//! `kubernetes keep`: a reconcile loop beside the Pod's node. It maintains:
-//! - the node's certificate, with the address of the load balancer once there is one;
-//! - a vote for a node that has joined;
-//! - on the leader: the Secrets for administrators and zones, and the removal of members whose Pods are permanently gone.
+//! `kubernetes keep`: a reconcile loop that runs in a sidecar container of each Pod.
+//! - It renews the node's certificate, and adds the load balancer's address once there is one.
+//! - It promotes a node that has joined to a voter.
+//! - On the leader, it maintains the Secrets for administrators and zones, and removes members whose Pods are permanently gone.
 //!
 //! Every step is idempotent, and a failed one is retried in the next pass.
 
@@ -43,7 +43,7 @@ const GRACE: Duration = Duration::from_secs(5);
 pub(super) const TOKEN: &str = "token";
 const CA: &str = "ca.crt";
 const ADDRESS: &str = "address";
-/// Lifetime of a zone's token. It is replaced [`RENEWED_BEFORE`] its expiry. A zone reads its Secret when it starts.
+/// Lifetime of a zone's token. The token is replaced when less than [`RENEWED_BEFORE`] is left. A zone reads its Secret when it starts.
 const ZONE_TOKEN_LIFE: &str = "87600h";
 const RENEWED_BEFORE: time::Duration = time::Duration::days(365);
 
@@ -63,7 +63,7 @@ pub(super) async fn run(args: &Keep) -> Result<()> {
         args: args.clone(),
     });
     let socket = socket(&place.run_dir);
-    // Remove the socket that is left after a container restart.
+    // Remove the old socket file, which remains after a container restart.
     let _ = std::fs::remove_file(&socket);
     let listener = UnixListener::bind(&socket).with_context(|| format!("cannot listen on {}", socket.display()))?;
     let tasks = Tasks::new();
@@ -132,7 +132,7 @@ impl Keeper {
         Ok(done)
     }
 
-    /// Creates a client for any ready node, from this node's settings.
+    /// Creates a client for the REST API's Service, which reaches any ready node. The client uses this node's settings.
     fn admin(&self) -> Result<admin::Admin> {
         let access = admin::Access {
             config: Some(self.args.place.config()),

@@ -1,5 +1,6 @@
-//! `kubernetes leave`: the `preStop` hook of a node. It waits until the Services stop sending requests here, because a removed node would refuse
-//! them. Then it asks the sidecar, which has access to Kubernetes, to remove the node from the group if the StatefulSet was scaled down.
+//! `kubernetes leave`: the `preStop` hook of a node. It first waits until the Services stop sending requests to this Pod, because
+//! a removed node would refuse them. Then it asks the sidecar container to remove the node from the group if the StatefulSet was
+//! scaled down. Only the sidecar has access to Kubernetes.
 
 use std::{path::Path, time::Duration};
 
@@ -9,15 +10,16 @@ use ursa_runtime::lease::{Deadline, within};
 
 use super::place::socket;
 
-/// Time for all cluster nodes to learn that this Pod has left its Services. Kubernetes starts that removal when it calls this hook.
+/// Time for all Kubernetes nodes to learn that this Pod was removed from its Services. Kubernetes starts that removal when it
+/// calls this hook.
 const ENDPOINT_REMOVAL: Duration = Duration::from_secs(3);
 /// Maximum time for leaving. It normally takes less than a second.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Asks the sidecar, and prints what it did.
+/// Asks the sidecar container to handle this node's shutdown, and prints its answer.
 ///
 /// # Errors
-/// It does not answer.
+/// Fails if the sidecar does not respond.
 pub(super) async fn ask(run_dir: &Path) -> Result<()> {
     Deadline::after(ENDPOINT_REMOVAL).passed().await;
     let asking = async {

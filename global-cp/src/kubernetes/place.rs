@@ -6,7 +6,7 @@ use clap::Args;
 
 /// The in-memory folder in which the containers of a Pod share files.
 pub(super) const RUN_DIR: &str = "/run/ursa";
-/// Port for the other nodes.
+/// Port on which the nodes talk to each other.
 const PEERS: u16 = 5683;
 /// Port of the REST API.
 const API: u16 = 5682;
@@ -34,12 +34,12 @@ pub(super) struct PodIdentity {
 }
 
 impl PodIdentity {
-    /// The StatefulSet, and the Service of the REST API.
+    /// Name of the StatefulSet, which is also the name of the REST API's Service.
     pub(super) fn set(&self) -> String {
         format!("{}-global", self.name)
     }
 
-    /// The Service for zones.
+    /// Name of the Service that zones connect to.
     pub(super) fn zone_sync_service(&self) -> String {
         format!("{}-global-kds", self.name)
     }
@@ -49,17 +49,17 @@ impl PodIdentity {
         format!("{}-cluster", self.name)
     }
 
-    /// The Secret with an administrator's token.
+    /// Name of the Secret with an administrator's token.
     pub(super) fn admin_secret(&self) -> String {
         format!("{}-admin-token", self.name)
     }
 
-    /// The Secret with which a zone joins.
+    /// Name of the Secret with the address, CA and token that a zone needs to join.
     pub(super) fn join_secret(&self, zone: &str) -> String {
         format!("{}-join-{zone}", self.name)
     }
 
-    /// This Pod's ordinal in the StatefulSet, from 0. `None` if the Pod does not belong to it.
+    /// Returns this Pod's ordinal in the StatefulSet, counted from 0, or `None` if the Pod is not in the StatefulSet.
     pub(super) fn ordinal(&self) -> Option<u64> {
         self.pod.strip_prefix(&self.set())?.strip_prefix('-')?.parse().ok()
     }
@@ -76,14 +76,14 @@ impl PodIdentity {
         format!("{set}-{ordinal}.{set}-nodes.{}.svc", self.namespace)
     }
 
-    /// The ordinal of the Pod with this address. `None` if the Pod does not belong to the StatefulSet.
+    /// Returns the ordinal of the Pod with this node address, or `None` if the address is not that of a Pod in the StatefulSet.
     pub(super) fn ordinal_at(&self, address: &str) -> Option<u64> {
         let (host, _) = address.split_once('.')?;
         let ordinal = host.strip_prefix(&self.set())?.strip_prefix('-')?.parse().ok()?;
         (self.node_address(ordinal) == address).then_some(ordinal)
     }
 
-    /// `host:port` of the REST API of any node that is ready.
+    /// The `host:port` of the REST API's Service, which reaches any ready node.
     pub(super) fn api(&self) -> String {
         format!("{}.{}.svc:{API}", self.set(), self.namespace)
     }
@@ -110,18 +110,18 @@ impl PodIdentity {
         self.volume.join("former-node")
     }
 
-    /// A file for the other containers.
+    /// Returns the path of a file in the folder that the Pod's containers share.
     pub(super) fn file(&self, name: &str) -> PathBuf {
         self.run_dir.join(name)
     }
 
-    /// The node's configuration.
+    /// Returns the path of the node's configuration file.
     pub(super) fn config(&self) -> PathBuf {
         self.file("config.yaml")
     }
 }
 
-/// The socket on which `leave` asks `keep`.
+/// Returns the path of the Unix socket on which `kubernetes keep` accepts requests from `kubernetes leave`.
 pub(super) fn socket(run_dir: &Path) -> PathBuf {
     run_dir.join("keep.sock")
 }

@@ -1,9 +1,9 @@
 //! Pure functions that decide whether a Pod's node founds the group, resumes, joins or leaves.
 //!
-//! - A node that the group knows is never replaced while its data is there.
-//! - Only the Pods that were there when the control plane was installed found the group, each once. A Pod that finds its volume empty after that
-//!   has lost it, and joins as a new node.
-//! - A StatefulSet that is scaled to zero is paused: no node leaves.
+//! - A node that is a member of the group is never replaced while its data exists.
+//! - Only the Pods of the initial installation found the group, and each does so only once. If such a Pod later finds its volume
+//!   empty, it has lost its data and joins as a new node.
+//! - A StatefulSet that is scaled to zero is paused, and no node leaves the group.
 
 use std::collections::BTreeSet;
 
@@ -37,18 +37,18 @@ pub(super) struct Member {
 /// How a node starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Start {
-    /// It founds the group together with the other founders.
+    /// The node founds the group together with the other founders.
     Founder { id: u64 },
-    /// It resumes with its existing data.
+    /// The node resumes with its existing data.
     Resume { id: u64 },
-    /// It joins with a new id. `lost` are earlier members at its address whose data is gone; they are removed first. That is safe: removing a dead
-    /// voter does not reduce the number of further failures that the group survives.
+    /// The node joins with a new id. `lost` are earlier members at its address whose data is gone, and they are removed first.
+    /// Removing a dead voter is safe: it does not reduce the number of further failures that the group survives.
     Join { lost: Vec<u64> },
     /// The node must join, but no member responds yet.
     Wait,
 }
 
-/// How the node of this Pod starts. `members` is `None` while the group does not answer.
+/// Decides how the node of this Pod starts. Pass `None` for `members` if the group does not respond.
 pub(super) fn start(place: &PodIdentity, ordinal: u64, founding: &Founding, folder: Option<Found>, members: Option<&[Member]>) -> Start {
     let may_be = |id: u64| members.is_none_or(|members| members.iter().any(|member| member.id == id));
     if let Some(Found { id, formed: true }) = folder
@@ -111,7 +111,8 @@ mod tests {
             assert_eq!(started(ordinal, &[], None, None), Start::Founder { id: ordinal + 1 });
         }
         assert_eq!(started(3, &[], None, None), Start::Wait);
-        // The node was started but has not reached another node yet. Or its volume arrived after the others had founded the group.
+        // First case: the node was started but has not reached another node yet. Second case: its volume arrived after the others
+        // had founded the group.
         assert_eq!(started(2, &[], Some((3, false)), None), Start::Founder { id: 3 });
         let members = [member(1, 0), member(2, 1), member(3, 2)];
         assert_eq!(started(2, &[0, 1], None, Some(&members)), Start::Founder { id: 3 });

@@ -29,7 +29,7 @@ use crate::{
     config::Config,
 };
 
-/// Pause before the group is asked again.
+/// Minimum and maximum pause before the group is queried again.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
 /// Lifetime of a join token. The node starts soon, because its image is already pulled.
 const TOKEN_LIFE: &str = "1h";
@@ -46,7 +46,7 @@ struct Node {
 }
 
 pub(super) async fn run(args: &Prepare) -> Result<()> {
-    // PID 1 in a container receives only the signals that it handles.
+    // Handle SIGTERM explicitly, because PID 1 in a container ignores signals for which it has no handler.
     let mut stop = signal(SignalKind::terminate())?;
     tokio::select! {
         biased;
@@ -121,7 +121,7 @@ async fn find(
     let folder = ursa_store::node_in(&data_dir).with_context(|| format!("the data folder {}", data_dir.display()))?;
     let folder = folder.map(|(id, formed)| Found { id, formed });
     let admin = admin(place, kubernetes, settings).await?;
-    // The node must be able to start while the others are down, because all of them may have been stopped.
+    // An unreachable group is not an error yet. All nodes may have been stopped, so each must be able to start without the others.
     let (members, silence) = match &admin {
         Some(admin) => match Status::of_group(admin).await {
             Ok(status) => (Some(status.members()), None),
@@ -153,7 +153,7 @@ async fn find(
     })
 }
 
-/// A client of the group; `None` while there is no administrator's token, because there is no group.
+/// Creates a client for the group. Returns `None` if the administrator's token does not exist yet, which means that there is no group.
 async fn admin(place: &PodIdentity, kubernetes: &Kubernetes, (settings, checked): (&Path, &Config)) -> Result<Option<Admin>> {
     let secret = kubernetes.secret(&place.admin_secret()).await?;
     let Some(token) = secret.and_then(|secret| text(&secret, TOKEN)) else {
@@ -199,7 +199,8 @@ fn put_aside(place: &PodIdentity) -> Result<()> {
     fs::rename(&now, &former).with_context(|| format!("cannot move {}", now.display()))
 }
 
-/// Returns the members' addresses. If the group is unreachable, it assumes the founders' addresses; a node with data uses its stored ones.
+/// Returns the members' addresses. If the group is unreachable, returns the founders' addresses instead. That is enough, because
+/// a node with data uses the addresses that it has stored.
 fn known(place: &PodIdentity, (ordinal, id): (u64, u64), founders: u64, members: Option<&[Member]>, lost: &[u64]) -> BTreeMap<u64, String> {
     let mut known: BTreeMap<u64, String> = match members {
         Some(members) => {

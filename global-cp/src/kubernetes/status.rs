@@ -16,7 +16,7 @@ use crate::admin::Admin;
 const PATIENCE: Duration = Duration::from_secs(5);
 const MAX_ANSWER: usize = 4 * 1024 * 1024;
 
-/// A node and the group as it knows it.
+/// A node's role, and its view of the group.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Status {
@@ -36,14 +36,14 @@ struct Listed {
 }
 
 impl Status {
-    /// Asks any node that is ready.
+    /// Reads the status from any ready node.
     pub(super) async fn of_group(admin: &Admin) -> Result<Self> {
         let asking = admin.call(Method::GET, "/cluster", None);
         let answer = within(PATIENCE, asking).await.context("the group")??;
         serde_json::from_value(answer).context("what the group says of itself")
     }
 
-    /// Asks the node of this Pod.
+    /// Reads the status of this Pod's node from its diagnostics port.
     pub(super) async fn of_this_node(diagnostics_port: u16) -> Result<Self> {
         let client = Client::builder(TokioExecutor::new()).build_http::<Full<Bytes>>();
         let uri = format!("http://127.0.0.1:{diagnostics_port}/cluster").parse()?;

@@ -1,5 +1,6 @@
-//! The operator's commands for disasters: a backup of a running control plane is restored into a new one; and after the loss of two of
-//! three nodes, the third one continues alone. Each misuse is refused with a message that says what to do, and loses nothing.
+//! Tests the operator's commands for disasters. A backup of a running control plane is restored into a new one. After the loss of
+//! two of three nodes, the third continues alone. Each misuse must be refused with a message that says what to do, and must lose
+//! nothing.
 
 use std::path::Path;
 
@@ -71,7 +72,7 @@ async fn zone(cluster: &Cluster) -> Zone {
     Zone::connect(&cluster.dir.path().join("zone"), addresses.collect(), cluster.ca_pem()).await
 }
 
-/// Resources that the zone has and the new control plane lacks stay until the operator decides; all other resources are synced.
+/// Checks that the zone keeps a mesh that the new control plane lacks until the operator decides, and that all other resources are synced.
 async fn held_in(zone: &Zone, cluster: &Cluster, lost: &str, before: ursa_state::GlobalRevision) {
     wait::until("the zone holds what the new one lacks", async || zone.held() == [lost]).await;
     assert!(zone.has(lost));
@@ -122,7 +123,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
         0o600
     );
 
-    // Without a recipient, with an invalid one, without a token, and as a user without rights.
+    // A backup is refused without a recipient, with an invalid recipient, with a foreign token, and for a user without rights.
     let take = |more: &[&str]| {
         let mut args = vec!["backup", "--config", &config];
         args.extend(more);
@@ -188,7 +189,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
     assert!(shown.contains("2 Mesh") && shown.contains("It is whole."), "{shown}");
     assert!(cluster.log(1).contains("backup_done"));
 
-    // Truncated, changed, and encrypted to another key: none can be inspected or restored.
+    // A backup that is truncated, modified or encrypted to another key can be neither inspected nor restored.
     let bytes = std::fs::read(&file).unwrap();
     let bad = path("bad.age");
     let fresh = path("fresh");
@@ -224,7 +225,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
     refuse_restore(&file, &config, &fresh, "there is no age identity in it");
     refuse_restore(&file, &key, &path("data1"), "is not empty, there is");
     assert!(!Path::new(&fresh).exists(), "nothing was made");
-    // A list of members without this node.
+    // A restore is refused if the configured members do not include this node.
     let alone = path("alone.yaml");
     let text = std::fs::read_to_string(&config)
         .unwrap()
@@ -244,12 +245,12 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
     refused(&args, "members");
     assert!(!Path::new(&fresh).exists(), "nothing was made");
 
-    // The zone is newer than the backup, in both directions of the sync.
+    // Make the zone newer than the backup: it gets a later mesh from the global control plane, and creates a policy of its own.
     zone.make("own").await;
     wait::until("the zone has the later mesh", async || zone.has("after")).await;
     wait::until("the zone knows where it is", async || zone.store.view().global().is_some()).await;
 
-    // The original control plane, under the old name.
+    // Replace the original control plane with the restored one, at the same address.
     let before = cluster.status(1).await;
     let token = cluster.token(1);
     assert_eq!(cluster.stop(1).await, 0);
@@ -293,7 +294,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     cluster.kill(1);
     refused(&recover, "which is a majority: start this node instead");
     refused(&["recover", "--config", &config, "--accept-data-loss"], "Nothing was changed");
-    // With the flag that overrides the check, the copy becomes a control plane of its own. The cluster continues undisturbed.
+    // With `--force`, a copy of the data folder becomes a separate control plane. The cluster continues undisturbed.
     let copy = cluster.path("copy");
     let copied = std::process::Command::new("cp")
         .args(["-a", &cluster.path("data1"), &copy])
@@ -313,7 +314,8 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     let mut args = forced.to_vec();
     args.push("--accept-data-loss");
     assert!(done(&args).contains("goes on alone"));
-    // The addresses of the other members are in the folder too. That no address can be reached does not prove that the members are gone.
+    // `recover` must find the other members even if the configuration has wrong addresses, because the data folder has the right
+    // ones. Without a `cluster` section it cannot ask them, and must not assume that they are gone.
     let stale = cluster.path("stale.yaml");
     let (text, [port, nowhere]) = (std::fs::read_to_string(&config).unwrap(), [":5683", ":1"]);
     let stale_text = [2, 3].map(|n| cluster.ip(n)).iter().fold(text.clone(), |text, ip| {

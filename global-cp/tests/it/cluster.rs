@@ -1,5 +1,5 @@
-//! Three processes form one control plane: any node answers for all, the loss of one stops nothing, and the observed state of zones is
-//! known to every node.
+//! Tests a control plane of three processes. Any node answers all requests, the loss of one node stops nothing, and every node
+//! knows the observed state of zones.
 
 use crate::nodes::{Cluster, data, init, run};
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ async fn connect_zone(cluster: &Cluster, n: u8, zone: &str) -> ZoneStream {
     }
 }
 
-/// Disconnect times of the zone's subscriptions, as node `n` shows them; `None` for an open one.
+/// Returns the disconnect time of each of the zone's subscriptions, as node `n` shows them. An open subscription has `None`.
 async fn ends(cluster: &Cluster, n: u8, zone: &str) -> Vec<Option<String>> {
     let path = format!("/zone-insights/{zone}");
     let Some((200, insight)) = cluster.call(n, "GET", &path, None).await else {
@@ -103,7 +103,7 @@ async fn three_processes_are_one_control_plane() {
     })
     .await;
 
-    // A zone at a node that does not lead is online everywhere.
+    // A zone that is connected to a follower is shown as online on every node.
     let home = first % 3 + 1;
     let others: Vec<u8> = (1..=3).filter(|n| *n != home).collect();
     let stream = connect_zone(&cluster, home, "east").await;
@@ -111,7 +111,7 @@ async fn three_processes_are_one_control_plane() {
         wait::until("the zone is online everywhere", async || is_online(&cluster, n, "east").await).await;
     }
 
-    // The zone's node dies: writes continue, and the zone is shown as offline with the time when it was last seen; it does not vanish.
+    // Kill the zone's node. Writes must continue, and the zone must still be listed: offline, with the time when it was last seen.
     cluster.kill(home);
     drop(stream);
     put_mesh(&cluster, others[0], "meanwhile").await;
@@ -130,7 +130,7 @@ async fn three_processes_are_one_control_plane() {
         wait::until("the zone is online again", async || is_online(&cluster, *n, "east").await).await;
     }
 
-    // The dead node restarts and learns both.
+    // The killed node restarts, and learns of the new mesh and of the zone's new connection.
     cluster.start(home);
     cluster.ready(home).await;
     assert_eq!(cluster.get(home, "/meshes/meanwhile").await["name"], json!("meanwhile"));
@@ -152,9 +152,9 @@ async fn three_processes_are_one_control_plane() {
         "its own database was closed in order"
     );
 
-    // Without a majority a node is not ready, but healthy, and reports the reason.
+    // Without a majority, a node is healthy but not ready, and it reports the reason.
     cluster.kill(others[1]);
-    // Wait for this first, because an earlier slow election may have left the node unready for the same reason.
+    // Wait for the loss of quorum first, because an earlier slow election may also have left the node unready.
     wait::until("no majority", async || cluster.status(home).await["quorum"] == json!(false)).await;
     wait::until(
         "no majority, not ready",
@@ -173,7 +173,7 @@ async fn three_processes_are_one_control_plane() {
     for n in 1..=3 {
         cluster.ready(n).await;
         assert_eq!(cluster.get(n, "/meshes/after").await["name"], json!("after"));
-        // Loaded from its own checkpoint, or received from another node.
+        // The node knows the zone's past connections, from its own checkpoint or from another node.
         wait::until("what was seen is shown", async || {
             let ends = ends(&cluster, n, "east").await;
             !ends.is_empty() && ends.iter().all(Option::is_some)
@@ -206,7 +206,7 @@ async fn who_does_not_belong_is_kept_out_and_the_others_go_on() {
     std::fs::remove_dir_all(&folder).unwrap();
     std::fs::rename(&aside, &folder).unwrap();
 
-    // With the certificate of another cluster that has the same name.
+    // Start the node with the certificate of another cluster that has the same name.
     let (ca, out, ip) = (cluster.path("other-ca"), cluster.path("other-pki3"), cluster.ip(3).to_string());
     assert!(run(&["pki", "init", "--out", &ca, "--cluster", "test"]).status.success());
     assert!(
@@ -227,7 +227,7 @@ async fn who_does_not_belong_is_kept_out_and_the_others_go_on() {
     put_mesh(&cluster, 1, "still").await;
     cluster.kill(3);
 
-    // With its own certificate again it catches up.
+    // With its own certificate again, the node catches up.
     std::fs::rename(&mine, &out).unwrap();
     std::fs::rename(&theirs, &mine).unwrap();
     cluster.start(3);
@@ -260,7 +260,7 @@ fn a_configuration_that_cannot_work_is_refused_whole() {
     );
     let unknown = refused(&good.replace("  listen:", "  lisen:"));
     assert!(unknown.contains("lisen"), "{unknown}");
-    // Another node's certificate.
+    // A node refuses to start with another node's certificate.
     let other = refused(
         &good
             .replace("pki1/node.crt", "pki2/node.crt")

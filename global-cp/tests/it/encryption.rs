@@ -1,5 +1,5 @@
-//! Searches every byte of every file of a real node for secrets, in the forms that they could have, before and after a rotation of the data
-//! key. Also checks the messages of a node that is given the wrong key, or files of an earlier time.
+//! Searches all files of a real node for secrets, in every encoding that they could have, before and after a rotation of the data
+//! key. Also checks the error messages of a node that gets the wrong key, or outdated files.
 
 use std::{os::unix::fs::PermissionsExt, path::Path, sync::Arc};
 
@@ -72,7 +72,7 @@ async fn reads(cluster: &Cluster, path: &str, value: &[u8]) {
     assert_eq!(cluster.get(1, path).await["data"], json!(STANDARD.encode(value)));
 }
 
-/// Makes two snapshots of different states, as the store itself does after some ten thousand changes.
+/// Makes two snapshots of different states. The store would make them by itself only after tens of thousands of changes.
 async fn snapshots(dir: &Path) {
     let tasks = Tasks::new();
     let store = Store::open(StoreConfig::new(dir, 1), Arc::new(RealDisk), &tasks).await.unwrap();
@@ -173,7 +173,7 @@ async fn no_secret_is_readable_on_the_disk_and_a_rotation_leaves_no_old_key() {
         Vec::<String>::new()
     );
 
-    // Old files, with the present keys.
+    // The node must refuse the files from before the rotation, together with the current keys.
     std::fs::copy(dir.join("keys.json"), before.join("keys.json")).unwrap();
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&before, &dir).unwrap();

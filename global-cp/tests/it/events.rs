@@ -1,4 +1,5 @@
-//! `GET /events` of a real global control plane: changes of resources, zones and nodes that come and go, also after restarts.
+//! Tests `GET /events` of a real global control plane, for changes of resources and for zones and nodes that come and go. The
+//! events must survive restarts.
 
 use serde_json::{Value, json};
 use ursa_state::events::Reason;

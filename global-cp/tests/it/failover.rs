@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use ursa_test_kit::wait;
 
-/// Requests must be held at least this long before an error: reads are held for 5 s, writes for 10 s.
+/// Minimum time for which a node must hold a request before it returns an error. Nodes hold reads for 5 s, and writes for 10 s.
 const HELD: Duration = Duration::from_secs(4);
 
 /// Sends requests to one node, and returns the first error that came too early.
@@ -24,7 +24,7 @@ async fn client(cluster: &Cluster, node: u8, name: &str, stop: &AtomicBool) -> V
             let asked = Instant::now();
             match cluster.call(node, method, &path, body).await {
                 Some((200 | 201, _)) => {}
-                // The request was held for the full time. Elections can be slow on a busy machine.
+                // This error is acceptable, because the request was held for the full time. Elections can be slow on a busy machine.
                 Some(_) if asked.elapsed() >= HELD => break,
                 other => bad.push(format!("{method} {path} at {node}: {other:?}")),
             }

@@ -1,6 +1,7 @@
-//! A file system that is really full: reads go on, writes are refused with a message that says what to do, and succeed again once there is
-//! room, without a restart. The other faults of disks come from a preloaded library (`make chaos SCENARIO=disks`); but they cannot imitate
-//! the kernel at the last free byte.
+//! Tests a file system that is really full. Reads must continue, and writes must be refused with a message that says what to do.
+//! Once there is room, writes must succeed without a restart.
+//!
+//! `make chaos SCENARIO=disks` tests other disk faults with a preloaded library, which cannot imitate the kernel at the last free byte.
 
 use std::path::PathBuf;
 
@@ -11,7 +12,7 @@ use ursa_test_kit::wait;
 /// Size of the file system in MiB: the log reserves 16 for itself.
 const SIZE: u32 = 64;
 
-/// Writes a resource that is large enough to use up the space which the log has reserved after some thirty writes.
+/// Writes a large resource. About thirty such writes use up the space that the log has preallocated.
 async fn put(cluster: &Cluster, name: &str) -> Option<(u16, String)> {
     let document = json!({"type": "Secret", "mesh": "m", "name": name, "data": "AAAA".repeat(16 << 10)});
     let answer = cluster.call(1, "PUT", &format!("/meshes/m/secrets/{name}"), Some(&document)).await;
@@ -39,7 +40,7 @@ async fn a_full_file_system_costs_nothing_but_writes_until_there_is_room() {
     assert!(matches!(cluster.call(1, "PUT", "/meshes/m", Some(&mesh)).await, Some((201, _))));
     assert!(matches!(put(&cluster, "before").await, Some((201, _))));
 
-    // Reached through the process's own root, since no other process sees this file system.
+    // Reach the file through the node's `/proc/PID/root`, because no other process sees this file system.
     let ballast: PathBuf = cluster.inside(1, "data1/ballast");
     let error = std::fs::write(&ballast, vec![1; (SIZE as usize) << 20]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);

@@ -1,5 +1,5 @@
-//! History with three processes: every node shows the same history, a roll-back applies to all nodes and survives a kill, and a compaction
-//! by the leader applies to all nodes.
+//! Tests the history with three nodes. All nodes show the same history. A rollback applies to all nodes and survives a kill. A
+//! compaction by the leader applies to all nodes too.
 
 use crate::nodes::{Cluster, init};
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ async fn three_processes_have_one_past() {
     assert_eq!(cluster.get(2, "/_history").await, before);
     assert_eq!(value(&cluster.get(2, &format!("{P}?revision={two}")).await), "spiffe://two");
 
-    // Too many revisions: the leader drops the oldest, on all nodes alike.
+    // When there are too many revisions, the leader drops the oldest ones on all nodes.
     for round in 0..200u32 {
         put(&cluster, u8::try_from(round % 3).unwrap() + 1, &format!("round-{round}")).await;
     }

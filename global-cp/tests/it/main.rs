@@ -1,4 +1,4 @@
-//! Tests of `global-cp` as a program: real processes with their folders, alone and as a group of three; see `nodes`.
+//! Tests that run `global-cp` as real processes, alone and as a group of three. The module `nodes` starts them.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 mod backup;

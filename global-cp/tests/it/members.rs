@@ -1,5 +1,8 @@
-//! Changes the members of a running cluster with the operator's commands: a dead node is replaced, a token lets one node join once, a
-//! change that would lose the majority is refused, a removed node cannot return; and one node grows into three.
+//! Tests the operator's commands for changing the members of a running cluster.
+//! - A dead node is replaced, and a removed node cannot return.
+//! - A token lets one node join, once.
+//! - A change that would lose the majority is refused.
+//! - A single node grows into a cluster of three.
 
 use crate::nodes::{Cluster, foreign_token, init, run};
 use serde_json::{Value, json};
@@ -76,7 +79,7 @@ async fn a_dead_node_is_replaced_and_stays_out() {
     }
     put_mesh(&cluster, 1, "before").await;
 
-    // Only administrators may do it.
+    // Only administrators may add a node.
     std::fs::write(cluster.path("nobody"), foreign_token()).unwrap();
     let add = ["add", "--id", "4", "--member-address", &address];
     let nobody = cluster.path("nobody");
@@ -150,7 +153,7 @@ async fn one_node_grows_into_three_and_the_empty_ones_wait_for_it() {
     init();
     let mut cluster = Cluster::prepare(3);
     let several = std::fs::read_to_string(cluster.path("node1.yaml")).unwrap();
-    // Runs alone, but with its cluster certificate, so that its clients notice no change later.
+    // Run node 1 alone, but with its cluster certificate, so that its clients notice no change when the cluster grows.
     let (alone, _) = several.split_once("cluster:").unwrap();
     let pki = cluster.path("pki1");
     let tls = format!("tls: {{ cert_file: {pki}/node.crt, key_file: {pki}/node.key, ca_file: {pki}/ca.crt }}\n");

@@ -1,4 +1,4 @@
-//! Situations that operators meet: stopping a node that cannot start yet, periods that do not fit together, pending deletions.
+//! Tests situations that operators meet: stopping a node that cannot start yet, nodes with different Raft timings, and pending deletions.
 
 use crate::{
     nodes::{Cluster, foreign_token, init, run},
@@ -37,7 +37,7 @@ async fn a_node_that_waits_for_the_others_ends_in_order_when_told_to() {
     }
 }
 
-/// The expected parts that are missing in the status and the metrics of node `n`. The third of the three nodes has other periods.
+/// Returns the expected items that are missing from the status and the metrics of node `n`. Node 3 has different Raft timings.
 fn lacking(n: u8, seen: &Value, metrics: &str) -> Vec<String> {
     let mut lacks = Vec::new();
     let mut check = |what: String, is: bool| {
@@ -143,7 +143,7 @@ async fn every_node_shows_all_and_says_what_is_configured_otherwise() {
     assert!(!refused.status.success() && told.contains("set it to 300ms or more"), "{told}");
 }
 
-/// A stream on which a zone sends its resources, as a stock zone opens it.
+/// A stream on which a zone sends its resources, opened in the same way as by a stock Kuma zone.
 struct Up {
     responses: mpsc::Sender<DeltaDiscoveryResponse>,
     _requests: Streaming<DeltaDiscoveryRequest>,
@@ -219,7 +219,7 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
     assert!(item["ends"].as_str() > item["since"].as_str(), "{item}");
     assert_eq!(addresses(&cluster, 3).await, 10);
 
-    // Cancelled at one node, which applies to all nodes.
+    // Cancelling the deletion at one node cancels it at all nodes.
     let kept = cluster.call(1, "POST", "/held-removals/east/keep", None).await;
     assert!(matches!(kept, Some((200, _))), "{kept:?}");
     wait::until("it is kept", async || {
@@ -232,7 +232,7 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
         json!("keep")
     );
 
-    // Invalid paths, and users without rights.
+    // Requests with invalid paths, and from users without rights, are refused.
     for (path, wanted) in [
         ("/held-removals/east/confirm?kind=Mesh", 404),
         ("/held-removals/east/confirm?kind=Nonsense", 400),
@@ -260,7 +260,7 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
         refused("--token-file", &other, wanted);
         refused("--token-file", &other, "admin-user-token");
     }
-    // The ports for zones and for the other nodes.
+    // The command explains the mistake if it gets the port for zones or the port for other nodes.
     for port in [5685, 5683] {
         let address = format!("{}:{port}", cluster.ip(3));
         let wanted = format!("{address} is not the REST API port of a control plane; by default that is 5682");
@@ -272,14 +272,14 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
         "it names another protocol, but the server speaks TLS",
     );
 
-    // With the command, at a node that is neither the leader nor connected to the zone.
+    // The command also works at a node that is neither the leader nor connected to the zone.
     let listed = run(&["held-removals", "list", "--config", &config]);
     let told = String::from_utf8(listed.stdout).unwrap();
     assert!(
         told.starts_with("east MeshZoneAddress 1: since ") && told.contains("kept"),
         "{told}"
     );
-    // With a URL, and with files that were saved by an editor on Windows.
+    // The command accepts a URL, and files that were saved by an editor on Windows.
     let (url, ca, token) = (
         format!("https://{}:5682/", cluster.ip(2)),
         cluster.path("ca.txt"),

@@ -141,7 +141,7 @@ impl Cluster {
         self.nodes[usize::from(n) - 1] = Some(child);
     }
 
-    /// Kills the node with SIGKILL, as a loss of power would end it.
+    /// Kills the node with SIGKILL, which is similar to a power loss.
     pub fn kill(&mut self, n: u8) {
         let mut child = self.nodes[usize::from(n) - 1].take().unwrap();
         child.kill().unwrap();
@@ -188,7 +188,7 @@ impl Cluster {
         std::fs::read_to_string(self.inside(n, &format!("data{n}/admin-user-token"))).unwrap()
     }
 
-    /// A request to the REST API of node `n`, over TLS with the cluster's CA. `None`: there is no answer.
+    /// Sends a request to the REST API of node `n`, over TLS with the cluster's CA. Returns `None` if there is no answer.
     pub async fn call(&self, n: u8, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
         let stream = TcpStream::connect((self.ip(n), 5682)).await.ok()?;
         let config = tls::client_config(self.ca_pem().as_bytes(), &["http/1.1"]).unwrap();
@@ -257,7 +257,7 @@ where
     let mut answer = Vec::new();
     let talk = async {
         stream.write_all(request.as_bytes()).await.ok()?;
-        // A connection that ends without close_notify, because the process was killed, counts as ended too.
+        // Ignore a read error: if the process was killed, the connection ends without a TLS close_notify.
         let _ = stream.read_to_end(&mut answer).await;
         Some(())
     };

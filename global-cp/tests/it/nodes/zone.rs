@@ -15,7 +15,7 @@ use ursa_state::{
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 use ursa_sync::{ClientConfig, ClientParts, Deletions, KdsClient, Metrics, client::Token};
 
-/// Answers a question about a proxy with its name in the zone, and the question.
+/// Answers each query about a proxy by echoing the proxy's name in the zone and the query.
 struct Echo;
 
 impl Respondent for Echo {
