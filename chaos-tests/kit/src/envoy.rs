@@ -7,7 +7,7 @@ const PINNED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.env-tools/envo
 
 /// Returns the path of Envoy: `ENVOY_BIN`, or else the pinned Envoy in `.env-tools`.
 ///
-/// Without either, it reports the test as [skipped](crate::skip) and returns `None`.
+/// If neither exists, this function reports the test as [skipped](crate::skip) and returns `None`.
 ///
 /// # Panics
 /// If `ENVOY_BIN` names no file, or if there is no Envoy and `CI` is set.

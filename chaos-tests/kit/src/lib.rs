@@ -1,4 +1,4 @@
-//! What the tests of all crates share. This crate depends on no other crate of Ursa, so every crate's tests can use it.
+//! Test helpers for all crates. This crate depends on no other crate of Ursa, so every crate's tests can use it.
 //!
 //! - [`network`]: a network namespace for each test, in which fixed loopback addresses and ports are free.
 //! - [`wait`]: waits for a condition, and reports the last state when it gives up.
@@ -28,12 +28,12 @@ pub mod workloads;
 /// Reports that the calling test is skipped, and why. The caller then returns from the test.
 ///
 /// # Panics
-/// If the environment variable `CI` is set: a skipped test would hide a defect there.
+/// Panics if the environment variable `CI` is set, because a skipped test would hide a defect in CI.
 #[track_caller]
 pub fn skip(reason: &str) {
     let thread = std::thread::current();
     let test = thread.name().unwrap_or("a test");
     assert!(std::env::var_os("CI").is_none(), "{test} must not be skipped in CI: {reason}");
-    // `eprintln!` would be captured, and `cargo test` shows no captured output of a test that passes.
+    // Write to stderr directly. `cargo test` captures `eprintln!`, and hides the captured output of a test that passes.
     let _ = std::io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes());
 }

@@ -1,7 +1,9 @@
-//! Hosts on one machine, joined by links with a round trip, loss and a rate, and by NATs that forget connections.
+//! Simulates several hosts on one machine. The links between them can have delay, loss and a rate limit, and NATs can drop idle
+//! connections.
 //!
-//! Each host is an anonymous network namespace with a TUN device. A thread of the test carries IPv4 packets between the devices, so no packet
-//! reaches another network, and tests that run at the same time do not meet. The kernel removes the namespaces when the test ends or is killed.
+//! Each host is an anonymous network namespace with a TUN device. A thread of the test forwards IPv4 packets between the devices.
+//! No packet reaches another network, so concurrent tests cannot interfere. The kernel removes the namespaces when the test ends
+//! or is killed.
 //!
 //! ```ignore
 //! let mut network = Network::new(SEED);
@@ -32,12 +34,13 @@ mod worker;
 pub struct Network {
     namespaces: Vec<Namespace>,
     router: Arc<Mutex<Router>>,
-    /// Carries the packets. It has its own thread, so that a test that blocks does not stall the links.
+    /// The worker that forwards the packets. It has its own thread, so that a test that blocks does not stall the links.
     carrier: Worker,
 }
 
 impl Network {
-    /// Creates a network without hosts. With the same `seed`, each link loses the same packets, counted from its first.
+    /// Creates a network without hosts. Packet loss is repeatable: with the same `seed`, each link drops the same positions in
+    /// its packet sequence.
     ///
     /// Call it at the start of the test: it calls [`isolate`](crate::network::isolate), which gives an ordinary user the right to create hosts.
     pub fn new(seed: u64) -> Self {
@@ -79,8 +82,9 @@ impl Network {
         self.router.lock().change(a.address(), b.address(), |path| path.is_cut = false);
     }
 
-    /// Puts hosts behind a NAT: only they can open TCP connections and UDP flows through it. The NAT forgets a connection that has had no
-    /// packet for `idle_timeout`, and then drops its packets silently. It does not know connections that are older than itself.
+    /// Puts hosts behind a NAT, so that only they can open TCP connections and UDP flows through it. The NAT forgets a connection
+    /// that has been idle for `idle_timeout`, and then silently drops its packets. It also drops the packets of connections that
+    /// were opened before it was added.
     ///
     /// The NAT tracks connections but does not rewrite addresses. It drops other protocols, such as ICMP.
     pub fn add_nat(&self, inside: &[&Host], idle_timeout: Duration) -> Nat {

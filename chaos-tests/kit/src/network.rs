@@ -23,7 +23,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use crate::patience;
 
 const THREAD_NAMESPACE: &str = "/proc/thread-self/ns/net";
-/// The main thread runs no test, so it stays in the namespace in which the program started.
+/// The namespace in which the program started. The main thread stays in it, because that thread runs no test.
 const MAIN_NAMESPACE: &str = "/proc/self/ns/net";
 
 /// Set in the environment of a test program that was restarted in a user namespace.
@@ -35,7 +35,7 @@ const CAPABILITIES: &str = "-all,+sys_admin,+net_admin,+net_raw,+net_bind_servic
 const FIRST_PORT: u16 = 20_000;
 const PORTS: u16 = 12_000;
 
-/// The numbers that each namespace has handed out, by the namespace's inode.
+/// The number of ports and subnets that each namespace has allocated, by the namespace's inode.
 static ALLOCATED: Mutex<BTreeMap<u64, Allocated>> = Mutex::new(BTreeMap::new());
 
 #[derive(Default)]
@@ -46,8 +46,9 @@ struct Allocated {
 
 /// Moves the calling test into a new network namespace that has only the loopback interface. Later calls do nothing.
 ///
-/// Call it on the test's own thread, before the test opens a socket or starts a thread or a process: those stay outside. The
-/// threads of the test's tokio runtime move with it. Support code calls it in its constructors, so most tests need not.
+/// Call it on the test's own thread, before the test opens a socket or starts a thread or a process. Anything created earlier
+/// stays in the old namespace, except the threads of the test's tokio runtime. Test helpers call it in their constructors, so
+/// most tests do not need to.
 ///
 /// # Panics
 /// If this machine forbids namespaces. The message says how to allow them.
@@ -61,7 +62,7 @@ pub fn isolate() {
         Err(error) => forbidden(&format!("unshare: {error}")),
     }
     assert!(is_isolated(), "call isolate() on the thread of a test, not on the main thread");
-    // The kernel reuses the inodes of namespaces that have ended.
+    // Reset the counters, because the kernel reuses the inodes of namespaces that have ended.
     ALLOCATED.lock().remove(&inode(THREAD_NAMESPACE));
     if let Err(error) = set_loopback_up() {
         forbidden(&format!("cannot set the loopback interface up: {error}"));
@@ -73,7 +74,7 @@ pub fn isolate() {
 
 /// Isolates the test and returns a port that it has not been given before: 20000, then 20001, and so on.
 ///
-/// The kernel never picks these ports, so one stays free until the test binds it, also while a server restarts.
+/// The kernel never picks these ports, so the port stays free until the test binds it, and while a server restarts.
 ///
 /// # Panics
 /// If [`isolate`] panics, or after 12,000 ports.
@@ -146,7 +147,7 @@ fn restart_in_user_namespace() -> ! {
         command.args(["--inh-caps", CAPABILITIES, "--ambient-caps", CAPABILITIES]);
         command
     };
-    // Try it first: after `exec`, nothing could explain a failure.
+    // Do a trial run first, because this process cannot explain a failure after `exec`.
     match in_user_namespace().arg("true").output() {
         Ok(trial) if trial.status.success() => {}
         Ok(trial) => forbidden(String::from_utf8_lossy(&trial.stderr).trim()),
@@ -190,7 +191,7 @@ fn set_loopback_up() -> std::io::Result<()> {
 
 /// Moves the workers and the idle blocking threads of `runtime` into the calling thread's namespace.
 ///
-/// Each job moves the thread that runs it and then blocks that thread, so the next job must run on another one.
+/// Each job moves the thread that runs it and then blocks that thread. This forces the next job onto another thread.
 fn move_threads(runtime: &Handle) {
     let namespace = Arc::new(File::open(THREAD_NAMESPACE).expect("the namespace of this thread"));
     let gate = Arc::new(RwLock::new(()));
@@ -216,7 +217,8 @@ fn move_threads(runtime: &Handle) {
             was_inside();
         }
     }
-    // When no idle thread is left, the pool starts one from this thread, which is inside from its start.
+    // Stop at the first thread that is already in the namespace. When no idle thread is left, the pool spawns a new one from this
+    // thread, and the new thread inherits the namespace.
     loop {
         runtime.spawn_blocking(job());
         if was_inside() {

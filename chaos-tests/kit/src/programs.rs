@@ -3,9 +3,9 @@ use std::path::Path;
 
 /// Returns the folder of the built programs, after checking that it has all of `names`.
 ///
-/// `own_program` is `env!("CARGO_BIN_EXE_<name>")` for any program of the test's package. The path of the test itself does not
-/// lead there when cargo has a separate build directory. If a program is missing, this reports the test as
-/// [skipped](crate::skip) and returns `None`.
+/// `own_program` is `env!("CARGO_BIN_EXE_<name>")` for any program of the test's package. The test's own path cannot be used,
+/// because cargo may have a separate build directory. If a program is missing, this reports the test as [skipped](crate::skip)
+/// and returns `None`.
 ///
 /// # Panics
 /// If a program is missing and `CI` is set.

@@ -1,7 +1,7 @@
-//! Sends the calls of a network namespace to a sidecar, and asks the sidecar's resolver.
+//! Redirects a network namespace's connections to a sidecar, and queries the sidecar's DNS resolver.
 //!
-//! `dataplane transparent-proxy` distinguishes the sidecar from the application by its user, and a test has only one user. So only virtual IPs are
-//! redirected here, which the sidecar itself never calls.
+//! `dataplane transparent-proxy` tells the sidecar from the application by user id, but a test has only one user. So this module
+//! redirects only virtual IPs, which the sidecar itself never calls.
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 

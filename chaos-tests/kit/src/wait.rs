@@ -161,7 +161,7 @@ impl<'a, C: Fn() -> String> Wait<'a, C> {
 
     /// Awaits `future` and returns its output.
     pub fn within<F: Future>(self, future: F) -> impl Future<Output = F::Output> {
-        // Boxed here, so that a large future does not enlarge the caller's.
+        // Box the future, so that a large one does not increase the size of the caller's future.
         let future = Box::pin(future);
         async move {
             let output = tokio::time::timeout(self.deadline, future).await;

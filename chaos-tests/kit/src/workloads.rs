@@ -1,9 +1,10 @@
 //! Applications for tests of a mesh: servers that fail on command, and callers that record each result.
 //!
-//! A [`Server`] is one named instance. A [`Caller`] makes a [`Call`], once or steadily, and records an [`Outcome`] for each. The call says how
-//! large and how slow its answer is; a [`Fault`] of the server says how it fails. Callers never retry.
+//! A [`Server`] is one named instance. A [`Caller`] makes a [`Call`], once or repeatedly, and records an [`Outcome`] for each.
+//! The call sets the size and pace of the response. A [`Fault`] sets how the server fails. Callers never retry.
 //!
-//! Servers and callers stay on the runtime that started them. Start one with [`Host::run`](crate::links::Host::run), and it stays on that host.
+//! Servers and callers stay on the runtime that started them. To put one on a simulated host, start it with
+//! [`Host::run`](crate::links::Host::run).
 //!
 //! ```ignore
 //! let server = west.run(Server::start("backend-1", Protocol::Grpc, west.socket(9000))).await;
@@ -27,7 +28,7 @@ mod server;
 mod tcp_server;
 mod wire;
 
-/// The protocol of a server or a caller. A server of any of the first three also answers the other two.
+/// The protocol of a server or a caller. A server for HTTP/1.1, HTTP/2 or gRPC answers all three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// HTTP/1.1.

@@ -18,7 +18,7 @@ use super::worker::Worker;
 const DEVICE: &str = "wan";
 /// The MTU of the links. It is larger than Ethernet's 1,500 bytes, because each packet costs the test two system calls.
 const MTU: &str = "8000";
-/// Packets that the kernel keeps while the carrier's thread waits for a processor.
+/// Length of the TUN device's queue, in packets. The queue fills while the forwarding thread waits for a processor.
 const DEVICE_QUEUE: &str = "5000";
 
 /// Runs code and programs on one host of a [`Network`](super::Network). Each host has its own ports and its own loopback interface.
@@ -67,10 +67,11 @@ impl Host {
     }
 }
 
-/// Keeps a host alive.
+/// Owns a host's network namespace, thread and programs. Dropping it ends them.
 pub(super) struct Namespace {
     address: Ipv4Addr,
-    /// Leads the process group of the host's programs, and kills the group when its standard input closes. The kernel closes it if the test dies.
+    /// A process that leads the process group of the host's programs. It kills the group when its standard input closes, which
+    /// also happens if the test dies.
     watchdog: process::Child,
     worker: Worker,
 }
@@ -111,7 +112,7 @@ impl Namespace {
 
 impl Drop for Namespace {
     fn drop(&mut self) {
-        // `wait` closes the watchdog's standard input first.
+        // `wait` first closes the watchdog's standard input, which makes the watchdog kill the process group.
         let _ = self.watchdog.wait();
     }
 }

@@ -1,4 +1,4 @@
-//! The settings of a link, and the decision whether and when a packet arrives. Pure: the caller gives the time.
+//! The settings of a link, and the logic that decides whether and when a packet arrives. The caller passes in the time.
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! The connection table of a NAT: it decides which packets pass. Pure: the caller gives the time.
+//! The connection table of a NAT, which decides which packets pass. The caller passes in the time.
 //!
 //! Source of the header layouts: RFC 791 (IPv4), RFC 9293 (TCP), RFC 768 (UDP).
 use std::collections::HashMap;
@@ -22,7 +22,7 @@ struct Header {
 }
 
 impl Header {
-    /// Returns `None` for other protocols, and for fragments after the first, which have no ports.
+    /// Parses a TCP or UDP packet. Returns `None` for other protocols, and for fragments after the first, which have no ports.
     fn parse(packet: &[u8]) -> Option<Self> {
         let ip: &[u8; 20] = packet.first_chunk()?;
         if u16::from_be_bytes([ip[6], ip[7]]) & 0x1fff != 0 {
@@ -61,12 +61,12 @@ impl Table {
         }
     }
 
-    /// Returns whether a packet between these hosts leaves the NAT's inside. Swap them to ask whether it enters.
+    /// Returns whether a packet from `from` to `to` goes out through the NAT. Swap the arguments to ask whether it comes in.
     pub(super) fn leaves(&self, from: Ipv4Addr, to: Ipv4Addr) -> bool {
         self.inside.contains(&from) && !self.inside.contains(&to)
     }
 
-    /// Decides on a packet that crosses the NAT in either direction. A packet that passes keeps its connection alive.
+    /// Returns whether the NAT lets a packet through, in either direction. A packet that passes resets its connection's idle timer.
     pub(super) fn passes(&mut self, now: Instant, packet: &[u8]) -> bool {
         let Some(header) = Header::parse(packet) else {
             return false;
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
-    /// The last byte of the address, and the port.
+    /// One end of a connection: the last byte of its address, and its port.
     type End = (u8, u8);
     const INNER: End = (1, 200);
     const OUTER: End = (2, 80);
@@ -111,7 +111,7 @@ mod tests {
         [ip, tcp].concat()
     }
 
-    /// Returns a function that shows a packet to a NAT with a timeout of 10 s, at a given second.
+    /// Returns a function that sends a packet through a NAT at a given second. The NAT's idle timeout is 10 s.
     fn nat() -> impl FnMut(u32, u8, End, End, u8) -> bool {
         let (mut table, start) = (Table::new(vec![Ipv4Addr::new(10, 77, 0, 1)], 10 * SECOND), Instant::now());
         move |at, protocol, from, to, flags| table.passes(start + at * SECOND, &packet(protocol, from, to, flags))

@@ -14,7 +14,7 @@ use tokio_tun::Tun;
 use super::link::Path;
 use super::nat::Table;
 
-/// Maximum number of packets on their way in one direction. Full packets at 1 Gbit/s reach it after 1.2 s.
+/// Maximum number of packets in flight in one direction. At 1 Gbit/s, full-size packets reach this limit after 1.2 s.
 const MAX_IN_FLIGHT: usize = 20_000;
 
 struct Packet {
@@ -28,7 +28,7 @@ struct Route {
     in_flight: mpsc::Sender<Packet>,
 }
 
-/// The state that the test and the carrier's tasks share.
+/// The network's state, which the test shares with the tasks that forward packets.
 pub(super) struct Router {
     seed: u64,
     devices: Vec<(Ipv4Addr, Arc<Tun>)>,
@@ -90,7 +90,7 @@ pub(super) fn attach(router: &Arc<Mutex<Router>>, address: Ipv4Addr, device: Tun
     for (other, other_device) in state.devices.clone() {
         for (from, to, receiver) in [(address, other, other_device), (other, address, device.clone())] {
             let (in_flight, packets) = mpsc::channel(MAX_IN_FLIGHT);
-            // Each direction draws its own numbers, so traffic elsewhere does not change which packets it loses.
+            // Each direction has its own random generator, so traffic on other links does not change which packets it loses.
             let path = Path::new(state.seed ^ ((u64::from(from.to_bits()) << 32) | u64::from(to.to_bits())));
             state.routes.insert((from, to), Route { path, in_flight });
             carrier.spawn(deliver(router.clone(), from, to, packets, receiver));
@@ -106,7 +106,7 @@ async fn collect(router: Arc<Mutex<Router>>, from: Ipv4Addr, device: Arc<Tun>) {
     loop {
         let size = device.recv(&mut buffer).await.expect("the TUN device of a host is readable");
         router.lock().send(Instant::now(), from, &buffer[..size]);
-        // `recv` does not yield while packets are waiting.
+        // Yield from time to time, because `recv` does not yield while packets are waiting.
         tokio::task::coop::consume_budget().await;
     }
 }
@@ -114,7 +114,7 @@ async fn collect(router: Arc<Mutex<Router>>, from: Ipv4Addr, device: Arc<Tun>) {
 /// Gives the packets of one direction to their receiver, each at its arrival time.
 async fn deliver(router: Arc<Mutex<Router>>, from: Ipv4Addr, to: Ipv4Addr, mut packets: mpsc::Receiver<Packet>, receiver: Arc<Tun>) {
     while let Some(Packet { arrival, bytes }) = packets.recv().await {
-        // Even a timer that is already due can wait for the next millisecond.
+        // Skip the timer if the packet is due, because even an expired timer can wait for the next millisecond.
         if arrival > Instant::now() {
             sleep_until(arrival).await;
         }

@@ -12,7 +12,8 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Starts the thread, runs `prepare` on it before any task, and returns its result. A panic of `prepare` becomes the caller's.
+    /// Starts the thread, runs `prepare` on it before any task, and returns the result of `prepare`. If `prepare` panics, the
+    /// caller panics too.
     pub(super) fn start<T: Send + 'static>(name: &str, prepare: impl FnOnce() -> T + Send + 'static) -> (Self, T) {
         let (stop, stopped) = oneshot::channel();
         let (report, prepared) = mpsc::sync_channel(1);

@@ -54,7 +54,7 @@ impl Default for Call {
 }
 
 impl Call {
-    /// Describes a call that sends a body: in HTTP a POST.
+    /// Describes a call that sends a body. In HTTP, the call is a POST.
     pub fn post(upload: Body) -> Self {
         Self {
             method: Method::POST,
@@ -107,15 +107,15 @@ pub enum Failure {
 /// The result of one call, as the caller saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The name of the server that answered. `None` if nobody or a proxy answered.
+    /// The name of the server that answered. `None` if there was no answer, or if a proxy generated the answer.
     pub instance: Option<String>,
-    /// The HTTP status, also of a gRPC call. `None` in TCP, and if no headers arrived.
+    /// The HTTP status, which gRPC calls have too. `None` for a TCP call, or if no headers arrived.
     pub status: Option<u16>,
     /// The gRPC status, from the headers or the trailers.
     pub grpc_status: Option<Code>,
     /// The reason why no complete answer arrived. An answer with an error status is complete.
     pub failure: Option<Failure>,
-    /// The bytes of the answer's body that arrived. In gRPC: the payload of its complete messages.
+    /// Number of body bytes that arrived. For gRPC, only the payload of complete messages counts.
     pub bytes: usize,
     /// The time at which the call began.
     pub started: Instant,
@@ -124,7 +124,7 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    /// Returns whether the call succeeded: the whole answer arrived, with no status other than 2xx and gRPC's OK.
+    /// Returns whether the call succeeded: the whole answer arrived, any HTTP status is 2xx, and any gRPC status is OK.
     pub fn is_ok(&self) -> bool {
         self.failure.is_none()
             && self.status.is_none_or(|status| (200..300).contains(&status))

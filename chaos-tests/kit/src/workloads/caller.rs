@@ -20,7 +20,7 @@ pub struct Caller {
     runtime: Handle,
     /// The connections that later calls may use. `None` if each call opens its own.
     pool: Option<Arc<Mutex<Vec<Connection>>>>,
-    /// `None`: the caller keeps no record.
+    /// The results of the calls so far, or `None` if recording is off.
     outcomes: Option<Arc<Mutex<Vec<Outcome>>>>,
 }
 
@@ -55,7 +55,8 @@ impl Caller {
         task.await.expect("the call's task ends without a panic")
     }
 
-    /// Starts a call now and then one in each `period`, also while earlier ones wait for their answers. A stalled machine skips calls.
+    /// Starts a call now and then once per `period`, even while earlier calls are still waiting. If the machine stalls, the
+    /// missed calls are skipped.
     pub fn call_steadily(&self, call: Call, period: Duration) -> SteadyCalls {
         self.check(&call);
         assert!(!period.is_zero(), "steady calls need a period");

@@ -19,7 +19,7 @@ use super::wire::{self, HttpBody, PayloadCounter, TcpEnd};
 use super::{Call, Failure, Outcome, Protocol};
 
 const GRPC_PATH: &str = "/ursa.test.Workload/Call";
-/// The header `grpc-timeout` has at most eight digits.
+/// Maximum value of the header `grpc-timeout`, which has at most eight digits.
 const MAX_GRPC_TIMEOUT: u128 = 99_999_999;
 
 type Upload = Either<Empty<Bytes>, HttpBody>;
@@ -93,7 +93,7 @@ impl Connection {
         }
     }
 
-    /// Makes the call. Writes each part of the answer into `outcome` as it arrives, so that a timeout keeps it.
+    /// Makes the call. Each part of the answer is written into `outcome` as it arrives, so that a timeout does not lose it.
     pub(super) async fn call(
         &mut self,
         protocol: Protocol,

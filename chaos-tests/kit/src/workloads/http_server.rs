@@ -21,7 +21,8 @@ use super::instance::{Ending, Instance};
 use super::wire::{self, HttpBody, PayloadCounter};
 use super::{Body, Fault, Protocol, Request};
 
-/// Hyper ends an HTTP/2 stream with its headers only if the body is [`Empty`]. gRPC needs that for a status in the headers.
+/// A response whose body may be [`Empty`]. Only then does Hyper end an HTTP/2 stream with the headers, which gRPC needs for a
+/// status in the headers.
 type Answer = Response<Either<Empty<Bytes>, HttpBody>>;
 
 /// Answers requests until the peer leaves or a fault ends the connection.
@@ -33,7 +34,7 @@ pub(super) async fn serve(instance: Arc<Instance>, stream: TcpStream, peer: Sock
     tokio::select! {
         _ = &mut connection => Ending::Close,
         Some(ending) = ended.recv() => {
-            // One more poll writes the part of a cut answer that Hyper has queued.
+            // Poll once more, so that Hyper writes the queued part of a truncated answer.
             let _ = connection.now_or_never();
             ending
         }
@@ -118,7 +119,7 @@ fn whole_body(download: Body, is_grpc: bool, code: Code) -> HttpBody {
 
 /// Asks [`serve`] to end the connection, and never returns.
 async fn end_connection<T>(end: mpsc::Sender<Ending>, ending: Ending) -> T {
-    // If the channel is full, another request has asked already.
+    // If the channel is full, another request has already asked to end the connection.
     let _ = end.try_send(ending);
     pending().await
 }

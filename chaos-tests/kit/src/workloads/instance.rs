@@ -42,7 +42,7 @@ pub struct Request {
     pub path: Option<String>,
     /// The HTTP headers. Empty in TCP.
     pub headers: HeaderMap,
-    /// The bytes of the body that have arrived so far. In gRPC: the payload of its complete messages.
+    /// Number of body bytes that have arrived so far. For gRPC, only the payload of complete messages counts.
     pub bytes: usize,
     /// The time at which the request began to arrive.
     pub received: Instant,
@@ -75,7 +75,7 @@ pub(super) struct Instance {
     pub(super) protocol: Protocol,
     pub(super) fault: Mutex<Option<Fault>>,
     pub(super) dependency: Mutex<Option<(Caller, Call)>>,
-    /// `None`: the server keeps no record.
+    /// The requests received so far, or `None` if recording is off.
     pub(super) requests: Mutex<Option<Vec<Request>>>,
 }
 
@@ -92,7 +92,8 @@ impl Instance {
         *self.fault.lock()
     }
 
-    /// Does the work of a request: waits out a delay and calls the dependency. Returns the fault to answer with, which is never a delay.
+    /// Processes a request: sleeps if `fault` is a delay, and calls the dependency. Returns the fault to answer with, which is
+    /// never a delay.
     pub(super) async fn work(&self, protocol: Protocol, fault: Option<Fault>) -> Option<Fault> {
         match fault {
             Some(Fault::Delay(delay)) => sleep(delay).await,

@@ -19,7 +19,7 @@ use super::{Call, Caller, Fault, Protocol, Request, http_server, tcp_server};
 
 /// One named instance of an application. Each answer carries its name. Dropping the server stops it.
 ///
-/// Any HTTP client can call it. Without a [`Call`]'s description of the answer, the body is empty.
+/// Any HTTP client can call the server. The response body is empty unless the request asks for one, as a [`Call`] does.
 pub struct Server {
     instance: Arc<Instance>,
     address: SocketAddr,
@@ -74,7 +74,7 @@ impl Server {
     /// Makes all requests that arrive from now on fail in this way, until [`Server::recover`].
     ///
     /// # Panics
-    /// If the server's protocol has no such status.
+    /// If the fault's status is not valid in the server's protocol.
     pub fn fail(&self, fault: Fault) {
         let protocol = self.instance.protocol;
         let fits = match fault {
@@ -112,7 +112,7 @@ impl Server {
     /// Starts a stopped server at the same address. It keeps its fault and its record of requests.
     pub async fn start_again(&mut self) {
         assert!(self.running.is_none(), "{} is running", self.name());
-        // The runtime's thread decides in which network namespace the socket is.
+        // Bind on the server's runtime, because the socket is created in the network namespace of that runtime's thread.
         let listener = self.runtime.spawn(TcpListener::bind(self.address)).await;
         let listener = listener.expect("the server's runtime is running");
         let listener = listener.unwrap_or_else(|error| panic!("{} cannot listen at {}: {error}", self.name(), self.address));
@@ -135,14 +135,15 @@ async fn accept(instance: Arc<Instance>, listener: TcpListener, mut stopped: one
             }
         }
     }
-    // A process that another thread is starting holds a copy of the socket until its `exec`. A shutdown ends the listening for all copies.
+    // Shut the listener down, which stops all copies of the socket. A process that another thread is spawning holds a copy until
+    // its `exec`.
     let _ = duplicate(&listener).and_then(|socket| socket.shutdown(Shutdown::Both));
     connections.shutdown().await;
 }
 
 async fn serve(instance: Arc<Instance>, stream: TcpStream, peer: SocketAddr) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    // Hyper takes the stream and cannot reset it. This copy decides how the connection ends.
+    // Keep a copy of the socket to close or reset the connection later. Hyper takes the stream and cannot reset it.
     let socket = duplicate(&stream).expect("the server has a free file descriptor");
     let ending = if instance.protocol.is_tcp() {
         tcp_server::serve(&instance, TcpEnd::new(stream), peer).await?
@@ -153,7 +154,7 @@ async fn serve(instance: Arc<Instance>, stream: TcpStream, peer: SocketAddr) -> 
     if ending == Ending::Reset {
         return socket.set_zero_linger();
     }
-    // Closing a socket with unread bytes would reset the connection.
+    // Read all remaining input, because closing a socket with unread bytes would reset the connection.
     socket.shutdown().await?;
     TcpEnd::new(socket).drain().await;
     Ok(())

@@ -11,7 +11,7 @@ pub(super) async fn serve(instance: &Instance, mut connection: TcpEnd, peer: Soc
     let protocol = instance.protocol;
     if protocol == Protocol::TcpServerFirst {
         if let Some(fault @ (Fault::Hang | Fault::Reset | Fault::Close)) = instance.fault() {
-            // Without a greeting the caller sends nothing, so the connection counts as its request.
+            // Record the connection as a request, because the caller sends nothing until it gets a greeting.
             let _ = instance.record(Request::new(protocol, peer));
             return Ok(end_without_answer(fault, connection).await);
         }

@@ -22,7 +22,7 @@ pub(super) const INSTANCE: &str = "x-instance";
 pub(super) const GRPC_STATUS: &str = "grpc-status";
 pub(super) const GRPC_CONTENT_TYPE: &str = "application/grpc";
 pub(super) const GREETING: &str = "hello";
-/// A gRPC message begins with a flag for compression and four bytes of length.
+/// Size of a gRPC message's prefix: one byte for the compression flag, and four for the length.
 const GRPC_PREFIX: usize = 5;
 const MAX_LINE: u64 = 1024;
 
@@ -79,7 +79,8 @@ impl PayloadCounter {
         Self { is_grpc, partial_message }
     }
 
-    /// Returns the bytes of payload that `data` completes. A gRPC message of another type than ours counts with its whole length.
+    /// Adds a chunk of the body, and returns the number of payload bytes that are now complete. A gRPC message of an unknown type
+    /// counts with its whole length.
     pub(super) fn count(&mut self, data: &[u8]) -> usize {
         if !self.is_grpc {
             return data.len();

@@ -31,7 +31,7 @@ async fn times_out(caller: &Caller) -> bool {
     caller.call(Call::default().deadline(100 * MS)).await.failure == Some(Failure::Timeout)
 }
 
-/// Sends numbered UDP packets from east to west. UDP repeats nothing, so west sees what the link did.
+/// Sends numbered UDP packets from east to west. UDP does not retransmit, so west sees exactly which packets the link dropped.
 struct Datagrams {
     network: Network,
     hosts: [Host; 3],
@@ -51,7 +51,8 @@ impl Datagrams {
         self.network.set_link(&self.hosts[0], &self.hosts[1], link);
     }
 
-    /// Returns when the link has taken or dropped each packet: a later packet of the same device has reached the third host.
+    /// Sends the packets, and returns once the link has accepted or dropped each of them. That is certain when a later packet
+    /// from the same device has reached the third host.
     async fn send(&self, numbers: std::ops::Range<u8>) {
         for number in numbers {
             self.sockets[0].send_to(&[number], self.hosts[1].socket(7)).await.unwrap();
@@ -62,7 +63,7 @@ impl Datagrams {
             .unwrap();
     }
 
-    /// Returns the numbers that arrive before a last packet, which travels over a perfect link.
+    /// Returns the numbers of the packets that arrived. An end marker, sent over a link without loss, shows when all have arrived.
     async fn received(&self) -> Vec<u8> {
         self.set_link(Link::default());
         self.send(254..255).await;
@@ -173,7 +174,7 @@ async fn a_nat_forgets_an_idle_flow_by_itself() {
     wait::within("a packet from inside", datagrams.sockets[0].recv(&mut [0]))
         .await
         .unwrap();
-    // The time itself is the condition here.
+    // A sleep is right here, because the test needs the NAT's idle timeout to pass.
     sleep(50 * MS).await;
     datagrams.send(0..1).await;
     assert!(tokio::time::timeout(100 * MS, at_west.recv(&mut [0])).await.is_err());

@@ -98,7 +98,7 @@ async fn a_caller_sees_how_the_connection_ended() {
 async fn a_cut_body_has_its_headers_and_half_of_its_bytes() {
     in_each_protocol(async |protocol, server, caller| {
         server.fail(Fault::CutBody);
-        // Half of a gRPC message is no payload.
+        // An incomplete gRPC message does not count as payload.
         let half_of_one = if protocol == Protocol::Grpc { 0 } else { 50 };
         for (body, bytes) in [(Body::chunks(4, 100, Duration::ZERO), 200), (Body::bytes(100), half_of_one)] {
             let outcome = caller.call(Call::default().download(body)).await;
@@ -269,7 +269,8 @@ async fn a_server_answers_any_http_client() {
     );
 }
 
-/// Servers and callers share their framing, so only another implementation shows that it is gRPC.
+/// Uses tonic as the client. Our servers and callers share their framing code, so only another implementation can show that it is
+/// valid gRPC.
 #[tokio::test]
 async fn tonic_reads_the_messages_and_statuses_of_a_server() {
     let (server, _) = workload(Protocol::Grpc).await;
