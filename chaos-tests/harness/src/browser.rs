@@ -17,14 +17,14 @@ const START: Duration = Duration::from_secs(60);
 const SOON: Duration = Duration::from_secs(60);
 /// Screen widths of a desktop, a laptop and a phone, in pixels.
 const WIDTHS: [u32; 3] = [1440, 1180, 400];
-/// The message for a machine on which [`driver`] finds no driver.
+/// The message to show if [`driver`] does not find chromedriver.
 pub const MISSING: &str = "chromium with chromedriver is not installed (Debian: chromium-driver)";
-/// The key Tab, for [`Tab::press`].
+/// The Tab key, for [`Tab::press`].
 pub const TAB: &str = "\u{e004}";
-/// The key Enter.
+/// The Enter key.
 pub const ENTER: &str = "\u{e007}";
 
-/// The browser's driver, if it is installed.
+/// Returns the path of chromedriver, if it is installed.
 #[must_use]
 pub fn driver() -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -36,7 +36,7 @@ pub fn driver() -> Option<PathBuf> {
 /// Starts `ursactl gui` for a control plane, as process `name`. Returns the address that it prints, with the key.
 ///
 /// # Errors
-/// If it prints none.
+/// If `ursactl gui` prints no address.
 pub async fn serve(fleet: &Fleet, name: &str, ursactl: &Path, api: SocketAddr, ca: &Path, token: &Path) -> anyhow::Result<String> {
     let gui = Spec::new(name, ursactl).arg("gui").opt("--address", api);
     fleet.start(gui.opt("--ca-file", ca.display()).opt("--token-file", token.display()))?;
@@ -63,7 +63,7 @@ pub struct Tab {
 }
 
 impl Tab {
-    /// Starts a browser, which ends with the fleet.
+    /// Starts a browser. It is killed when the fleet is dropped.
     pub async fn open(fleet: &Fleet, driver: &Path) -> anyhow::Result<Self> {
         // The driver picks a free port and prints it. A port that we picked could be taken before the driver binds it.
         fleet.start(Spec::new("driver", driver).arg("--port=0"))?;
@@ -137,8 +137,8 @@ impl Tab {
     /// Replaces the text of the field at an XPath.
     pub async fn write(&self, path: &str, text: &str) -> anyhow::Result<()> {
         let element = self.element(path).await?;
-        // Control-A, as a user would. WebDriver's `clear` sends no input event, so a page that renders before the first key gets its old text back.
-        // https://www.w3.org/TR/webdriver2/#element-clear
+        // Select the old text with Control-A and delete it, as a user would. WebDriver's `clear` sends no input event, so the
+        // page would restore the old text if it rendered before the first key. https://www.w3.org/TR/webdriver2/#element-clear
         let text = format!("\u{E009}a\u{E000}\u{E017}{text}");
         self.call(&format!("element/{element}/value"), json!({"text": text}))
             .await
@@ -191,7 +191,7 @@ impl Tab {
     /// Fails if a script has thrown an error, or the page has broken its Content-Security-Policy, since the last call.
     async fn has_no_errors(&self) -> anyhow::Result<()> {
         let log = self.call("se/log", json!({"type": "browser"})).await?;
-        // A refused or failed request is no fault of the page, which shows it to the user.
+        // Ignore network errors. A refused or failed request is not a fault of the page, which shows the error to the user.
         let is_error = |entry: &&Value| entry["level"] == "SEVERE" && entry["source"] != "network";
         let errors: Vec<&Value> = log.as_array().context("no log")?.iter().filter(is_error).collect();
         anyhow::ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");

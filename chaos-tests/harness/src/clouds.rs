@@ -1,6 +1,7 @@
 //! Control planes with default settings on hosts of a [`Network`], whose links can have the delay, loss and rate of links between clouds.
 //!
-//! Each node of the global has a host, and so has each of the zones `east` and `west`. [`proxies`] adds Envoys and applications to the zones.
+//! Each node of the global control plane has its own host, and so do the zones `east` and `west`. [`proxies`] adds Envoys and
+//! applications to the zones.
 pub mod proxies;
 
 use std::collections::BTreeMap;
@@ -77,7 +78,7 @@ impl HostApi {
 /// Repeats `check` until it succeeds, and returns its value.
 ///
 /// # Errors
-/// After [`patience::deadline`], with the last error.
+/// If `check` has not succeeded by [`patience::deadline`]. The error includes the last failure.
 pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let waited = wait_through(what, patience::deadline(), POLL, async || check().await.map(Poll::Ready));
     Ok(Box::pin(waited).await?.0)
@@ -87,19 +88,20 @@ pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result
 pub struct Clouds {
     programs: BTreeMap<String, Child>,
     pub network: Network,
-    /// The hosts of the global's nodes. The first one has the id 1.
+    /// The hosts of the global control plane's nodes. The first host has node 1.
     pub nodes: Vec<Host>,
     pub east: Host,
     pub west: Host,
     pub paths: Paths,
     /// The environment variables of the proxies that start from now on.
     pub proxy_environment: Vec<(&'static str, String)>,
-    /// Further labels of the sidecars that start from now on.
+    /// Extra labels for the sidecars that start from now on.
     pub sidecar_labels: Vec<(&'static str, &'static str)>,
 }
 
 impl Clouds {
-    /// Creates the hosts, with a global of `nodes` nodes. Nothing runs yet. Do not call it on the main thread.
+    /// Creates the hosts for a global control plane with `nodes` nodes, and for the zones. No program runs yet. Do not call it on
+    /// the main thread.
     #[must_use]
     pub fn new(paths: Paths, nodes: usize) -> Self {
         let mut network = Network::new(SEED);
@@ -115,7 +117,7 @@ impl Clouds {
         }
     }
 
-    /// Sets every link between two nodes of the global.
+    /// Sets every link between two nodes of the global control plane.
     pub fn link_nodes(&self, link: Link) {
         for (index, a) in self.nodes.iter().enumerate() {
             self.nodes[..index].iter().for_each(|b| self.network.set_link(a, b, link));
@@ -127,7 +129,7 @@ impl Clouds {
         self.network.set_link(&self.east, &self.west, link);
     }
 
-    /// Starts the global and creates the mesh. Zones connect to `sync_port`.
+    /// Starts the global control plane and creates the mesh. Zones connect to `sync_port`.
     ///
     /// # Errors
     /// If a node does not start, or no write is accepted.
@@ -166,7 +168,7 @@ impl Clouds {
         .await
     }
 
-    /// Starts a node of the global, or starts it again.
+    /// Starts or restarts a node of the global control plane.
     ///
     /// # Errors
     /// If the program cannot be started.
@@ -179,7 +181,7 @@ impl Clouds {
     /// Starts a zone's control plane with these environment variables, and waits until it has the mesh.
     ///
     /// # Errors
-    /// If it does not start, or does not get the mesh.
+    /// If the control plane does not start, or does not get the mesh.
     pub async fn start_zone(&mut self, zone: &str, sync_port: u16, environment: &[(&str, &str)]) -> anyhow::Result<()> {
         let ask = json!({"zone": zone, "scope": ["cp"], "validFor": "24h"});
         let token = self.node(1)?.call(Method::POST, "/tokens/zone", Some(ask)).await?;
@@ -204,7 +206,7 @@ impl Clouds {
         .await
     }
 
-    /// Returns a client of a node of the global, on the node's own host.
+    /// Returns a client for a node of the global control plane. The client runs on the node's host.
     ///
     /// # Errors
     /// If the credentials do not exist yet.
@@ -223,7 +225,7 @@ impl Clouds {
     /// Waits until all nodes are in contact with the same leader, and returns its id.
     ///
     /// # Errors
-    /// If they do not agree in time.
+    /// If the nodes do not agree in time.
     pub async fn leader(&self) -> anyhow::Result<usize> {
         until("all nodes have the same leader", async || {
             let mut leaders = Vec::new();
@@ -240,7 +242,8 @@ impl Clouds {
         .await
     }
 
-    /// Sends a signal to a program. Returns the process, so that the caller can wait for its end. Dropping it kills the program.
+    /// Sends a signal to a program, and returns the process, so that the caller can wait for it to exit. Dropping the result
+    /// kills the program.
     ///
     /// # Errors
     /// If no such program runs.
@@ -268,10 +271,10 @@ impl Clouds {
         Ok(())
     }
 
-    /// Runs `ursactl` against the first node of the global. Returns whether it succeeded, and its standard output.
+    /// Runs `ursactl` against the first node of the global control plane. Returns whether it succeeded, and its standard output.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// If `ursactl` cannot be started.
     pub async fn ursactl(&self, arguments: &[&str]) -> anyhow::Result<(bool, String)> {
         let (host, mut command) = (&self.nodes[0], self.command("ursactl"));
         command.args(["--address", &host.socket(port::API).to_string(), "--ca-file", "ca/ca.crt"]);

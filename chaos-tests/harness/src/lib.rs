@@ -1,7 +1,8 @@
-//! What the demo, the chaos scenarios, the benchmarks and the system tests share: it starts the built programs, loads them and judges them.
+//! The harness for the demo, the chaos scenarios, the benchmarks and the system tests. It starts the built programs, sends them
+//! load, and checks their behaviour.
 //!
-//! The programs are reached only over the network: nothing here links them. Every run produces a report of steps, checks and histograms, and
-//! leaves no process behind, whatever happened.
+//! The harness reaches the programs only over the network, and does not link their code. Every run produces a report of steps,
+//! checks and histograms. A run leaves no process behind, even if it fails.
 //!
 //! - [`processes`]: processes, waiting, logs, addresses, latency stages
 //! - [`mesh`]: a whole mesh of those processes

@@ -14,7 +14,7 @@ pub const ROLLOUTS: &str = "/meshes/default/rollouts";
 /// Waits until a rollout has ended or paused, and returns its status. A node that does not answer is asked again.
 ///
 /// # Errors
-/// If it still runs after `limit`.
+/// If the rollout is still running after `limit`.
 pub async fn settled(api: &Api, name: &str, limit: Duration) -> anyhow::Result<Value> {
     let look = async || {
         let status = api.get_json(&format!("{ROLLOUTS}/{name}")).await?["status"].take();

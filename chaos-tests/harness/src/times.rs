@@ -48,8 +48,8 @@ impl Times {
         Duration::from_secs_f64((self.0.mean() / 1e6).max(0.0))
     }
 
-    /// Number of durations in buckets of which each is twice as long as the one before, from the first to the last bucket that is not
-    /// empty.
+    /// Returns the number of durations per bucket, where each bucket is twice as wide as the one before. Empty buckets at both
+    /// ends are omitted.
     #[must_use]
     pub fn doubling(&self) -> Vec<(Duration, u64)> {
         let steps = self.0.iter_log(1, 2.0);
@@ -66,7 +66,7 @@ impl Times {
     }
 }
 
-/// Serialized as pairs of microseconds and number.
+/// A histogram is serialized as pairs of a duration in microseconds and its count.
 impl Serialize for Times {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let counted = self.0.iter_recorded();

@@ -8,16 +8,16 @@ use crate::client::Api;
 /// A zone's open stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stream {
-    /// Its id, which is different for each connection.
+    /// The stream's id, which is different for each connection.
     pub id: String,
-    /// The instance of the node that serves the stream.
+    /// The instance id of the node that serves the stream.
     pub instance: String,
 }
 
 /// The open streams of all zones, as this node knows them.
 ///
 /// # Errors
-/// If it does not answer.
+/// If the node does not answer.
 pub async fn streams(node: &Api) -> anyhow::Result<BTreeMap<String, Stream>> {
     Ok(streams_in(&node.get_json("/zones/_overview").await?))
 }

@@ -1,7 +1,7 @@
 //! The JSON client for control planes, diagnostics ports and Envoy's admin socket.
 //!
-//! One deadline per call covers connecting, sending and reading. In kept-alive mode there is at most one connection, which one call uses at
-//! a time; a connection that failed is never used again.
+//! One deadline per call covers connecting, sending and reading. In kept-alive mode there is at most one connection, which one
+//! call uses at a time. A connection that failed is never used again.
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(30);
 pub enum Mode {
     /// A connection is opened for every call and closed after it.
     NewConnection,
-    /// One connection is kept and opened again when the server closed it between two calls.
+    /// One connection is reused. It is reopened if the server closed it between two calls.
     KeptAlive,
 }
 
@@ -88,7 +88,7 @@ impl Api {
         }
     }
 
-    /// The server.
+    /// Returns the server that this client calls.
     #[must_use]
     pub fn target(&self) -> &Target {
         &self.target
@@ -97,15 +97,15 @@ impl Api {
     /// Sends a GET request.
     ///
     /// # Errors
-    /// As [`Api::call`].
+    /// See [`Api::call`].
     pub async fn get(&self, path: &str) -> Result<Answer, Error> {
         self.call(Method::GET, path, None).await
     }
 
-    /// A GET that must succeed, as JSON.
+    /// Sends a GET request, requires a 2xx status, and parses the body as JSON.
     ///
     /// # Errors
-    /// As [`Api::call`], and [`Error::Refused`], [`Error::NotJson`].
+    /// Returns the errors of [`Api::call`], and also [`Error::Refused`] and [`Error::NotJson`].
     pub async fn get_json(&self, path: &str) -> Result<Value, Error> {
         self.get(path).await?.success()?.json()
     }
@@ -113,7 +113,7 @@ impl Api {
     /// Sends a PUT request with a JSON body.
     ///
     /// # Errors
-    /// As [`Api::call`].
+    /// See [`Api::call`].
     pub async fn put(&self, path: &str, body: &Value) -> Result<Answer, Error> {
         self.call(Method::PUT, path, Some(body)).await
     }
@@ -121,7 +121,7 @@ impl Api {
     /// Sends a POST request with a JSON body.
     ///
     /// # Errors
-    /// As [`Api::call`].
+    /// See [`Api::call`].
     pub async fn post(&self, path: &str, body: &Value) -> Result<Answer, Error> {
         self.call(Method::POST, path, Some(body)).await
     }
@@ -129,7 +129,7 @@ impl Api {
     /// Sends a DELETE request.
     ///
     /// # Errors
-    /// As [`Api::call`].
+    /// See [`Api::call`].
     pub async fn delete(&self, path: &str) -> Result<Answer, Error> {
         self.call(Method::DELETE, path, None).await
     }
@@ -137,15 +137,15 @@ impl Api {
     /// Sends one request and returns the response, whatever its status.
     ///
     /// # Errors
-    /// Every [`Error`] but [`Error::Refused`]; after [`Error::Deadline`] or [`Error::Broken`] the outcome of a write is unknown.
+    /// Returns any [`Error`] except [`Error::Refused`]. After [`Error::Deadline`] or [`Error::Broken`], the outcome of a write is unknown.
     pub async fn call(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer, Error> {
         self.exchange_in_time(self.request(method, path, body)?).await
     }
 
-    /// A PUT that may be sent again, to any node, with the same id: it takes effect once.
+    /// Sends a PUT with a request id. It takes effect only once, even if it is sent again with the same id to any node.
     ///
     /// # Errors
-    /// As [`Api::call`].
+    /// See [`Api::call`].
     pub async fn put_once(&self, path: &str, body: &Value, id: uuid::Uuid) -> Result<Answer, Error> {
         let mut request = self.request(Method::PUT, path, Some(body))?;
         let id = http::HeaderValue::from_str(&id.simple().to_string()).map_err(http::Error::from)?;
@@ -166,7 +166,8 @@ impl Api {
             return Conn::open(&self.target).await?.send(asked, request).await;
         }
         let mut kept = self.kept.lock().await;
-        // Taken out while in use, so that a call that is cancelled or fails leaves no half-read connection behind.
+        // Take the connection out while it is in use, so that a cancelled or failed call does not leave a half-read connection
+        // for the next one.
         let mut conn = match kept.take().and_then(|mut conn| conn.is_open().then_some(conn)) {
             Some(conn) => conn,
             None => Conn::open(&self.target).await?,

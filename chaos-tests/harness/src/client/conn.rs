@@ -60,7 +60,7 @@ impl Target {
 /// An open connection.
 pub struct Conn {
     sender: http1::SendRequest<Full<Bytes>>,
-    /// Transfers the bytes while it is polled; ends when the connection does.
+    /// The future that drives the connection's I/O. It completes when the connection ends.
     io: Pin<Box<dyn Future<Output = ()> + Send>>,
     ended: bool,
 }
@@ -72,10 +72,10 @@ impl fmt::Debug for Conn {
 }
 
 impl Conn {
-    /// Connects, with the TLS handshake if the target wants one. Has no deadline of its own.
+    /// Connects, and does the TLS handshake if the target uses TLS. The caller must set a deadline.
     ///
     /// # Errors
-    /// [`Error::Connect`], [`Error::Tls`], [`Error::Broken`].
+    /// Returns [`Error::Connect`], [`Error::Tls`] or [`Error::Broken`], depending on the step that failed.
     pub async fn open(target: &Target) -> Result<Self, Error> {
         let connect = |source| Error::Connect {
             target: target.to_string(),
@@ -112,7 +112,7 @@ impl Conn {
 
     async fn start<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(stream: S) -> Result<Self, Error> {
         let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(Error::Broken)?;
-        // A request that waits on the connection gets its error too, so it can be dropped here.
+        // Ignore the connection's error, because a request that is waiting on the connection gets the same error.
         let io = Box::pin(connection.map(|_ended| ()));
         Ok(Self { sender, io, ended: false })
     }
@@ -125,10 +125,10 @@ impl Conn {
         !self.ended && !self.sender.is_closed()
     }
 
-    /// Writes the request and hands on each piece of the answer's body as it comes, until the body ends. As [`Conn::send`], not cancel-safe.
+    /// Sends the request, and passes each chunk of the response body to `take` as it arrives. Like [`Conn::send`], it is not cancel-safe.
     ///
     /// # Errors
-    /// [`Error::Broken`], [`Error::Body`].
+    /// Returns [`Error::Broken`] if the connection breaks, or [`Error::Body`] if the body cannot be read.
     pub async fn stream(&mut self, request: Request<Full<Bytes>>, mut take: impl FnMut(&[u8])) -> Result<(), Error> {
         let Self { sender, io, ended } = self;
         let mut exchange = pin!(async move {
@@ -151,11 +151,11 @@ impl Conn {
         }
     }
 
-    /// Writes the request and reads the whole answer. Not cancel-safe: after a cancelled call the connection must be dropped.
-    /// `asked` is when the caller began, so that the answer's time includes opening the connection.
+    /// Sends the request and reads the whole answer. It is not cancel-safe: drop the connection after a cancelled call. `asked`
+    /// is the start time of the call, so that the measured time includes connecting.
     ///
     /// # Errors
-    /// [`Error::Broken`], [`Error::Body`].
+    /// Returns [`Error::Broken`] if the connection breaks, or [`Error::Body`] if the body cannot be read.
     pub async fn send(&mut self, asked: Instant, request: Request<Full<Bytes>>) -> Result<Answer, Error> {
         let Self { sender, io, ended } = self;
         let mut exchange = pin!(async move {

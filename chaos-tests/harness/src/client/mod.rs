@@ -19,13 +19,13 @@ use tokio::time::Instant;
 /// Header in which every answer of a control plane carries its store's revision, in decimal.
 pub const REVISION_HEADER: &str = "ursa-revision";
 
-/// Header that makes a write safe to send again: 32 hexadecimal digits.
+/// Header with a request id of 32 hexadecimal digits, which makes a write safe to send again.
 pub const REQUEST_ID_HEADER: &str = "ursa-request-id";
 
 /// The largest body that is read: an Envoy's whole config dump is some megabytes.
 const BODY_LIMIT: usize = 64 * 1024 * 1024;
 
-/// An answer and its times.
+/// An HTTP response, with the times at which the call began and ended.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// HTTP status.
@@ -34,7 +34,7 @@ pub struct Answer {
     pub headers: HeaderMap,
     /// The whole body.
     pub body: Bytes,
-    /// When the call began; for a new connection, before it was opened.
+    /// When the call began, which is before a new connection was opened.
     pub asked: Instant,
     /// When the last byte of the body arrived.
     pub received: Instant,
@@ -104,7 +104,7 @@ pub enum Error {
     /// No complete answer in time.
     #[error("no answer within {0:?}")]
     Deadline(Duration),
-    /// The request cannot be built, because of an invalid path or header: an error in the test.
+    /// The request has an invalid path or header. This is a mistake in the test.
     #[error("bad request")]
     Request(#[from] http::Error),
     /// The body is not the JSON that was expected.

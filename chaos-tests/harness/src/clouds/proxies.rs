@@ -16,10 +16,10 @@ pub const PORTS: [(u16, Protocol, &str); 3] = [
     (81, Protocol::Grpc, "grpc"),
     (82, Protocol::Tcp, "tcp"),
 ];
-/// Added to a port of the backend, this gives the port of the application.
+/// Offset from a port of the backend service to the port on which its application listens.
 const APPLICATION: u16 = 9000;
 
-/// How the frontend names the backend. The value is added to a port of the backend to get the frontend's outbound port.
+/// The service through which the frontend calls the backend. Add its value to a backend port to get the frontend's outbound port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Destination {
@@ -46,7 +46,8 @@ pub fn identity() -> Value {
 }
 
 impl Clouds {
-    /// Starts both zones and the frontend, and stores the identity, the permission and the MeshMultiZoneService. The global must be running.
+    /// Starts both zones and the frontend, and stores the identity, the permission and the MeshMultiZoneService. The global
+    /// control plane must be running.
     ///
     /// # Errors
     /// If a write is refused, or a program does not become ready.
@@ -76,7 +77,7 @@ impl Clouds {
     /// Starts the instance `backend-<number>` in zone west. Returns its servers, in the order of [`PORTS`].
     ///
     /// # Errors
-    /// If its sidecar does not become ready.
+    /// If the instance's sidecar does not become ready.
     pub async fn start_backend(&mut self, number: u8) -> anyhow::Result<Vec<Server>> {
         let (name, ip) = (format!("backend-{number}"), Ipv4Addr::new(127, 0, 1, number));
         let mut servers = Vec::new();
@@ -90,10 +91,10 @@ impl Clouds {
         Ok(servers)
     }
 
-    /// Starts the ingress `ingress-<number>` of zone west. It listens on `port`, and tells other zones the port 10001.
+    /// Starts the ingress `ingress-<number>` of zone west. It listens on `port`, and advertises port 10001 to other zones.
     ///
     /// # Errors
-    /// If it does not become ready.
+    /// If the ingress does not become ready.
     pub async fn start_ingress(&mut self, number: u8, port: u16) -> anyhow::Result<()> {
         let (name, mut command) = (format!("ingress-{number}"), self.command("zone-ingress"));
         command.args(["run", "--name", &name, "--address", &self.west.address().to_string()]);
@@ -103,7 +104,8 @@ impl Clouds {
             .await
     }
 
-    /// Returns a caller beside the frontend, after its first successful call. It opens a new connection to the sidecar for each call.
+    /// Returns a caller on the frontend's host, once a first call has succeeded. The caller opens a new connection to the sidecar
+    /// for each call.
     ///
     /// # Errors
     /// If no call succeeds in time.
@@ -120,10 +122,10 @@ impl Clouds {
         Ok(caller)
     }
 
-    /// Starts the sidecar `name` of a workload at `ip`. `networking` is that part of its Dataplane, without the address.
+    /// Starts the sidecar `name` of a workload at `ip`. `networking` is the Dataplane's `networking` section, without the address.
     ///
     /// # Errors
-    /// If it does not become ready.
+    /// If the sidecar does not become ready.
     pub async fn start_sidecar(
         &mut self,
         zone: &str,

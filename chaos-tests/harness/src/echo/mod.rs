@@ -1,8 +1,8 @@
 //! The workload behind the sidecars: a small HTTP/1.1 server that answers with its own name and the proven identity of the caller.
 //!
-//! It answers every request with 200 and [`EchoReply`] as JSON. `caller` comes from `x-forwarded-client-cert` only, which the sidecar in front
-//! sets from the client certificate and strips from what clients send; without a sidecar it proves nothing. Source: Envoy documentation,
-//! "x-forwarded-client-cert".
+//! The server answers every request with 200 and an [`EchoReply`] as JSON. `caller` is read from `x-forwarded-client-cert`. The
+//! sidecar sets that header from the client certificate, and removes any value that the client sent. Without a sidecar, the
+//! header proves nothing. Source: Envoy documentation, "x-forwarded-client-cert".
 //!
 //! A request with `?takes=50` is answered after 50 ms. The longest delay is 10 s.
 mod xfcc;
@@ -27,13 +27,13 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Most concurrent connections. No sidecar opens as many; further ones wait in the kernel's queue.
+/// Maximum number of concurrent connections, which is more than any sidecar opens. Further connections wait in the kernel's queue.
 const MAX_CONNECTIONS: usize = 4096;
-/// Most request headers that are returned.
+/// Maximum number of request headers that a response echoes.
 const MAX_HEADERS: usize = 32;
 /// Maximum delay that `?takes` can request.
 const MOST_TIME: Duration = Duration::from_secs(10);
-/// Time for running requests when the workload stops.
+/// How long running requests may take to finish when the workload stops.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Identity and address of the workload.
@@ -43,7 +43,7 @@ pub struct Config {
     pub listen: SocketAddr,
     /// Name of this instance.
     pub instance: String,
-    /// The zone that it reports.
+    /// The zone that the workload reports in its responses.
     pub zone: String,
 }
 
@@ -84,7 +84,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Binds and serves.
+    /// Binds the address, and serves requests in the background.
     ///
     /// # Errors
     /// If the address cannot be bound.
@@ -103,7 +103,7 @@ impl Workload {
         })
     }
 
-    /// The address on which it listens.
+    /// The address on which the workload listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -118,7 +118,7 @@ impl Workload {
     /// Stops accepting, lets requests in progress finish (at most 5 s), then closes.
     pub async fn stop(mut self) {
         self.stop.cancel();
-        // Requests that are not finished by then are cut off when `self` is dropped.
+        // Requests that are not finished after the grace period are cut off when `self` is dropped.
         let _in_time = tokio::time::timeout(GRACE, self.tasks.join_next()).await;
     }
 }
@@ -133,7 +133,7 @@ async fn accept(listener: TcpListener, config: Arc<Config>, connections: Arc<Ato
             () = stop.cancelled() => break,
             Some(_closed) = open.join_next() => {}
             accepted = listener.accept() => {
-                // An accept error concerns the one connection that vanished before it was taken.
+                // Ignore an accept error. It affects only one connection, which was closed before it was accepted.
                 let Ok((stream, _peer)) = accepted else { continue };
                 connections.fetch_add(1, Ordering::Relaxed);
                 let (config, stop) = (config.clone(), stop.clone());
@@ -161,7 +161,7 @@ async fn serve(stream: TcpStream, config: Arc<Config>, stop: CancellationToken) 
             Ok::<_, Infallible>(answer)
         }
     });
-    // No limit on reading headers: it would also close idle connections, which the sidecar's pool may be about to use.
+    // Disable the header timeout. It would also close idle connections, which the sidecar's pool may be about to use.
     let connection = http1::Builder::new()
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(stream), service);
@@ -193,7 +193,7 @@ fn answer(config: &Config, request: &Request<Incoming>) -> Response<Full<Bytes>>
         headers: some_headers(request.headers()),
     };
     let mut body = serde_json::to_vec(&said).expect("strings and a map of strings always serialise");
-    // Otherwise a shell's prompt would follow on the same line.
+    // End with a newline, so that a shell's prompt does not follow on the same line.
     body.push(b'\n');
     let mut response = Response::new(Full::new(Bytes::from(body)));
     response
@@ -243,7 +243,7 @@ mod tests {
         let address = workload.address();
         let api = Api::new(Target::Tcp(address));
         api.get("/").await.unwrap();
-        workload.stop().await; // an idle kept connection does not delay it
+        workload.stop().await; // an idle connection must not delay the stop
         assert!(TcpStream::connect(address).await.is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! Reads the caller's identity out of `x-forwarded-client-cert`.
 //!
-//! The result is the URI of the last element, which the nearest sidecar wrote. Source: Envoy documentation, "x-forwarded-client-cert":
-//! elements separated by `,`, pairs by `;`, values with either are quoted.
+//! The identity is the URI of the last element, which the nearest sidecar wrote. Elements are separated by `,` and pairs by `;`,
+//! and a value that contains either is quoted. Source: Envoy documentation, "x-forwarded-client-cert".
 
 /// The `URI` of the last element.
 pub(super) fn caller(header: &str) -> Option<String> {

@@ -1,8 +1,7 @@
 //! A client of Envoy's admin interface.
 //!
-//! It reads statistics, certificates and listeners through the unix socket in the proxy's work folder.
-//! Invariant: read only; nothing of the admin interface that changes the Envoy is called.
-//! Source: Envoy documentation, "Administration interface".
+//! The client reads statistics, certificates and listeners through the unix socket in the proxy's work folder. It never calls a
+//! route that changes the Envoy. Source: Envoy documentation, "Administration interface".
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -51,7 +50,7 @@ impl EnvoyAdmin {
     /// The URI names (SPIFFE IDs) of all certificates that this Envoy presents.
     ///
     /// # Errors
-    /// If the socket does not answer, or not as expected.
+    /// If the socket does not answer, or the answer has an unexpected format.
     pub async fn certificate_uris(&self) -> anyhow::Result<Vec<String>> {
         let certs = self
             .api
@@ -64,7 +63,7 @@ impl EnvoyAdmin {
     /// The listeners that came over xDS and are active.
     ///
     /// # Errors
-    /// If the socket does not answer, or not as expected.
+    /// If the socket does not answer, or the answer has an unexpected format.
     pub async fn listeners(&self) -> anyhow::Result<Vec<Listener>> {
         let dump = self
             .api
@@ -77,7 +76,7 @@ impl EnvoyAdmin {
     /// The addresses of the endpoints of each cluster that came over xDS.
     ///
     /// # Errors
-    /// If the socket does not answer, or not as expected.
+    /// If the socket does not answer, or the answer has an unexpected format.
     pub async fn endpoints(&self) -> anyhow::Result<Endpoints> {
         let dump = self
             .api
@@ -89,11 +88,11 @@ impl EnvoyAdmin {
     /// Envoy's version, as in "1.40.0".
     ///
     /// # Errors
-    /// If the socket does not answer, or not as expected.
+    /// If the socket does not answer, or the answer has an unexpected format.
     pub async fn version(&self) -> anyhow::Result<String> {
         let info = self.api.get_json("/server_info").await?;
         let version = info["version"].as_str().context("no version in /server_info")?;
-        // commit/version/state/build type/TLS library
+        // The format is commit/version/state/build type/TLS library.
         Ok(version.split('/').nth(1).unwrap_or(version).to_owned())
     }
 }
@@ -115,7 +114,8 @@ pub fn lost(before: &Endpoints, now: &Endpoints) -> Vec<String> {
 }
 
 fn endpoints(dump: &Value) -> Endpoints {
-    // An instance in another zone has a multicast address that only identifies it, and then the address of its ingress. `/clusters` omits the latter.
+    // An instance in another zone has two addresses: a multicast address that only identifies it, and the address of its ingress.
+    // Read both from the config dump, because `/clusters` omits the second.
     let addresses = |host: &Value| -> Vec<String> {
         let all = std::iter::once(&host["endpoint"]).chain(each(&host["endpoint"]["additional_addresses"]));
         let sockets = all.map(|one| &one["address"]["socket_address"]);
@@ -133,7 +133,7 @@ fn endpoints(dump: &Value) -> Endpoints {
         .collect()
 }
 
-/// Counters and gauges of one moment.
+/// A snapshot of an Envoy's counters and gauges.
 #[derive(Clone, Debug, Default)]
 pub struct Stats(BTreeMap<String, u64>);
 
@@ -148,12 +148,12 @@ impl Stats {
         )
     }
 
-    /// The sum over all names for which `wanted` holds.
+    /// Sums all statistics whose name `wanted` accepts.
     pub fn sum(&self, wanted: impl Fn(&str) -> bool) -> u64 {
         self.0.iter().filter(|(name, _)| wanted(name)).map(|(_, value)| value).sum()
     }
 
-    /// The sum of `listener.<address>.<stat>` over all listeners but the admin's, without the per-worker copies.
+    /// Sums `listener.<address>.<stat>` over all listeners except the admin listener. Per-worker statistics are not counted.
     #[must_use]
     pub fn of_listeners(&self, stat: &str) -> u64 {
         let end = format!(".{stat}");
@@ -162,7 +162,7 @@ impl Stats {
         })
     }
 
-    /// The sum of `cluster.<name>.<stat>` over all clusters but the one of the control plane.
+    /// Sums `cluster.<name>.<stat>` over all clusters except the control plane's cluster.
     #[must_use]
     pub fn of_clusters(&self, stat: &str) -> u64 {
         let end = format!(".{stat}");
@@ -177,9 +177,9 @@ pub struct Listener {
     pub name: String,
     /// The listener's port.
     pub port: u64,
-    /// How many filter chains it has, the default one included.
+    /// Number of filter chains, including the default chain.
     pub chains: usize,
-    /// How many of them have a transport socket, which is what terminates TLS.
+    /// Number of filter chains that terminate TLS, which means that they have a transport socket.
     pub chains_with_tls: usize,
     /// The server names (SNI) that its chains match.
     pub server_names: Vec<String>,

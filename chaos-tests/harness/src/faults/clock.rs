@@ -1,7 +1,7 @@
-//! Fault `clock`: the time of day of one process jumps; its monotonic clock does not, as when the time of a machine is set.
+//! Fault `clock`: the wall clock of one process jumps, as when a machine's time is set. Its monotonic clock is not affected.
 use super::shim::{Effect, Shim};
 
-/// Sets the process's clock off by this many seconds.
+/// Shifts the process's wall clock by this many seconds.
 ///
 /// # Errors
 /// If the process runs without the shim.
@@ -12,7 +12,7 @@ pub fn begin(shim: &Shim, process: &str, seconds: i64) -> anyhow::Result<()> {
 /// Sets the clock right again.
 ///
 /// # Errors
-/// As [`begin`].
+/// If the process runs without the shim.
 pub fn end(shim: &Shim, process: &str) -> anyhow::Result<()> {
     shim.set(process, Effect::ClockOffset, 0)
 }

@@ -1,20 +1,20 @@
-//! Fault `damage`: a file of a node that is down is cut short or deleted, or one of its bits is flipped.
+//! Fault `damage`: a file of a stopped node is truncated or deleted, or one of its bits is flipped.
 //!
-//! Returns the damage, its expected result, and a copy of the original folder. Such a file on a minority of nodes must never make the others lose or
-//! change anything, and a node that lacks what it had confirmed must not take part as if it had it (R. Alagappan et al., "Protocol-Aware Recovery for
-//! Consensus-Based Storage", FAST 2018).
+//! Each kind of damage has an expected result, and the original folder is kept as a copy. Damage on a minority of nodes must
+//! never make the other nodes lose or change data. A node that has lost data that it acknowledged must not take part as if it
+//! still had that data. Source: R. Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
 use std::fs;
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-/// The kind of damage. It applies to all files of a kind taken together; the newest (last by name) is at the end.
+/// How the files are damaged. The matching files are treated as one byte sequence, sorted by name, so the newest file is at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     /// Removes the last byte.
     LastByte,
-    /// Removes this percentage from the end, but at least this many bytes.
+    /// Removes bytes from the end. The first value is a percentage of the length, and the second is the minimum number of bytes.
     Tail(u64, u64),
     /// Flips one bit at this percentage of the length.
     Flip(u64),
@@ -27,10 +27,10 @@ pub enum Harm {
 pub enum Expected {
     /// The damaged data can be rebuilt from other files, or contains nothing that is needed: the node starts.
     Repaired,
-    /// Data that the node had confirmed is missing or may be missing: it does not start, and its last message contains this text.
+    /// The node refuses to start, because data that it acknowledged is missing or may be missing. Its error message contains this text.
     Refused(&'static str),
-    /// Either result is correct, because it depends on the last bytes: a confirmed entry, an entry that no other node relies on yet, or a
-    /// mark that is written again.
+    /// The node may start, or refuse with this text. It depends on what the damaged last bytes held: an acknowledged entry, an
+    /// entry that no other node relies on yet, or a marker that is written again.
     Either(&'static str),
 }
 
@@ -39,9 +39,9 @@ pub enum Expected {
 pub struct Damage {
     /// The name of this kind of damage.
     pub name: &'static str,
-    /// A folder below the data folder, or empty.
+    /// The subfolder of the data folder that holds the files. Empty for the data folder itself.
     pub part: &'static str,
-    /// The end of the files' names.
+    /// The suffix of the files' names.
     pub suffix: &'static str,
     /// The kind of damage.
     pub harm: Harm,
@@ -60,13 +60,13 @@ const fn damage(name: &'static str, (part, suffix): (&'static str, &'static str)
 }
 
 const LOG: (&str, &str) = ("log", ".log");
-/// The node's own database: events, and the observed state of zones.
+/// The folder and suffix of the node's local database, which holds events and the observed state of zones.
 const LOCAL: (&str, &str) = ("local", "");
-/// Folder of the newest snapshots. Damage to them is only tested when there are two and the log before the older one was cut.
+/// The folder and suffix of the snapshots. They are damaged only if there are two, and the log has been compacted up to the older one.
 pub const SNAPSHOTS: (&str, &str) = ("snapshots", ".snap");
 /// The expected refusal, which must name the node's log folder.
 const NAMES_LOG: Expected = Expected::Refused("/log");
-/// A number of bytes that exceeds one unsynced batch of entries, so that some of them were confirmed.
+/// A number of bytes that is larger than one unsynced batch of entries. Removing this much always removes acknowledged entries.
 const MUCH: u64 = 16 << 10;
 
 /// All kinds of damage. The most informative ones come first.
@@ -91,14 +91,14 @@ pub const ALL: [Damage; 13] = [
         Harm::Gone,
         Expected::Refused("/peers.json"),
     ),
-    // With an intact log this file adds no information.
+    // This file adds no information while the log is intact.
     damage(
         "the note of what was confirmed is gone",
         ("", "confirmed"),
         Harm::Gone,
         Expected::Repaired,
     ),
-    // The previous snapshot, and the log after it, still exist.
+    // The node can recover from the previous snapshot and the log after it.
     damage(
         "a bit of the newest snapshot is flipped",
         SNAPSHOTS,
@@ -126,13 +126,13 @@ impl Damage {
     /// Copies the folder and damages files in it.
     ///
     /// # Errors
-    /// If there is no such file, or too little in it, or one cannot be read or written.
+    /// If no file matches, the files are too short, or a file cannot be read or written.
     pub fn begin(&self, folder: &Path) -> anyhow::Result<Damaged> {
         let mut files = Vec::new();
         walk(&folder.join(self.part), self.part == LOCAL.0, &mut files)?;
         files.retain(|f| f.to_string_lossy().ends_with(self.suffix));
         files.sort();
-        // Reserved space contains no data, so damage there would have no effect.
+        // Ignore the preallocated space at the end of a file. It holds no data, so damage there would have no effect.
         let lengths = files.iter().map(|file| data_end(file)).collect::<anyhow::Result<Vec<u64>>>()?;
         let mut parts: Vec<(PathBuf, u64)> = files.into_iter().zip(lengths).filter(|(_, length)| *length > 0).collect();
         let all: u64 = parts.iter().map(|(_, length)| length).sum();
@@ -191,10 +191,10 @@ fn name_of(file: &Path) -> String {
 }
 
 impl Damaged {
-    /// Puts the copy back.
+    /// Restores the folder from the undamaged copy.
     ///
     /// # Errors
-    /// If it cannot be moved.
+    /// If the damaged folder cannot be removed, or the copy cannot be moved.
     pub fn undo(self) -> anyhow::Result<()> {
         fs::remove_dir_all(&self.folder).with_context(|| format!("cannot remove {}", self.folder.display()))?;
         fs::rename(&self.copy, &self.folder).with_context(|| format!("cannot move {}", self.copy.display()))
@@ -209,7 +209,7 @@ impl Damaged {
     }
 }
 
-/// The end of a file's last byte that is not zero.
+/// Returns the offset just after the last non-zero byte of a file.
 pub(super) fn data_end(file: &Path) -> anyhow::Result<u64> {
     let bytes = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     Ok(bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1))
@@ -260,7 +260,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A folder with one file of each kind, and two of the log and of the snapshots.
+    /// Creates a data folder with two log files, two snapshots, and one file of each other kind.
     fn folder(dir: &Path) -> (PathBuf, Vec<PathBuf>) {
         let folder = dir.join("node");
         for part in ["log", "local/db-1/blobs", "snapshots"] {

@@ -1,5 +1,5 @@
-//! Fault `kill`: a process is ended at once by SIGKILL, without finishing anything. The kernel's buffers are kept, so everything that it
-//! wrote is still there, synced or not.
+//! Fault `kill`: SIGKILL ends a process at once. The kernel keeps its buffers, so everything that the process wrote survives,
+//! whether it was synced or not.
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -19,7 +19,7 @@ pub async fn begin(fleet: &Fleet, process: &str, deadline: Duration) -> anyhow::
 /// Starts the process again as before.
 ///
 /// # Errors
-/// If it runs, or cannot be started.
+/// If the process is still running, or cannot be started.
 pub fn end(fleet: &Fleet, process: &str) -> anyhow::Result<()> {
     fleet.restart(process)
 }

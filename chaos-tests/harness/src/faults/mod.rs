@@ -1,22 +1,22 @@
 //! Single faults, one per file, which scenarios combine.
 //!
-//! A fault that has ended leaves nothing behind that its description does not name. Within an open connection no bytes are changed, reordered or
-//! lost: as in a real network, TCP guarantees that.
+//! When a fault ends, it leaves no effects other than those in its description. Within an open connection, no bytes are changed,
+//! reordered or lost, because TCP also guarantees that in a real network.
 //!
 //! | fault | what happens |
 //! |---|---|
-//! | [`proxy`] | a link is silent, one-way, slow or cut |
+//! | [`proxy`] | a link is unresponsive, one-way, slow or cut |
 //! | [`partition`] | any set of directions between nodes is cut |
 //! | [`kill`] | a process ends at once |
-//! | [`pause`] | a process stands still |
+//! | [`pause`] | a process is frozen |
 //! | [`wipe`] | a data folder is lost |
-//! | [`damage`] | a file is cut short, changed or gone |
-//! | [`disk_full`] | what needs more space fails, reads do not |
-//! | [`read_only`] | writes fail, reads do not |
+//! | [`damage`] | a file is truncated, corrupted or deleted |
+//! | [`disk_full`] | writes that need more space fail; reads work |
+//! | [`read_only`] | all writes fail; reads work |
 //! | [`slow_sync`] | syncs take longer |
 //! | [`failing_sync`] | syncs fail |
-//! | [`power_loss`] | what was not synced is gone |
-//! | [`clock`] | the time of day jumps |
+//! | [`power_loss`] | data that was not synced is lost |
+//! | [`clock`] | the wall clock jumps |
 pub mod clock;
 pub mod damage;
 pub mod disk_full;

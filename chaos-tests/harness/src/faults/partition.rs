@@ -1,10 +1,10 @@
 //! Fault `partition`: any set of directions between nodes is cut; for three nodes there are 64 such sets.
 //!
-//! A direction that is cut loses requests and answers alike. The links that are cut are in `ursa_chaos::scenarios::links`.
+//! A direction that is cut loses both requests and responses. `ursa_chaos::scenarios::links` applies a partition to the links.
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// The directions that are cut.
+/// A network partition: the set of directions that are cut, each as a pair of sender and receiver.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Partition(BTreeSet<(u64, u64)>);
 
@@ -81,7 +81,7 @@ mod tests {
     fn three_nodes_have_64_and_37_of_them_leave_two_that_are_joined() {
         let all = Partition::all(&NODES);
         assert_eq!((all.len(), all.iter().collect::<BTreeSet<_>>().len()), (64, 64));
-        // A pair is intact in 1 of 4 cases: 1 - (3/4)^3 of 64.
+        // Each of the three pairs is intact in 1 of 4 cases, so at least one is intact in 64 * (1 - (3/4)^3) = 37 partitions.
         assert_eq!(all.iter().filter(|p| p.leaves_a_majority(&NODES)).count(), 37);
     }
 

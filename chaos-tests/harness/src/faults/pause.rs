@@ -1,5 +1,5 @@
-//! Fault `pause`: a process is stopped (SIGSTOP) and continues later (SIGCONT), with its connections still open and everything waiting that others
-//! sent meanwhile. In practice this happens when a virtual machine is migrated, or when a machine swaps.
+//! Fault `pause`: a process is stopped with SIGSTOP and later resumed with SIGCONT. Its connections stay open, and data that
+//! others send waits for it. In practice this happens when a virtual machine is migrated, or when a machine swaps.
 use nix::sys::signal::Signal;
 
 use crate::processes::Fleet;

@@ -1,10 +1,12 @@
 //! Fault `power loss`: a node ends at once, and everything that it had written and not synced may be lost.
 //!
-//! Changes the folder of a killed node, which had run with the shim, to a state that a disk may have after a power failure. Data that was
-//! synced stays, even if the file was renamed since. Of data that was written after the last sync, either nothing is left, or a beginning
-//! of random length, or in the log a random choice of sectors, since disks write them in any order. A segment of the log that was never
-//! synced is deleted. So is the node's own database (`local`): it is used again only after a clean close or within the same boot of the
-//! machine, and a power failure ends that.
+//! The fault changes the folder of a killed node to a state that a disk may have after a power failure. The node must have run
+//! with the shim.
+//! - Synced data stays, even if its file was renamed since.
+//! - Data written after the last sync is lost completely, or after a random length.
+//! - In the log, random unsynced sectors may survive instead, because disks write sectors in any order.
+//! - A log segment that was never synced is deleted.
+//! - The node's local database (`local`) is deleted. A node reuses it only after a clean close, or if the machine has not rebooted.
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, iter};
@@ -19,7 +21,7 @@ use super::shim::Shim;
 /// Bytes that a disk writes completely or not at all.
 const SECTOR: u64 = 512;
 
-/// Removes the data that would be lost. Returns the number of bytes.
+/// Removes the data that a power failure would lose. Returns the number of removed bytes.
 ///
 /// # Errors
 /// If the folder cannot be read or changed.
@@ -84,7 +86,7 @@ fn of_segment(path: &Path, kept: Option<u64>, rng: &mut StdRng) -> anyhow::Resul
     let file = fs::OpenOptions::new().write(true).open(path)?;
     let mut lost = 0;
     for part in gone {
-        // Reserved space stays, and reads as zeros.
+        // Overwrite the lost parts with zeros, because the preallocated space stays.
         let len = part.end - part.start;
         file.write_all_at(&vec![0; usize::try_from(len)?], part.start)?;
         lost += len;
@@ -147,7 +149,7 @@ mod tests {
             .output()
             .unwrap();
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
-        // There are many possible results, so the same folder is tried many times.
+        // The result is random, so apply the fault to copies of the folder with many seeds.
         let copy = dir.path().join("copy");
         let (mut whole, mut torn) = (0, 0);
         for seed in 0..60 {

@@ -1,7 +1,8 @@
 //! A TCP proxy that can have a fault in each direction, set by a [`Weather`] that may change at any time.
 //!
-//! `Silent` holds bytes back and delivers them when it ends, as TCP does after a partition; only `cut` ends connections. Memory per connection and
-//! direction is limited to [`QUEUE`] pieces of [`PIECE`] bytes. Which links a scenario has is in `ursa_chaos::scenarios`.
+//! `Silent` holds bytes back and delivers them when the fault ends, as TCP does after a partition. Only `cut` ends connections.
+//! Each direction of a connection buffers at most [`QUEUE`] chunks of [`PIECE`] bytes. `ursa_chaos::scenarios` sets up the links
+//! of each scenario.
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,9 +18,9 @@ use tokio::time::Instant;
 
 use crate::processes::wait::pause_until;
 
-/// Largest piece that is read at once.
+/// Maximum number of bytes that are read at once.
 const PIECE: usize = 16 * 1024;
-/// Pieces under way in one direction of one connection: 1 MiB, so that a delay does not limit the throughput of a scenario.
+/// Maximum number of chunks in flight in one direction of a connection. They hold 1 MiB, so a delay does not limit a scenario's throughput.
 const QUEUE: usize = 64;
 
 /// What happens to the bytes of one direction.
@@ -37,9 +38,9 @@ pub enum Way {
 /// The faults of a link, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Weather {
-    /// From the client to the server.
+    /// The fault in the direction from the client to the server.
     pub there: Way,
-    /// From the server to the client.
+    /// The fault in the direction from the server to the client.
     pub back: Way,
     /// Existing and new connections are reset.
     pub cut: bool,
@@ -88,13 +89,13 @@ impl Weather {
     }
 }
 
-/// A link: an address whose connections are forwarded to another one. Dropping it ends its connections and frees the address.
+/// A fault proxy that forwards the connections of one address to another. Dropping it ends its connections and frees the address.
 #[derive(Debug)]
 pub struct Link {
     address: SocketAddr,
     weather: watch::Sender<Weather>,
     counts: Arc<Counts>,
-    /// Aborted when the link is dropped.
+    /// The task that accepts connections. It is aborted when the link is dropped.
     _task: JoinSet<()>,
 }
 
@@ -132,7 +133,7 @@ impl Link {
         self.address
     }
 
-    /// Sets the faults from now on. Bytes that `Silent` held back are delivered when it ends.
+    /// Changes the link's faults. When `Silent` ends, the bytes that it held back are delivered.
     pub fn set(&self, weather: Weather) {
         self.weather.send_replace(weather);
     }
@@ -169,7 +170,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, weather: watch::Receiver<
             biased;
             Some(_ended) = open.join_next() => {}
             accepted = listener.accept() => {
-                // An accept error concerns the one connection that vanished before it was taken.
+                // Ignore an accept error. It affects only one connection, which was closed before it was accepted.
                 let Ok((client, _peer)) = accepted else { continue };
                 if weather.borrow().cut {
                     reset(&client);
@@ -182,7 +183,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, weather: watch::Receiver<
     }
 }
 
-/// One connection, until both directions have ended or it is cut.
+/// Forwards one connection until both directions have ended or the link is cut.
 async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<Weather>, counts: Arc<Counts>) {
     // While requests are held back, the server is not contacted either.
     let mut heard = weather.clone();
@@ -195,7 +196,7 @@ async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<W
         () = until(&mut weather, |w| w.cut) => None,
         server = through => Some(server),
     };
-    // Nothing listens there. The client gets the same error as without the proxy.
+    // If the link is cut or the server is unreachable, reset the client's connection, so that it fails as it would without the proxy.
     let Some(Ok(server)) = server else { return reset(&client) };
     let _unsupported = (client.set_nodelay(true), server.set_nodelay(true));
     let (mut from_client, mut to_client) = client.into_split();
@@ -219,13 +220,13 @@ async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<W
     if !orderly {
         reset(to_client.as_ref());
         reset(to_server.as_ref());
-        // Without this, dropping one half would send FIN first.
+        // Forget the write halves, because dropping them would send a FIN before the reset.
         to_client.forget();
         to_server.forget();
     }
 }
 
-/// Forwards the bytes of one direction. `Ok` after an orderly end that was passed on.
+/// Forwards the bytes of one direction. Returns `Ok` once the sender has closed its side and the close has been forwarded.
 async fn pass(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
@@ -263,18 +264,18 @@ async fn pass(
     };
     let mut write = std::pin::pin!(write);
     tokio::select! {
-        // Not biased: either side may proceed. The writer ends first only because of an error.
+        // The select is not biased, so either side may proceed. The writer finishes first only if it fails.
         ended = read => { ended?; write.await }
         ended = &mut write => ended,
     }
 }
 
-/// Waits until the link has such a state. Returns at once when the link is gone, which aborts its tasks anyway.
+/// Waits until `holds` is true for the link's faults. Returns at once if the link was dropped, which aborts its tasks anyway.
 async fn until(weather: &mut watch::Receiver<Weather>, holds: impl Fn(&Weather) -> bool) {
     let _gone = weather.wait_for(|w| holds(w)).await.is_err();
 }
 
-/// Closing this socket sends RST instead of FIN from now on.
+/// Makes the socket send RST instead of FIN when it is closed.
 fn reset(stream: &TcpStream) {
     let _unsupported = stream.set_zero_linger();
 }
@@ -299,7 +300,7 @@ mod tests {
         (workload, link, api)
     }
 
-    /// A server that sends back what it gets, and a connected client.
+    /// Returns the client's and the server's end of a TCP connection through a link, and the link.
     async fn raw() -> (TcpStream, TcpStream, Link) {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let link = Link::new((Ipv4Addr::LOCALHOST, 0).into(), listener.local_addr().unwrap())

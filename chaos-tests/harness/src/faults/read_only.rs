@@ -14,7 +14,7 @@ pub fn begin(shim: &Shim, process: &str) -> anyhow::Result<()> {
 /// Ends the fault: files can be written again.
 ///
 /// # Errors
-/// As [`begin`].
+/// If the process runs without the shim.
 pub fn end(shim: &Shim, process: &str) -> anyhow::Result<()> {
     shim.set(process, Effect::WriteError, 0)
 }

@@ -11,10 +11,10 @@ use std::process::Command;
 use anyhow::Context as _;
 
 const SOURCE: &str = include_str!("shim/shim.c");
-/// Numbers in a control file.
+/// Number of 64-bit values in a control file.
 const NUMBERS: usize = 4;
 
-/// The faults that can be set, in the order of `enum` in the C code.
+/// The faults that the shim can inject. The order must match the `enum` in the C code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Writes fail with this error number.
@@ -56,7 +56,7 @@ impl Shim {
     /// The environment variables for a process that should have faults.
     ///
     /// # Errors
-    /// If its control file cannot be made.
+    /// If the process's control file cannot be created.
     pub fn environment(&self, process: &str) -> anyhow::Result<[(&'static str, String); 3]> {
         let file = self.file(process);
         if !file.exists() {
@@ -69,7 +69,7 @@ impl Shim {
         ])
     }
 
-    /// Sets an effect in the process from now on, also after its next start. 0 ends it.
+    /// Sets the value of a fault for a process, or ends the fault if `value` is 0. The setting survives a restart of the process.
     ///
     /// # Errors
     /// If the process was not started with [`Shim::environment`].
@@ -80,8 +80,7 @@ impl Shim {
         Ok(open.write_all_at(&value.to_le_bytes(), effect as u64 * 8)?)
     }
 
-    /// For each file, the length that was written when its last successful sync began. A file that is missing here was never synced, under
-    /// any name.
+    /// Returns each file's length at the start of its last successful sync. A file that is not listed was never synced, under any name.
     ///
     /// # Errors
     /// If the record cannot be read.

@@ -14,7 +14,7 @@ pub fn begin(shim: &Shim, process: &str, each: Duration) -> anyhow::Result<()> {
 /// Ends the fault: syncs take their normal time.
 ///
 /// # Errors
-/// As [`begin`].
+/// If the process runs without the shim.
 pub fn end(shim: &Shim, process: &str) -> anyhow::Result<()> {
     shim.set(process, Effect::SyncDelay, 0)
 }

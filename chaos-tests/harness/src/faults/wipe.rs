@@ -15,7 +15,7 @@ impl Wiped {
     /// Moves the folder away.
     ///
     /// # Errors
-    /// If it cannot be moved.
+    /// If the folder cannot be moved.
     pub fn begin(folder: &Path) -> anyhow::Result<Self> {
         let aside = folder.with_extension("aside");
         std::fs::rename(folder, &aside).with_context(|| format!("cannot move {}", folder.display()))?;
@@ -28,7 +28,7 @@ impl Wiped {
     /// Puts the folder back, and deletes the one that was created in its place.
     ///
     /// # Errors
-    /// If it cannot be moved.
+    /// If the new folder cannot be removed, or the old one cannot be moved back.
     pub fn end(self) -> anyhow::Result<()> {
         if self.folder.exists() {
             std::fs::remove_dir_all(&self.folder).with_context(|| format!("cannot remove {}", self.folder.display()))?;

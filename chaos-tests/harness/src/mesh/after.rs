@@ -1,7 +1,8 @@
 //! The checks at the end of every run, and the graceful shutdown of all processes.
 //!
-//! A run fails on a panic, a restart, a resource rejected in zone sync or xDS, an unchanged configuration sent twice, an unexpected WARN or ERROR, or
-//! an unclean shutdown. After [`judge`], only crashes count in the logs.
+//! A run fails on a panic, a restart, an unexpected WARN or ERROR, or an unclean shutdown. It also fails if zone sync or xDS
+//! rejects a resource, or if an unchanged configuration is sent again. Log lines written after [`judge`] are checked only for
+//! crashes.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -45,13 +46,13 @@ const ZERO_AT_ZONES: [&str; 3] = ["kds_nack_total", "xds_nacks_total", "xds_unch
 /// The state that [`judge`] passes to [`end`].
 #[derive(Debug)]
 pub struct Judged {
-    /// Every step ran to its end.
+    /// Whether every step ran to its end.
     complete: bool,
     /// The length of each log when [`judge`] ran. Later lines belong to the shutdown.
     lengths: BTreeMap<String, u64>,
 }
 
-/// Checks the state after all steps. With `complete` false (a step failed), only what must hold even then is checked.
+/// Checks the state after all steps. Pass `complete = false` if a step failed, which skips the checks that need a finished run.
 pub async fn judge(demo: &mut Demo, complete: bool) -> Judged {
     demo.report.step("Final checks");
     if complete {
@@ -181,25 +182,25 @@ async fn counters(demo: &mut Demo, process: &str, show: bool) {
     for name in names {
         let value = scraped.sum(name);
         let detail = value.map_or_else(|| "there is no such metric".to_owned(), |v| v.to_string());
-        // A counter that is created by the first connection is missing if there was none.
+        // Do not fail on a missing counter unless `show` is set: some counters exist only after the first connection.
         if show || value.is_some_and(|v| v != 0.0) {
             demo.report.check(&format!("{process}: {name} is 0"), value == Some(0.0), detail);
         }
     }
 }
 
-/// Checks the insight of every proxy, in its zone and at the global: connected, configuration acknowledged, nothing refused.
+/// Checks the insight of every proxy, in its zone and at the global control plane. Each proxy must be connected, must have
+/// acknowledged its configuration, and must have rejected nothing.
 async fn insights(demo: &mut Demo) {
     let proxies: Vec<Proxy> = demo.topology.proxies().cloned().collect();
-    // The API shows changed counts with a short delay.
+    // Poll, because the API shows changed counts with a short delay.
     let waited = wait_through("every proxy has acknowledged configuration", SOON, POLL, async || {
         let mut seen = Vec::new();
         for zone in &demo.topology.zones {
             let insights = demo.zone(zone)?.get_json("/meshes/default/dataplane-insights").await?;
             seen.extend(insights["items"].as_array().cloned().unwrap_or_default());
         }
-        // A proxy that reconnected to another control plane with its complete configuration was sent nothing, so it has acknowledged
-        // nothing.
+        // Also accept a proxy that was sent nothing. That happens if it reconnects to another control plane with a complete configuration.
         let acked = |insight: &&Value| sum_of(insight, "responsesAcknowledged");
         let settled = seen.iter().filter(|i| acked(i) > 0 || sum_of(i, "responsesSent") == 0).count();
         let somebody = seen.iter().any(|i| acked(&i) > 0);

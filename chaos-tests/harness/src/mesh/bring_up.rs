@@ -1,4 +1,4 @@
-//! Step 1: every process starts, a node leads, both zones are online, every proxy has its configuration.
+//! Step 1 of the demo: starts every process, and waits until a node leads, both zones are online and every proxy has its configuration.
 //!
 //! Nothing is prepared by hand: tokens, CAs and configuration come from the programs themselves, as for a user.
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -60,7 +60,7 @@ async fn cluster_pki(demo: &mut Demo) -> anyhow::Result<()> {
 
 async fn globals(demo: &mut Demo) -> anyhow::Result<()> {
     let start = Instant::now();
-    // All at once, because none is ready before there is a majority.
+    // Start all nodes before waiting, because none becomes ready without a majority.
     for global in demo.topology.globals.clone() {
         demo.fleet.start(demo.places.global(&demo.topology, &global)?)?;
     }
@@ -74,7 +74,7 @@ async fn globals(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the control planes of the zones, and waits until they are online at the global one.
+/// Starts the control planes of the zones, and waits until the global control plane shows them online.
 ///
 /// # Errors
 /// If a process does not start, or a wait times out.
@@ -171,13 +171,13 @@ pub async fn start_sidecar(demo: &Demo, proxy: &Proxy) -> anyhow::Result<()> {
     demo.fleet.start(demo.places.sidecar(zone, proxy))
 }
 
-/// Requests and stores the token. The zone's key for these tokens comes from the global, and may not have arrived yet right after the
-/// start.
+/// Requests a proxy's token and saves it in a file. It retries, because a zone that has just started may not have received the
+/// signing key from the global control plane yet.
 async fn save_dataplane_token(demo: &Demo, api: &Api, proxy: &Proxy) -> anyhow::Result<()> {
     let mut body =
         json!({"name": proxy.dataplane, "mesh": MESH, "type": "dataplane", "workload": proxy.workload, "validFor": TOKEN_VALIDITY});
     if proxy.is_ingress() {
-        // Allows the ingress to publish the zone's address.
+        // This tag allows the ingress to publish the zone's address.
         body["tags"] = json!({"kuma.io/listener-zoneingress": ["enabled"]});
         if demo.places.by_name {
             body["tags"]["kuma.io/listener-zoneegress"] = json!(["enabled"]);
@@ -206,7 +206,7 @@ async fn save_token(api: &Api, path: &str, body: &Value, file: &Path) -> anyhow:
 /// Writes a file that only its owner can read.
 ///
 /// # Errors
-/// If it cannot be written.
+/// If the file cannot be written.
 pub fn write_secret(file: &Path, text: &str) -> anyhow::Result<()> {
     let mut out = std::fs::OpenOptions::new()
         .create(true)

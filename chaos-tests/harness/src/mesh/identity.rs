@@ -1,7 +1,7 @@
 //! Step 2: every proxy gets an identity. Without a permission a call is denied; with one, the called workload sees the caller's identity.
 //!
-//! Each claim is checked at its source: the denial in the destination's Envoy, the TLS version in both sidecars, the absence of TLS in the
-//! ingress's own config dump.
+//! Each claim is checked at its source. The destination's Envoy shows the denial, and both sidecars show the TLS version. The
+//! ingress's config dump shows that it does not terminate TLS.
 use anyhow::Context as _;
 use tokio::time::Instant;
 
@@ -11,7 +11,7 @@ use crate::mesh::{Demo, SOON, answered, describe, echo_reply};
 use crate::processes::{POLL, Poll, wait_through};
 use crate::traffic::load::{Judge, Load, Plan};
 
-/// Calls that must all be denied, or all be answered.
+/// Number of calls in each check. They must all be denied, or all be answered.
 const CALLS: u32 = 40;
 /// Calls per second.
 const RATE: u32 = 200;

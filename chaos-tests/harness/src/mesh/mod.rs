@@ -1,7 +1,7 @@
 //! The mesh that the demo and the chaos scenarios run on: real programs on loopback, with a global control plane, two zones and their Envoys.
 //!
-//! It needs the built programs, an Envoy and the resource files of `deploy/demo`. [`bring_up`] starts it. [`conduct`] runs steps on a [`Demo`], writes a
-//! report with a verdict, and leaves no process behind.
+//! The mesh needs the built programs, an Envoy and the resource files of `deploy/demo`. [`bring_up`] starts the mesh. [`conduct`]
+//! runs steps on a [`Demo`], writes a report with a verdict, and stops all processes.
 pub mod after;
 pub mod bring_up;
 pub mod identity;
@@ -27,8 +27,8 @@ use crate::report::Report;
 use crate::traffic::RequestTemplate;
 use crate::traffic::load::Judge;
 
-/// Time limit for conditions that take tens of milliseconds on an idle machine, and may take seconds on two busy cores. Where a duration
-/// itself is checked, it is measured and has its own limit.
+/// Time limit for conditions that take tens of milliseconds on an idle machine, but may take seconds on two busy cores. Checks of
+/// a duration have their own limits.
 pub const SOON: Duration = Duration::from_secs(60);
 /// Time limit for the start of a process.
 pub const START: Duration = Duration::from_secs(120);
@@ -77,7 +77,7 @@ pub struct Demo {
     pub allowed: Vec<Allowed>,
     /// Panics in other projects' code that are expected after the faults so far.
     pub known_crashes: Vec<Allowed>,
-    /// Number of PUTs so far; they go to the nodes in turn.
+    /// Number of PUTs so far. It selects the node that gets the next PUT, in round-robin order.
     turn: usize,
 }
 
@@ -119,7 +119,7 @@ impl Demo {
     /// Checks that all programs exist and all addresses are free, and creates the run's folder.
     ///
     /// # Errors
-    /// A program is missing, an address is in use, or the folder was not created by an earlier run.
+    /// If a program is missing, an address is in use, or the folder exists and was not created by an earlier run.
     pub fn prepare(title: &str, topology: Topology, options: &Options) -> anyhow::Result<Self> {
         for program in ["global-cp", "zone-cp", "dataplane", "zone-ingress", "echo-workload"] {
             let path = options.bin.join(program);
@@ -169,7 +169,7 @@ impl Demo {
     /// A client of a control plane's API, with its CA and its admin token.
     ///
     /// # Errors
-    /// If the control plane has not created these files yet.
+    /// If the control plane has not created its CA and admin token yet.
     pub fn api(&self, control_plane: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<Api> {
         let trust = Trust::from_ca_file(&self.places.ca_file(control_plane))?;
         let token = self.places.admin_token_file(control_plane);
@@ -218,7 +218,7 @@ impl Demo {
     /// Sends a resource file to the next node of the global control plane. Returns the revision at which it is committed and how long that took.
     ///
     /// # Errors
-    /// If it is refused, or the answer has no revision.
+    /// If the write is refused, or the answer has no revision.
     pub async fn apply(&mut self, file: &str) -> anyhow::Result<(u64, Duration)> {
         let resource = self.places.resource(file)?;
         let nodes = self.nodes()?;
@@ -248,7 +248,7 @@ impl Demo {
     }
 }
 
-/// Accepts answers with status 200 from a workload, and counts them by zone.
+/// Returns a judge that accepts a workload's answers with status 200, and groups them by the zone that answered.
 #[must_use]
 pub fn answered() -> Judge {
     Arc::new(|answer| echo_reply(answer).map(|said| said.zone))

@@ -24,7 +24,7 @@ pub struct Places {
     pub data: PathBuf,
     /// The library that injects disk and clock faults into the nodes of the global control plane.
     pub shim: Option<Shim>,
-    /// Sizes for the stores of all control planes; `None`: the programs' defaults.
+    /// Sizes for the stores of all control planes. If `None`, the programs use their defaults.
     pub store: Option<StoreSizes>,
     /// Whether the frontend calls by name. Its connections are then redirected to its sidecar, which lists no outbounds.
     pub by_name: bool,
@@ -39,7 +39,7 @@ pub struct StoreSizes {
     pub segment_bytes: u64,
 }
 
-/// Prefix of the names of the global's nodes.
+/// Prefix of the process names of the global control plane's nodes.
 const GLOBAL: &str = "global-";
 
 /// The transparent proxy configuration of the frontend's sidecar: only outbound traffic is redirected.
@@ -60,7 +60,8 @@ impl Places {
         self.bin.join(name)
     }
 
-    /// The CA certificate of a control plane's servers: that of the cluster, or the one that it made at its first start.
+    /// Path of the CA certificate for a control plane's servers. It is the cluster's CA if there is one, or else the CA that the
+    /// control plane generated at its first start.
     #[must_use]
     pub fn ca_file(&self, control_plane: &str) -> PathBuf {
         let cluster = match control_plane.starts_with(GLOBAL) {
@@ -74,13 +75,13 @@ impl Places {
         self.data.join(control_plane).join("tls/ca.crt")
     }
 
-    /// Folder of the global cluster's CA. It does not exist while the global is a single node.
+    /// Folder of the global cluster's CA. It does not exist if the global control plane is a single node.
     #[must_use]
     pub fn cluster_ca(&self) -> PathBuf {
         self.data.join("pki/ca")
     }
 
-    /// Folder of the CA and the nodes' certificates of a zone's control plane. It does not exist where that is a single node.
+    /// Folder of the CA and node certificates of a zone's control plane. It does not exist if that control plane is a single node.
     #[must_use]
     pub fn zone_pki(&self, control_plane: &str) -> PathBuf {
         self.data.join("pki").join(control_plane)
@@ -141,7 +142,7 @@ impl Places {
     /// Runs a `global-cp` command to its end, as an operator does. Returns its output.
     ///
     /// # Errors
-    /// If it fails; the error contains its message.
+    /// If the command fails. The error contains its message.
     pub async fn operate(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = tokio::process::Command::new(self.program("global-cp"));
         let done = command.args(arguments).env_clear().output().await?;
@@ -183,7 +184,7 @@ impl Places {
     /// Writes the configuration of a global node, and returns how to start it.
     ///
     /// # Errors
-    /// If its configuration cannot be written.
+    /// If the configuration cannot be written.
     pub fn global(&self, topology: &Topology, global: &Global) -> anyhow::Result<Spec> {
         let at = |port: u16| format!("{}:{port}", global.ip);
         let mut config = json!({
@@ -220,7 +221,7 @@ impl Places {
     /// Writes the configuration of a zone control plane, and returns how to start it.
     ///
     /// # Errors
-    /// If its configuration cannot be written.
+    /// If the configuration cannot be written.
     pub fn zone(&self, topology: &Topology, zone: &Zone) -> anyhow::Result<Spec> {
         self.zone_node(topology, zone, (1, zone.ip))
     }
@@ -229,7 +230,7 @@ impl Places {
     /// a token.
     ///
     /// # Errors
-    /// If its configuration cannot be written.
+    /// If the configuration cannot be written.
     pub fn zone_node(&self, topology: &Topology, zone: &Zone, (id, ip): (u64, std::net::Ipv4Addr)) -> anyhow::Result<Spec> {
         let at = |port: u16| format!("{ip}:{port}");
         let first = topology.globals.first().context("a topology without a global control plane")?;
@@ -339,7 +340,7 @@ impl Places {
             .opt("--ca-cert-file", self.ca_file(&zone.control_plane()).display())
             .opt("--dataplane-token-file", self.token_file(&proxy.name).display())
             .opt("--envoy", self.envoy.display())
-            // One worker thread each, because there are more Envoys than cores.
+            // Give each Envoy one worker thread, because there are more Envoys than cores.
             .opt("--concurrency", 1)
             .opt("--work-dir", proxy.work_dir(&self.data).display())
             .opt("--readiness-address", proxy.ip)
@@ -370,7 +371,7 @@ pub fn path_of(resource: &Value) -> anyhow::Result<String> {
 /// Creates the run's folder, or empties it if an earlier run created it.
 ///
 /// # Errors
-/// If it contains anything else, or cannot be created.
+/// If the folder has content that no earlier run created, or cannot be created.
 pub fn fresh_folder(path: &Path) -> anyhow::Result<()> {
     let mark = path.join(".ursa-demo");
     if path.exists() {

@@ -1,37 +1,37 @@
 //! The processes of the demo and their addresses: a global control plane of one or three nodes, zones east and west, three workloads, two
 //! zone ingresses, and spare ones that may join later.
 //!
-//! Every process has a loopback address of its own (127.x.y.z needs no set-up on Linux), so that all of them can use Kuma's ports, as on machines of
-//! their own. How they are started is in [`super::programs`].
+//! Every process has its own loopback address, so that all of them can use Kuma's ports as if they ran on separate machines.
+//! Addresses in 127.x.y.z need no setup on Linux. [`super::programs`] defines how the processes are started.
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 pub use crate::MESH;
 
-/// Ports. They are the same as in Kuma where it has them.
+/// The ports of the programs. Where Kuma has an equivalent port, the number is the same.
 pub mod port {
-    /// Zone control plane: bootstrap and xDS.
+    /// The zone control plane's port for bootstrap and xDS.
     pub const DP_SERVER: u16 = 5678;
-    /// Diagnostics of every program: `/ready`, `/healthy`, `/metrics`, `/stages`.
+    /// The diagnostics port of every program, with `/ready`, `/healthy`, `/metrics` and `/stages`.
     pub const DIAGNOSTICS: u16 = 5680;
-    /// Resource API, HTTPS.
+    /// The HTTPS port of the REST API.
     pub const API: u16 = 5682;
-    /// Global control plane: connections between its nodes.
+    /// The port on which the nodes of a control plane talk to each other.
     pub const CLUSTER: u16 = 5683;
-    /// Global control plane: sync with the zones.
+    /// The global control plane's port for zone sync.
     pub const KDS: u16 = 5685;
-    /// Zone ingress.
+    /// The port of a zone ingress.
     pub const INGRESS: u16 = 10001;
-    /// Zone egress. If the demo has one, it runs in the process of the zone ingress.
+    /// The port of a zone egress. If the demo has an egress, it runs in the process of the zone ingress.
     pub const EGRESS: u16 = 10002;
-    /// A sidecar's readiness.
+    /// A sidecar's readiness port.
     pub const READINESS: u16 = 9902;
-    /// A sidecar's inbound.
+    /// A sidecar's inbound port.
     pub const INBOUND: u16 = 8080;
-    /// The application behind the sidecar.
+    /// The port of the application behind a sidecar.
     pub const APPLICATION: u16 = 18080;
-    /// The frontend's outbound to the backend.
+    /// The port of the frontend's outbound listener for the backend.
     pub const OUTBOUND: u16 = 20001;
 }
 
@@ -62,9 +62,9 @@ pub struct Proxy {
     pub name: String,
     /// The proxy's zone.
     pub zone: String,
-    /// Name of its Dataplane, unique within mesh and zone.
+    /// Name of the proxy's Dataplane, unique within mesh and zone.
     pub dataplane: String,
-    /// Its workload: the label `kuma.io/workload` and the last part of its SPIFFE ID.
+    /// The proxy's workload, which is its label `kuma.io/workload` and the last part of its SPIFFE ID.
     pub workload: String,
     /// The proxy's IP address.
     pub ip: Ipv4Addr,
@@ -83,13 +83,13 @@ impl Proxy {
         }
     }
 
-    /// Turns it into the second instance of its workload in its zone.
+    /// Renames the proxy as the second instance of its workload in its zone.
     fn second(mut self) -> Self {
         self.name += "-2";
         self
     }
 
-    /// Whether it is a zone ingress.
+    /// Whether this proxy is a zone ingress.
     #[must_use]
     pub fn is_ingress(&self) -> bool {
         self.workload == INGRESS
@@ -101,25 +101,25 @@ impl Proxy {
         format!("{}-app", self.name)
     }
 
-    /// Its id in xDS and in latency stages.
+    /// The proxy's id in xDS and in latency stages.
     #[must_use]
     pub fn id(&self) -> String {
         format!("{MESH}.{}", self.dataplane)
     }
 
-    /// The identity that the demo's MeshIdentity gives it.
+    /// The identity that the demo's MeshIdentity gives this proxy.
     #[must_use]
     pub fn spiffe_id(&self) -> String {
         format!("spiffe://{MESH}.{}.mesh.local/workload/{}", self.zone, self.workload)
     }
 
-    /// Its work folder, which contains Envoy's admin socket.
+    /// The proxy's work folder, which contains Envoy's admin socket.
     #[must_use]
     pub fn work_dir(&self, data: &Path) -> PathBuf {
         data.join(&self.name)
     }
 
-    /// The address with this port.
+    /// The proxy's IP address combined with `port`.
     #[must_use]
     pub fn at(&self, port: u16) -> SocketAddr {
         (self.ip, port).into()
@@ -131,9 +131,9 @@ impl Proxy {
 pub struct Zone {
     /// The zone's name.
     pub name: String,
-    /// Address of its control plane.
+    /// Address of the zone's control plane.
     pub ip: Ipv4Addr,
-    /// Addresses of further nodes that share its control plane's store. Only a scenario has them.
+    /// Addresses of the other nodes of the zone's control plane. Only some scenarios have them.
     pub further_nodes: Vec<Ipv4Addr>,
     /// The zone's first ingress.
     pub ingress: Proxy,
@@ -141,12 +141,12 @@ pub struct Zone {
     pub further_ingresses: Vec<Proxy>,
     /// The sidecars of the zone's workloads.
     pub sidecars: Vec<Proxy>,
-    /// A second ingress and second instances of its workloads, which a scenario may let join.
+    /// Proxies that are not running yet, and that a scenario may start: a second ingress, and second instances of the workloads.
     pub spares: Vec<Proxy>,
 }
 
 impl Zone {
-    /// Name of its control plane's process and folder.
+    /// Name of the process and folder of the zone's control plane.
     #[must_use]
     pub fn control_plane(&self) -> String {
         format!("zone-{}", self.name)
@@ -161,7 +161,7 @@ impl Zone {
         }
     }
 
-    /// All nodes of its control plane, by id.
+    /// The id and address of each node of the zone's control plane.
     pub fn nodes(&self) -> impl Iterator<Item = (u64, Ipv4Addr)> {
         (1..).zip(std::iter::once(self.ip).chain(self.further_nodes.iter().copied()))
     }
@@ -188,12 +188,12 @@ pub struct Topology {
     pub links: Links,
 }
 
-/// Addresses of fault proxies to which programs connect instead of to each other. Empty: they connect directly.
+/// Addresses of the fault proxies through which programs connect to each other. Programs without an entry connect directly.
 #[derive(Clone, Debug, Default)]
 pub struct Links {
-    /// Between nodes of the global, by sending and receiving node.
+    /// The proxies between nodes of the global control plane, by sending and receiving node.
     pub nodes: BTreeMap<(u64, u64), SocketAddr>,
-    /// From a zone to a node of the global.
+    /// The proxies from a zone to a node of the global control plane, by zone and node.
     pub zones: BTreeMap<(String, u64), SocketAddr>,
 }
 
@@ -239,7 +239,7 @@ impl Topology {
         }
     }
 
-    /// Whether the global is a cluster: several nodes that elect a leader.
+    /// Whether the global control plane has several nodes, which elect a leader.
     #[must_use]
     pub fn is_cluster(&self) -> bool {
         self.globals.len() > 1
@@ -268,7 +268,7 @@ impl Topology {
     /// The zone with this name.
     ///
     /// # Panics
-    /// If there is none. Names come only from this crate.
+    /// If there is no such zone. Names come only from this crate.
     #[must_use]
     pub fn zone(&self, name: &str) -> &Zone {
         self.zones
@@ -280,7 +280,7 @@ impl Topology {
     /// The proxy with this name.
     ///
     /// # Panics
-    /// If there is none. Names come only from this crate.
+    /// If there is no such proxy. Names come only from this crate.
     #[must_use]
     pub fn proxy(&self, name: &str) -> &Proxy {
         self.zones

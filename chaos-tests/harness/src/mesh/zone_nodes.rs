@@ -8,10 +8,10 @@ use super::topology::{Global, Zone, port};
 use super::{Demo, START};
 use crate::processes::{POLL, Poll, wait_through};
 
-/// The CA of a zone's nodes, and a certificate for each.
+/// Creates the CA for a zone's nodes, and a certificate for each node.
 ///
 /// # Errors
-/// If they cannot be made.
+/// If `global-cp pki` fails.
 pub async fn certificates(demo: &Demo, zone: &Zone) -> anyhow::Result<()> {
     let pki = demo.places.zone_pki(&zone.control_plane());
     let ca = pki.join("ca").display().to_string();
@@ -57,10 +57,10 @@ pub fn nodes(zone: &Zone) -> Vec<Global> {
     zone.nodes().map(|(id, ip)| Global { id, ip }).collect()
 }
 
-/// Waits until all nodes vote and name the same leader. Returns the active one.
+/// Waits until all nodes are voters and report the same leader. Returns that leader, which is the active node.
 ///
 /// # Errors
-/// If they do not agree in time.
+/// If the nodes do not agree in time.
 pub async fn whole(demo: &Demo, zone: &Zone) -> anyhow::Result<Global> {
     let nodes = nodes(zone);
     let (active, _) = wait_through("all nodes of the zone agree on the active one", START, POLL, async || {

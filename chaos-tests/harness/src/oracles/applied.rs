@@ -1,7 +1,7 @@
 //! Judges the answers to writes with `?wait`: every zone that is connected and reports progress must have stored the write.
 //!
-//! Progress on one stream of a zone only grows. A zone counts only if it has the same stream before the write and at the check: the claim says
-//! nothing about zones that connect or disconnect in between.
+//! A zone's progress never decreases within one stream. A zone is checked only if it has the same stream before the write and at
+//! the check. `?wait` promises nothing about zones that connect or disconnect in between.
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -9,9 +9,9 @@ use serde_json::Value;
 /// Progress of a zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ZoneSeen {
-    /// Id of its stream, which is different for each connection.
+    /// Id of the zone's stream, which is different for each connection.
     pub stream: String,
-    /// The newest revision that it reports as stored. `None`: it is not connected, or does not report its progress.
+    /// The newest revision that the zone reports as stored. `None` if the zone is not connected, or does not report its progress.
     pub stored: Option<u64>,
 }
 
@@ -22,11 +22,11 @@ pub struct Claim {
     pub revision: u64,
     /// The stream of each zone before the write.
     pub before: BTreeMap<String, String>,
-    /// Each zone after the answer.
+    /// The progress of each zone after the answer.
     pub after: BTreeMap<String, ZoneSeen>,
 }
 
-/// The zones in the answer of `GET /zones/_applied` that are connected and report, by name, with what they have stored.
+/// Returns the stored revision of each zone in an answer of `GET /zones/_applied`. Zones that are offline or do not report are skipped.
 #[must_use]
 pub fn stored_in(applied: &Value) -> BTreeMap<String, u64> {
     let zones = applied["zones"].as_array().into_iter().flatten();
@@ -36,7 +36,7 @@ pub fn stored_in(applied: &Value) -> BTreeMap<String, u64> {
         .collect()
 }
 
-/// Most findings that are kept.
+/// Maximum number of findings to keep.
 const KEEP: usize = 20;
 
 /// The result of checking the claims of many `?wait` responses.
@@ -48,7 +48,7 @@ pub struct ClaimTally {
     pub claims: u64,
     /// Number of checked zones, over all claims.
     pub looks: u64,
-    /// Wrong claims.
+    /// Descriptions of the claims that were false.
     pub wrong: Vec<String>,
 }
 
@@ -70,7 +70,8 @@ impl ClaimTally {
         }
     }
 
-    /// Whether the claims were true. `None`: no zone was online. If zones were online but none could be checked, the result is false.
+    /// Returns whether the claims were true, or `None` if no zone was online. The result is false if zones were online but none
+    /// could be checked.
     #[must_use]
     pub fn holds(&self) -> Option<bool> {
         (self.online || self.looks > 0).then_some(self.wrong.is_empty() && self.looks > 0)
@@ -115,7 +116,7 @@ mod tests {
 
     #[test]
     fn nothing_that_could_be_compared_is_no_pass() {
-        // The zone connected again in between, or is gone.
+        // Neither claim can be checked: in the first the zone has reconnected, and in the second it has disconnected.
         let vacuous = said(&[claim("1", "2", Some(6)), claim("1", "1", None)]);
         assert_eq!((vacuous.claims, vacuous.looks, vacuous.holds()), (2, 0, Some(false)));
         assert_eq!(said(&[]).holds(), Some(false), "zones are online, and not one claim");

@@ -1,5 +1,5 @@
-//! Judges memory and disk space: a fault must not make a process grow without limit. Sampled once a second; a process that was restarted counts with
-//! all its runs.
+//! Checks memory and disk usage, because a fault must not make a process grow without limit. Usage is sampled once a second. For
+//! a restarted process, the peak of all its runs counts.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,12 +15,15 @@ use crate::processes::{Fleet, procfs};
 const PERIOD: Duration = Duration::from_secs(1);
 /// Limit for the resident memory of one of our processes. A control plane in a debug build takes a third of it.
 pub const MEMORY: u64 = 512 << 20;
-/// Limit for the data folder of one process. Room for two snapshots and a third that is being written, each with a history of at most
-/// 10,000 revisions (30 MiB); the log; and the node's own database, for which sled uses a multiple of its content.
+/// Limit for the data folder of one process. It has room for three snapshots, one of them being written, each with a history of
+/// at most 10,000 revisions (30 MiB). It also covers the log and the node's local database, for which sled uses several times the
+/// size of its content.
 pub const DISK: u64 = 256 << 20;
-/// Limit for the closed files of a log. (For the file that is being written, space is reserved in advance.) Normally these hold the entries
-/// of three snapshots (`ursa_chaos::scenarios::compaction`), a fraction of a MiB. There can be more while the log is kept for a node that receives
-/// a snapshot, which takes a minute or two. A log that is never cut exceeds the limit after some minutes.
+/// Limit for the closed files of a log. The active file is not counted, because its space is preallocated.
+///
+/// Closed files normally hold the entries of three snapshot intervals (`ursa_chaos::scenarios::compaction`), which is less than a
+/// MiB. They hold more while the log is kept for a node that receives a snapshot, which takes a minute or two. A log that is
+/// never compacted exceeds the limit after a few minutes.
 pub const LOG: u64 = 16 << 20;
 
 /// The peak resource usage of a process, in bytes.
@@ -28,13 +31,13 @@ pub const LOG: u64 = 16 << 20;
 pub struct Used {
     /// Resident memory.
     pub memory: u64,
-    /// Size of its folder.
+    /// Size of the process's data folder.
     pub disk: u64,
-    /// Size of the closed files of its log, which is part of `disk`.
+    /// Size of the closed log files, which is included in `disk`.
     pub log: u64,
 }
 
-/// Samples the usage of processes. Dropping it stops that.
+/// Samples the memory and disk usage of processes until it is dropped.
 #[derive(Debug)]
 pub struct Watch {
     most: Arc<Mutex<BTreeMap<String, Used>>>,
@@ -42,7 +45,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Starts sampling all processes of the fleet, whose folders lie below the fleet's under their names.
+    /// Starts sampling all processes of the fleet. Each process's data folder must be in the fleet's folder, and have the process's name.
     #[must_use]
     pub fn start(fleet: &Fleet) -> Self {
         let (most, mut task) = (Arc::<Mutex<BTreeMap<String, Used>>>::default(), JoinSet::new());
@@ -71,7 +74,7 @@ impl Watch {
         Self { most, _task: task }
     }
 
-    /// The most that each process has used so far.
+    /// Returns the peak usage of each process so far.
     #[must_use]
     pub fn most(&self) -> BTreeMap<String, Used> {
         self.most.lock().clone()

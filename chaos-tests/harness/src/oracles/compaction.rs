@@ -1,9 +1,11 @@
-//! Judges that logs stay short: every control plane writes snapshots and cuts the log before them.
+//! Checks that logs stay short: every control plane must write snapshots and compact its log up to them.
 //!
-//! Only a log that was long enough is judged. If none was, there is no verdict, since a log that was never due to be cut proves nothing.
+//! Only logs that are long enough are checked. If there is none, there is no verdict, because a log that was never due for
+//! compaction proves nothing.
 use serde_json::Value;
 
-/// The newest snapshot may be up to `SOON * every` entries behind. Writing a snapshot takes a while, and the log is cut only after the second one.
+/// The newest snapshot may be up to `SOON * every` entries behind. Writing a snapshot takes a while, and the log is compacted
+/// only after the second snapshot.
 const SOON: u64 = 5;
 /// A log with `ENOUGH * every` entries must have two snapshots.
 const ENOUGH: u64 = 3;
@@ -34,7 +36,7 @@ impl Kept {
     }
 }
 
-/// The errors, if a snapshot is due after `every` entries. `None`: no log was long enough to judge.
+/// Returns the compaction errors, given that a snapshot is due after `every` entries. Returns `None` if no log was long enough to check.
 #[must_use]
 pub fn wrong(seen: &[Kept], every: u64) -> Option<Vec<String>> {
     let judged: Vec<&Kept> = seen.iter().filter(|kept| kept.last >= every * ENOUGH).collect();

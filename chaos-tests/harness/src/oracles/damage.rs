@@ -1,8 +1,8 @@
 //! Judges what a node does with damaged files.
 //!
-//! Data that can be rebuilt must be rebuilt. A node that lacks entries that it had confirmed, or that cannot know whether it does, must
-//! refuse to take part, and must name the damaged file. It is an error if it starts nevertheless, even if the other nodes prevent any harm.
-//! See "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
+//! A node must rebuild damaged data if it can. If it has lost entries that it acknowledged, or cannot tell whether it has, it
+//! must refuse to start and name the damaged file. Starting anyway is an error, even if the other nodes prevent any harm. See
+//! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
 use crate::faults::damage::Expected;
 
 /// The outcome of starting a node on a damaged folder.
@@ -16,7 +16,8 @@ pub enum Outcome {
     Neither(String),
 }
 
-/// The message of a refusal in a node's output, if it contains `says`. `folder` is the node's own folder, whose path does not count.
+/// Returns the line of a node's error message that contains `says`. A match inside the path `folder`, the node's own folder, does
+/// not count.
 #[must_use]
 pub fn refusal(told: &str, folder: &str, says: &str) -> Option<String> {
     let last = told.lines().skip_while(|line| !line.starts_with("Error:"));
@@ -29,7 +30,7 @@ pub fn refusal(told: &str, folder: &str, says: &str) -> Option<String> {
 /// Describes the outcome, if it is the expected one.
 ///
 /// # Errors
-/// The reason why the outcome is not the expected one.
+/// If the outcome is not the expected one. The error describes the difference.
 pub fn judged(expected: Expected, outcome: &Outcome) -> Result<String, String> {
     match (expected, outcome) {
         (Expected::Repaired | Expected::Either(_), Outcome::Started) => Ok("it repaired it".to_owned()),

@@ -1,8 +1,8 @@
 //! Judges who led while links between nodes were cut, and how soon writes were accepted again.
 //!
 //! - A leader that is connected to a majority in both directions stays leader, in the same term, whatever else is cut.
-//! - If it is not, but some other node is, that node leads within the limit.
-//! - If no node is, only safety is required. Once one is again, the limit applies from that moment.
+//! - If only another node is connected to a majority, that node must lead within the time limit.
+//! - If no node is connected to a majority, only safety is required. The time limit starts when a majority is connected again.
 use std::fmt;
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ pub struct Observation {
 /// An error in an observation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// An election without a reason.
+    /// There was an election although the leader had a majority.
     Election(String),
     /// The time without accepted writes was too long.
     Late(String),
@@ -62,7 +62,7 @@ impl fmt::Display for Wrong {
     }
 }
 
-/// The error in an observation, if there is one. `slack` is a factor for time limits only; 1 on an idle machine.
+/// Returns the error in an observation, if there is one. `slack` scales only the time limits, and is 1 on an idle machine.
 #[must_use]
 pub fn wrong(expected: Expected, seen: &Observation, slack: u32) -> Option<Wrong> {
     let limit = LIMIT * slack;
@@ -81,8 +81,8 @@ pub fn wrong(expected: Expected, seen: &Observation, slack: u32) -> Option<Wrong
     }
 }
 
-/// Counts the attempts with a fault that must not cause an election. If the first attempt caused one, the fault is repeated once: on a busy
-/// machine, a leader may get no processor time for a while, but hardly twice in a row.
+/// Counts the attempts with a fault that must not cause an election. If the first attempt causes an election, the fault is
+/// repeated once. A busy machine may starve a leader of processor time, but rarely twice in a row.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tries {
     done: u32,
@@ -110,16 +110,16 @@ impl Tries {
     }
 }
 
-/// The end of a fault, from which a majority was connected in both directions, and the time until a write was accepted.
+/// A recovery: the end of a fault that reconnected a majority in both directions, and the time until a write was accepted.
 #[derive(Clone, Debug)]
 pub struct Return {
-    /// The fault that ended then.
+    /// Description of the fault that ended.
     pub after: String,
-    /// `None`: no write was accepted at all.
+    /// Time from the end of the fault until a write was accepted. `None` if no write was accepted.
     pub accepted: Option<Duration>,
 }
 
-/// The cases that took too long.
+/// Describes each recovery that took longer than `limit`.
 #[must_use]
 pub fn late(returns: &[Return], limit: Duration) -> Vec<String> {
     let late = returns.iter().filter(|one| one.accepted.is_none_or(|took| took > limit));

@@ -1,10 +1,12 @@
 //! Judges reads and writes of registers: many keys with one writer each, many readers, every node of a cluster. The history must be linearizable (M.
 //! Herlihy, J. Wing, "Linearizability", 1990).
 //!
-//! A writer writes 1, 2, 3, ... to its key, and begins a value only after the previous one was acknowledged. An attempt with an unknown outcome is
-//! sent again under the same request id, or is the last one of its key. So a key never goes back, and the history is linearizable exactly if each
-//! read returns a value between the last one acknowledged before the read began and the last one attempted before it ended, and no read that begins
-//! after another one has ended returns less.
+//! A writer writes 1, 2, 3, ... to its key, and begins a value only after the previous one was acknowledged. An attempt with an
+//! unknown outcome is either sent again with the same request id, or is the last write to its key. So a key's value never
+//! decreases, and the history is linearizable exactly if every read meets these conditions:
+//! - Its value is at least the last one that was acknowledged before the read began.
+//! - Its value is at most the last one that was attempted before the read ended.
+//! - Its value is at least that of every read that ended before it began.
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -27,7 +29,7 @@ pub struct Write {
     pub acked: Option<Instant>,
     /// Number of attempts.
     pub attempts: u32,
-    /// The node that acknowledged it.
+    /// The node that acknowledged the write.
     pub node: usize,
     /// The revision in the acknowledgement.
     pub revision: Option<u64>,
@@ -64,11 +66,11 @@ pub struct History {
 pub enum Wrong {
     /// The read returned an older value than one acknowledged before it began: the write is lost, or the read is stale.
     Missing { acked: u64 },
-    /// It returned a value that had not been sent when the read ended.
+    /// The read returned a value that had not been sent when the read ended.
     Invented { attempted: u64 },
-    /// Its client had seen a later value before.
+    /// The reading client had already read a later value.
     WentBack { before: u64 },
-    /// Another client had seen a later value before it began.
+    /// Another client had read a later value before this read began.
     Inverted { before: u64, client: String },
 }
 
@@ -181,7 +183,7 @@ fn require_one_after_another(key: &str, writes: &[&Write]) {
 
 fn bounds(writes: &[&Write], reads: &[&Read], found: &mut Vec<Violation>) {
     for read in reads {
-        // Both times increase with the value.
+        // Binary search works here, because the start and acknowledgement times of the writes increase with their values.
         let acked = writes.partition_point(|w| w.acked.is_some_and(|acked| acked < read.began)) as u64;
         let attempted = writes.partition_point(|w| w.began <= read.ended) as u64;
         let wrong = if read.value < acked {
@@ -293,11 +295,11 @@ mod tests {
     fn good_histories_pass() {
         let good = three()
             .read("a", 0, 0, 5) // not written yet
-            .read("b", 1, 1, 6) // in flight: either may be seen, and what is in flight too
+            .read("b", 1, 1, 6) // the write of 1 is in flight, so 0 and 1 are both valid
             .read("a", 1, 15, 18)
             .read("a", 2, 22, 29) // ends before the acknowledgement
             .read("b", 2, 31, 35)
-            .read("a", 2, 50, 60) // 3 is unknown: it may be there or not
+            .read("a", 2, 50, 60) // 3 is unacknowledged, so 2 and 3 are both valid
             .read("b", 3, 55, 58) // overlaps the read before
             .read("b", 3, 61, 62);
         assert_eq!(good.wrongs(), []);
@@ -324,7 +326,7 @@ mod tests {
 
     #[test]
     fn a_client_that_goes_back_is_found() {
-        // The attempt without an outcome was read once, so from then on it counts as written.
+        // The unacknowledged value 3 has been read once, so from then on it counts as written.
         let back = three().read("a", 3, 50, 55).read("a", 2, 60, 65);
         assert_eq!(back.wrongs(), [Wrong::WentBack { before: 3 }]);
         assert!(

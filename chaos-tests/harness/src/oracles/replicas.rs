@@ -11,19 +11,19 @@ use crate::client::Api;
 
 /// Resources per page.
 const PAGE: usize = 500;
-/// Kinds of the observed tier at the global: names that are equal to one of these, or end with it.
+/// The kinds that the global control plane keeps in its observed tier. A kind matches if its name ends with one of these.
 const OBSERVED: [&str; 2] = ["Insight", "Dataplane"];
 
 /// The content of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// The revision that it belongs to.
+    /// The revision at which the copy was read.
     pub revision: u64,
-    /// By kind, mesh and name.
+    /// The resources, by kind, mesh and name.
     pub resources: BTreeMap<String, Value>,
 }
 
-/// Reads a node's copy. None if something was written while it was read.
+/// Reads a copy of a node's content. Returns `None` if a write happened during the read.
 ///
 /// # Errors
 /// If the node does not answer as expected.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// A report of a node about itself and its group.
+/// A node's report about itself and its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
     /// The node's id.
@@ -26,7 +26,7 @@ pub struct Sighting {
 }
 
 impl Sighting {
-    /// Parses the answer of `GET /cluster`. `None` if a field is missing, or if the node has not taken its place in the group.
+    /// Parses the answer of `GET /cluster`. Returns `None` if a field is missing, or if the node has not been admitted to the group yet.
     #[must_use]
     pub fn of(cluster: &Value) -> Option<Self> {
         (cluster["admitted"] == true).then_some(())?;
@@ -78,7 +78,8 @@ pub fn reigns(seen: &[Sighting]) -> usize {
         .len()
 }
 
-/// Why the nodes do not agree on a leader, from the last report of each node that answers.
+/// Describes how the nodes disagree about the leader, or returns `None` if they agree. `last` has the latest report of each
+/// responding node.
 #[must_use]
 pub fn disagreement(last: &[Sighting]) -> Option<String> {
     let Some(first) = last.first() else {

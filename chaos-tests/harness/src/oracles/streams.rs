@@ -5,13 +5,13 @@
 //! - Every acknowledged write is reported by every node, at the revision of its acknowledgement.
 //! - The reported values add up to the present content.
 //!
-//! A follower that did not reach the end, or had to skip something, proves nothing, and is reported. Changes are kept by name; of the values only the
-//! newest is kept.
+//! A follower that did not reach the end, or had to skip changes, proves nothing, so it is reported as an error. To save memory,
+//! only the names of changes and the newest value of each resource are kept.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// Most findings that are reported; further ones rarely add anything.
+/// Maximum number of findings to report. Further ones rarely add information.
 const KEEP: usize = 20;
 
 /// One revision, as a node reports it.
@@ -28,18 +28,18 @@ pub struct Entry {
 pub struct Changed {
     /// Type and name.
     pub key: String,
-    /// Its earlier content, if it existed.
+    /// The resource's earlier content, if it existed.
     pub before: Option<Value>,
-    /// Its later content, if it exists.
+    /// The resource's later content, if it exists.
     pub after: Option<Value>,
 }
 
-/// One answer: everything after `from` up to `to`.
+/// One response to a follower, with all changes after revision `from` up to revision `to`.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// Position of the follower before.
+    /// The follower's revision before this response.
     pub from: u64,
-    /// Position of the follower after.
+    /// The follower's revision after this response.
     pub to: u64,
     /// The history that the revisions belong to.
     pub history: String,
@@ -47,9 +47,9 @@ pub struct Batch {
     pub entries: Vec<Entry>,
     /// The changes by resource, without changes that were undone in between.
     pub values: Vec<Changed>,
-    /// The follower had to start again: the changes that it lacked are no longer kept.
+    /// Whether the follower had to start over, because the node no longer keeps the changes that it needed.
     pub anew: bool,
-    /// The node refused a revision that it, or another node, had reported before.
+    /// Set if the node refused a revision that it, or another node, had reported before.
     pub denied: Option<String>,
 }
 
@@ -64,7 +64,7 @@ pub struct Story {
     pub batches: Vec<Batch>,
     /// Number of requests without an answer.
     pub unanswered: u64,
-    /// The follower reached the end, and its result was compared with the present content.
+    /// Whether the follower reached the end, and its result was compared with the present content.
     pub ended: bool,
     /// The latest reported value of each resource. `None` means deleted.
     mirror: BTreeMap<String, Option<Value>>,
@@ -94,7 +94,7 @@ impl Story {
         self.batches.iter().filter(|batch| batch.anew).count()
     }
 
-    /// Adds the next answer. Each value must begin where the previous one ended.
+    /// Adds the next response, and checks that each resource's `before` value equals the last value that was reported for it.
     pub fn tell(&mut self, mut batch: Batch) {
         if batch.anew {
             self.mirror.clear();
@@ -112,7 +112,7 @@ impl Story {
         self.batches.push(batch);
     }
 
-    /// The follower reached the end, and `all` is the present content: the last value of each resource.
+    /// Records that the follower reached the end, and compares its values with `all`, the present value of each resource.
     pub fn ends(&mut self, all: &BTreeMap<String, Value>) {
         self.ended = true;
         for (key, value) in &self.mirror {
@@ -156,13 +156,13 @@ pub struct Acknowledged {
 /// Deviations that are accepted in a run. By default every follower continues without gaps and reaches the end.
 #[derive(Clone, Debug, Default)]
 pub struct Excused {
-    /// Followers may start again, because the run may last longer than history is kept.
+    /// Whether followers may start over. Allow it if the run may last longer than history is kept.
     pub anew: bool,
     /// These nodes did not answer at the end, so their followers need not have reached it.
     pub away: BTreeSet<String>,
 }
 
-/// The errors in these records.
+/// Checks the records of all followers against each other and against the acknowledged writes. Returns the errors.
 #[must_use]
 pub fn wrong(stories: &[Story], acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
     let mut found = Vec::new();

@@ -1,7 +1,7 @@
 //! All processes of one scenario: starts and signals them, waits until they are ready, and notices unexpected exits and restarted Envoys.
 //!
-//! When the fleet is dropped, none of its processes is left, including orphans, which are found by a mark in their environment. What the processes
-//! are is in [`crate::mesh::topology`].
+//! Dropping the fleet kills all its processes, including orphans, which are found by a marker in their environment.
+//! [`crate::mesh::topology`] defines which processes there are.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const READY_LOOK: Duration = Duration::from_secs(2);
 pub struct Ending {
     /// The process's name.
     pub name: String,
-    /// Description of its end.
+    /// Description of how the process exited.
     pub how: String,
     /// Whether the process exited by itself, in time and with code 0.
     pub clean: bool,
@@ -124,7 +124,7 @@ impl Fleet {
     /// Starts an ended process again, exactly as before.
     ///
     /// # Errors
-    /// As [`Fleet::start`].
+    /// See [`Fleet::start`].
     pub fn restart(&self, name: &str) -> anyhow::Result<()> {
         let spec = self.0.members.lock().get(name)?.spec.clone();
         self.start(spec)
@@ -133,7 +133,7 @@ impl Fleet {
     /// Waits until the process reports that it is ready. Returns how long that took.
     ///
     /// # Errors
-    /// If it ended, with the end of its log; or at the deadline.
+    /// If the process has exited, or is not ready by the deadline. After an exit, the error includes the end of its log.
     pub async fn wait_ready(&self, name: &str, deadline: Duration) -> anyhow::Result<Duration> {
         let ready = self.0.members.lock().get(name)?.spec.ready.clone();
         let look = ready.map(|(address, path)| {
@@ -184,7 +184,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// How a process ended; `None` while it runs.
+    /// Describes how a process exited. Returns `None` while it runs.
     ///
     /// # Errors
     /// If there is no such process.
@@ -195,7 +195,7 @@ impl Fleet {
     /// Waits until a process has ended, in whatever way.
     ///
     /// # Errors
-    /// If there is no such process, or at the deadline.
+    /// If there is no such process, or it still runs at the deadline.
     pub async fn wait_gone(&self, name: &str, deadline: Duration) -> anyhow::Result<Duration> {
         let (_, took) = wait_until(&format!("{name} is gone"), deadline, POLL, async || {
             let gone = self.0.members.lock().get(name)?.exit().is_some();
@@ -205,7 +205,7 @@ impl Fleet {
         Ok(took)
     }
 
-    /// Sends SIGTERM and waits for the end; after `grace` the process and all below it are killed.
+    /// Sends SIGTERM and waits for the process to exit. After `grace`, kills the process and all its descendants.
     ///
     /// # Errors
     /// If there is no such process.
@@ -244,10 +244,10 @@ impl Fleet {
         }
     }
 
-    /// Ends all of these at the same time, each as [`Fleet::terminate`] does.
+    /// Terminates the named processes at the same time, each as [`Fleet::terminate`] does.
     pub async fn terminate_together(&self, names: &[String], grace: Duration) -> Vec<Ending> {
         for name in names {
-            // An unknown name appears below as a process that did not end.
+            // Ignore an unknown name here. It is reported below as a process that did not exit.
             let _unknown = self.signal(name, Signal::SIGTERM);
         }
         futures::future::join_all(names.iter().map(|name| self.await_end(name, grace))).await
@@ -324,7 +324,8 @@ impl Fleet {
         members.envoys.extend(new);
     }
 
-    /// Processes whose Envoys differ from the recorded ones, because one was restarted, ended or added. Has both sets of pids as text.
+    /// Describes each process whose Envoys were restarted, stopped or added since they were recorded. The text has the old and
+    /// the new pids.
     #[must_use]
     pub fn changed_envoys(&self) -> Vec<String> {
         let members = self.0.members.lock();
@@ -339,7 +340,7 @@ impl Fleet {
             .collect()
     }
 
-    /// Number of Envoys that run below this process.
+    /// Number of Envoys among the descendants of this process.
     #[must_use]
     pub fn envoy_count(&self, name: &str) -> usize {
         self.0.members.lock().get(name).map_or(0, |p| p.envoys().len())
@@ -387,7 +388,7 @@ mod tests {
     async fn dropping_the_fleet_kills_grandchildren_and_orphans() {
         let dir = tempfile::tempdir().unwrap();
         let fleet = Fleet::new(dir.path()).unwrap();
-        // One grandchild in another session, and one whose parent has ended already.
+        // Start one grandchild in another session, and one whose parent has already exited.
         fleet.start(shell("a", "setsid sleep 1000 & (sleep 1000 &) ; wait")).unwrap();
         settled("three processes", || fleet.alive().len() == 3).await;
         let seen = fleet.alive();

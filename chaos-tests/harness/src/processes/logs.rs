@@ -35,14 +35,14 @@ impl fmt::Display for Finding {
 /// The results of a scan.
 #[derive(Clone, Debug, Default)]
 pub struct Findings {
-    /// Panics, aborts, and the like of a crashing Envoy.
+    /// Lines that show a crash, such as a panic, an abort or a crash of Envoy.
     pub crashes: Vec<Finding>,
-    /// WARN and ERROR lines without a rule.
+    /// WARN and ERROR lines that no rule allows.
     pub warnings: Vec<Finding>,
 }
 
-/// Scans the logs `dir/<name>.log`, each up to its length in `lengths` for warnings (what comes later belongs to the shutdown) and
-/// to the end for crashes. A log that is missing or unreadable is itself a finding.
+/// Scans the logs `dir/<name>.log`. Warnings count only up to each log's length in `lengths`, because later lines belong to the
+/// shutdown. Crashes count in the whole log. A log that is missing or unreadable is itself a finding.
 #[must_use]
 pub fn scan_until(dir: &Path, lengths: &BTreeMap<String, u64>, allowed: &[Allowed]) -> Findings {
     let mut found = Findings::default();
@@ -59,7 +59,7 @@ pub fn scan_until(dir: &Path, lengths: &BTreeMap<String, u64>, allowed: &[Allowe
     found
 }
 
-/// Crashes in one further log, such as an Envoy's own. A log that does not exist has none.
+/// Returns the crashes in one more log, such as an Envoy's own. Returns nothing if the log does not exist.
 #[must_use]
 pub fn crashes_in(name: &str, path: &Path) -> Vec<Finding> {
     let mut found = Findings::default();
@@ -88,7 +88,7 @@ fn scan(process: &str, bytes: &[u8], until: usize, allowed: &[Allowed], found: &
 }
 
 fn is_crash(line: &str) -> bool {
-    // Our programs' panic hook in both formats; Rust's own; Envoy's crash handler and its RELEASE_ASSERT.
+    // These texts come from our panic hook (plain and JSON), Rust's runtime, Envoy's crash handler, and Envoy's RELEASE_ASSERT.
     const SIGNS: [&str; 7] = [
         " panic panic=",
         "\"panic\":",
@@ -101,7 +101,8 @@ fn is_crash(line: &str) -> bool {
     SIGNS.iter().any(|sign| line.contains(sign))
 }
 
-/// A WARN or ERROR line of `tracing`: the level among the first words of a plain line, or the field `level` of a JSON line.
+/// Whether a `tracing` line has the level WARN or ERROR. The level is among the first words of a plain line, or in the field
+/// `level` of a JSON line.
 fn is_warning(line: &str) -> bool {
     if line.starts_with('{') {
         return ["\"level\":\"WARN\"", "\"level\":\"ERROR\""]
@@ -111,7 +112,7 @@ fn is_warning(line: &str) -> bool {
     line.split_whitespace().take(3).any(|word| word == "WARN" || word == "ERROR")
 }
 
-/// The text that was added to a file since it had `length` bytes; a message if it cannot be read.
+/// Returns the text that was added to a file since it had `length` bytes, or an error message if the file cannot be read.
 #[must_use]
 pub fn since(path: &Path, length: u64) -> String {
     match std::fs::read(path) {
@@ -123,7 +124,7 @@ pub fn since(path: &Path, length: u64) -> String {
     }
 }
 
-/// The last `lines` lines of a file; a message if it cannot be read.
+/// Returns the last `lines` lines of a file, or an error message if the file cannot be read.
 #[must_use]
 pub fn tail(path: &Path, lines: usize) -> String {
     match std::fs::read(path) {

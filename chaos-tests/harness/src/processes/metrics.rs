@@ -32,8 +32,8 @@ impl Metrics {
         metrics
     }
 
-    /// The sum of one of our metrics over all its label sets; `name` is without the common prefix. Zero if the metric is declared but has
-    /// no sample yet; `None` if it is unknown.
+    /// Sums one of our metrics over all its label sets. Omit the common prefix from `name`. Returns zero if the metric is
+    /// declared but has no sample yet, and `None` if it is unknown.
     #[must_use]
     pub fn sum(&self, name: &str) -> Option<f64> {
         self.plain(&format!("{PREFIX}{name}")).or_else(|| self.plain(name))
@@ -60,7 +60,7 @@ fn sample(line: &str) -> Option<(&str, f64)> {
     Some((name, values.split_whitespace().next()?.parse().ok()?))
 }
 
-/// The brace that closes the labels: a `}` inside a quoted value does not.
+/// Returns the position of the brace that closes the labels. A `}` inside a quoted value is skipped.
 fn closing_brace(labels: &str) -> Option<usize> {
     let (mut quoted, mut escaped) = (false, false);
     for (at, c) in labels.char_indices() {

@@ -1,7 +1,7 @@
 //! Runs the programs of a scenario as real processes and watches them: each [`Spec`] becomes a member of a [`Fleet`], with a log file of its own.
 //!
-//! Dropping the fleet kills every process that it started, and their children. What a scenario does with them is in [`crate::mesh`] and
-//! `ursa_chaos::scenarios`.
+//! Dropping the fleet kills every process that it started, and their children. The scenarios that use a fleet are in
+//! [`crate::mesh`] and `ursa_chaos::scenarios`.
 pub mod fleet;
 pub mod logs;
 pub mod metrics;

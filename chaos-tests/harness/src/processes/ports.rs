@@ -20,7 +20,7 @@ fn lines(taken: &[(SocketAddr, String, String)]) -> String {
 /// Tries to bind each address for a moment.
 ///
 /// # Errors
-/// [`NotFree`] with all that cannot be bound.
+/// Returns [`NotFree`] with all addresses that cannot be bound.
 pub fn require_free<'a>(wanted: impl IntoIterator<Item = (SocketAddr, &'a str)>) -> Result<(), NotFree> {
     let mut taken = Vec::new();
     for (address, user) in wanted {

@@ -19,7 +19,7 @@ pub(super) const MARK: &str = "CHAOS_FLEET";
 /// How a process is started.
 #[derive(Clone, Debug)]
 pub struct Spec {
-    /// Name, which is unique within the fleet and is also that of the log file.
+    /// The process's name, which is unique within the fleet. Its log file has the same name.
     pub name: String,
     /// The program.
     pub program: PathBuf,
@@ -27,7 +27,7 @@ pub struct Spec {
     pub args: Vec<String>,
     /// Environment variables in addition to `PATH`, `HOME` and the harness's own.
     pub env: Vec<(String, String)>,
-    /// Address and path that answer 200 once the process is ready; `None` if it counts as ready as soon as it runs.
+    /// The address and path that answer 200 once the process is ready. If `None`, the process counts as ready as soon as it runs.
     pub ready: Option<(SocketAddr, String)>,
 }
 
@@ -75,17 +75,17 @@ impl Spec {
 /// A started process.
 #[derive(Debug)]
 pub struct Process {
-    /// How it was started.
+    /// How the process was started.
     pub spec: Spec,
     child: Child,
     id: Identity,
     exit: Option<ExitStatus>,
-    /// The scenario ended it on purpose.
+    /// Whether the scenario ended the process on purpose.
     asked_to_end: bool,
 }
 
 impl Process {
-    /// Starts it; output goes to the end of `log`.
+    /// Starts the process, and appends its output to `log`.
     ///
     /// # Errors
     /// If the program or the log file cannot be opened.
@@ -98,7 +98,7 @@ impl Process {
             .stdin(Stdio::null())
             .stdout(out.try_clone()?)
             .stderr(out);
-        // The environment is empty except for these, so that a variable of the developer's shell cannot change the test.
+        // Pass on only these variables, so that the developer's shell cannot change the test.
         command.env_clear().envs(
             ["PATH", "HOME", "LANG", "TMPDIR"]
                 .iter()
@@ -109,7 +109,7 @@ impl Process {
             .env("NO_COLOR", "1")
             .env(MARK, mark)
             .envs(spec.env.iter().cloned());
-        // In a process group of its own, so that Ctrl-C in the terminal reaches only the scenario, which then ends its processes in order.
+        // Use a separate process group, so that Ctrl-C in the terminal reaches only the scenario, which then stops its processes in order.
         command.process_group(0);
         let child = command
             .spawn()
@@ -131,21 +131,21 @@ impl Process {
         self.id
     }
 
-    /// How it ended; `None` while it runs.
+    /// Returns the exit status, or `None` while the process runs.
     pub fn exit(&mut self) -> Option<ExitStatus> {
         if self.exit.is_none() {
-            // An error would mean that other code has reaped it, which never happens. It counts as running then.
+            // Treat an error as "still running". It would mean that other code has reaped the process, which never happens.
             self.exit = self.child.try_wait().unwrap_or_default();
         }
         self.exit
     }
 
-    /// How it ended, if that was unexpected.
+    /// Returns the exit status if the process has exited unexpectedly.
     pub fn unasked_exit(&mut self) -> Option<ExitStatus> {
         if self.asked_to_end { None } else { self.exit() }
     }
 
-    /// From now on its end is expected.
+    /// Marks the exit of this process as expected.
     pub fn may_end(&mut self) {
         self.asked_to_end = true;
     }
@@ -161,7 +161,7 @@ impl Process {
         }
     }
 
-    /// The Envoys that run below it.
+    /// Returns the Envoys among this process's descendants.
     #[must_use]
     pub fn envoys(&self) -> Vec<Identity> {
         let mut envoys: Vec<Identity> = procfs::descendants(self.id.pid)

@@ -1,8 +1,8 @@
 //! Reads the latency stages of a process from `GET /stages?since=N` of its diagnostics port: which revision reached which stage at what
 //! time.
 //!
-//! Each entry is returned once. All processes run on one machine, so their times can be compared. If the process has dropped an entry
-//! before it was read, that is an error.
+//! Each entry is returned once. All processes run on one machine, so their times can be compared. Reading fails if the process
+//! has dropped an entry before it was read.
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::wait::{POLL, Poll, wait_until};
 use crate::client::Api;
 
-/// Number of entries that are kept here; far more than are needed for one wait.
+/// Maximum number of entries that the reader keeps, which is far more than one wait needs.
 const KEEP: usize = 16 * 1024;
 
 /// An entry: a revision has reached a stage.
@@ -68,7 +68,7 @@ impl Stages {
     /// The earliest entry since the last [`Stages::skip`] for which `wanted` holds. Waits for it if necessary.
     ///
     /// # Errors
-    /// At the deadline, if the ring lost entries, or if the port does not answer.
+    /// If the deadline passes, the process has dropped unread entries, or the port does not answer.
     pub async fn first(&mut self, what: &str, deadline: Duration, wanted: impl Fn(&Entry) -> bool) -> anyhow::Result<Entry> {
         let (entry, _) = wait_until(what, deadline, POLL, async || {
             if !self.seen.iter().any(&wanted) {

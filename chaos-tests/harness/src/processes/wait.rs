@@ -1,12 +1,12 @@
 //! The only place in this crate that waits: for a condition, or for the next request of an open loop.
 //!
-//! A condition is checked again and again until a deadline. The error says what was waited for and what was missing at the last look. No test sleeps
+//! A condition is polled until a deadline. The error names the condition, and what was missing at the last check. No test sleeps
 //! for a guessed time, and a missed deadline is always a failure.
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Interval of the checks. 5 ms do not matter for the results, and a check costs a local process next to nothing.
+/// Poll interval. A delay of 5 ms does not affect the results, and a check puts almost no load on a local process.
 pub const POLL: Duration = Duration::from_millis(5);
 
 /// The result of one check.
@@ -19,7 +19,7 @@ pub enum Poll<T> {
 }
 
 impl<T> Poll<T> {
-    /// Ready when `holds`, otherwise not yet because of `why`.
+    /// Returns `Ready(value)` if `holds` is true, or else `NotYet` with the reason from `why`.
     pub fn when(holds: bool, value: T, why: impl FnOnce() -> String) -> Self {
         if holds { Self::Ready(value) } else { Self::NotYet(why()) }
     }
@@ -37,13 +37,14 @@ pub struct TimedOut {
     pub last: String,
 }
 
-/// Calls `look` every `poll` (2-10 ms; see [`POLL`]) until it is ready, fails, or `deadline` has passed since the call.
+/// Calls `look` until it returns `Ready` or an error, or until `deadline` has passed. `poll` is the interval, normally 2 to 10 ms
+/// (see [`POLL`]).
 ///
-/// A check that hangs is cut off at the deadline, so this never waits longer than asked. Returns what was seen and how long it took. Cancel-safe as
-/// far as `look` is.
+/// A check that hangs is cancelled at the deadline. Returns the observed value and the duration of the wait. This function is
+/// cancel-safe if `look` is.
 ///
 /// # Errors
-/// [`TimedOut`] at the deadline; an error of `look` at once, because it means that waiting is pointless.
+/// Returns [`TimedOut`] at the deadline. An error from `look` is returned at once, because it means that waiting is pointless.
 pub async fn wait_until<T, F>(what: &str, deadline: Duration, poll: Duration, mut look: F) -> anyhow::Result<(T, Duration)>
 where
     F: AsyncFnMut() -> anyhow::Result<Poll<T>>,
@@ -77,7 +78,7 @@ where
     }
 }
 
-/// Like [`wait_until`], but during faults: any call may fail for a moment, so an error of `look` counts as "not yet".
+/// Like [`wait_until`], but an error from `look` counts as "not yet". Use it during faults, when any call may fail for a moment.
 ///
 /// # Errors
 /// [`TimedOut`] at the deadline, with the last error.
@@ -110,8 +111,8 @@ impl Pace {
         }
     }
 
-    /// Waits for the next slot and returns the time it was due: latency is counted from there, not from when the loop got to it.
-    /// Cancel-safe: a slot is used up only when it is returned.
+    /// Waits for the next slot, and returns the time at which it was due. Measure latency from that time, so that delays of the
+    /// loop count too. This is cancel-safe: a slot is used up only when it is returned.
     pub async fn slot(&mut self) -> Instant {
         let due = self.start + self.period.saturating_mul(self.next);
         pause_until(due).await;

@@ -20,7 +20,7 @@ pub fn result(reports: &[Value]) -> (u64, u64) {
 /// Writes both files to `out`.
 ///
 /// # Errors
-/// If they cannot be written.
+/// If a file cannot be written.
 pub fn write(out: &Path, about: &Value, reports: &[Value]) -> std::io::Result<()> {
     let (passed, failed) = result(reports);
     let all = json!({"about": about, "passed": passed, "failed": failed, "scenarios": reports});

@@ -14,7 +14,7 @@ pub fn milliseconds(time: Duration) -> String {
     }
 }
 
-/// A table with a head, a line per group and a line per row.
+/// Formats a table with a heading, a line for each group and a line for each row.
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let width = rows.iter().map(|row| row.name.chars().count()).max().unwrap_or(0).max(20);

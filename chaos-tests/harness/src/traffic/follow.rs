@@ -1,8 +1,8 @@
-//! Follows the changes of registers at every node, like a consumer that keeps its position: each request asks for what came after the last answer.
-//! The results go to [`crate::oracles::streams`].
+//! Follows the changes of registers at every node, like a consumer that remembers its position. Each request asks for the changes
+//! since the last response. [`crate::oracles::streams`] checks the results.
 //!
-//! A follower asks a single node, one request at a time, and repeats a request without an answer. It has its position before [`Followers::begin`]
-//! returns, and continues up to the revision that [`Followers::stop`] names.
+//! A follower reads from a single node, one request at a time, and retries a request that gets no answer. It has its start
+//! revision before [`Followers::begin`] returns, and continues up to the revision that is passed to [`Followers::stop`].
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,19 +21,19 @@ use crate::processes::wait::{POLL, Pace, Poll, pause_until, wait_through};
 const PERIOD: Duration = Duration::from_millis(250);
 /// Deadline of one request.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// Time for the first request to each node, before the faults, and for the last ones, after them.
+/// Time limit for a follower's first request, before the faults, and for its last requests, after them.
 const LAST: Duration = Duration::from_secs(60);
 /// Items per answer: the largest size that the API allows.
 const PAGE: usize = 1000;
 /// Fields of a resource that contain times and no content.
 const TIMES: [&str; 2] = ["creationTime", "modificationTime"];
-/// The kind that is followed, see [`super::registers`].
+/// The resource kind that is followed. [`super::registers`] writes it.
 const KIND: &str = "MeshTrafficPermission";
 
-/// Running followers. Dropping it stops them and loses their results.
+/// The followers that are running. Dropping this value stops them and discards their results.
 #[derive(Debug)]
 pub struct Followers {
-    /// The revision up to which they continue, once it is known.
+    /// The revision at which the followers stop. `None` until it is known.
     stop: watch::Sender<Option<u64>>,
     tasks: JoinSet<()>,
     stories: Vec<Arc<Mutex<Story>>>,
@@ -98,8 +98,8 @@ impl Followers {
         Ok(Self { stop, tasks, stories })
     }
 
-    /// Waits until each follower has reached the newest revision of its node, and at least this one. Returns what they received. Must be
-    /// called when nothing is being written any more.
+    /// Waits until each follower has reached its node's newest revision, which must be at least `upto`. Returns what they
+    /// received. Call it only after all writes have ended.
     pub async fn stop(mut self, upto: u64) -> FollowedHistory {
         self.stop.send_replace(Some(upto));
         let mut died = Vec::new();
@@ -128,10 +128,10 @@ impl Follower {
                 pace = Pace::every(PERIOD);
             }
         };
-        // Reads to the end, and then the present content. A node that cannot be reached any more is left out.
+        // Read to the end, and then read the present content. Give up on a node that is no longer reachable.
         let end = Instant::now() + LAST;
         while Instant::now() < end {
-            // A follower that has just started again has no changes yet.
+            // A follower that has just started over has no changes yet, so it needs another step.
             if self.step().await.is_ok()
                 && !self.anew
                 && self.at >= Some(upto)
@@ -144,7 +144,7 @@ impl Follower {
         }
     }
 
-    /// The present position of the node.
+    /// Returns the node's newest revision.
     async fn place(&self) -> anyhow::Result<Option<u64>> {
         let answer = self.api.get(&format!("/_history?{}&size=1", self.what())).await?.success()?;
         Ok(answer.json::<Value>()?["to"].as_u64())
@@ -181,7 +181,7 @@ impl Follower {
                 batch.to = page["to"].as_u64().unwrap_or_default();
                 batch.history = text(&page["history"]).to_owned();
             }
-            // Answers have the newest first, batches the oldest first.
+            // The API lists the newest entry first, but a batch needs the oldest first.
             batch.entries.extend(items(&page).iter().map(entry));
             match batch.entries.last() {
                 Some(oldest) if !page["next"].is_null() && oldest.revision > from => until = Some(oldest.revision - 1),
@@ -189,7 +189,7 @@ impl Follower {
                     batch.entries.reverse();
                     batch.values = self.values(from, batch.to).await?;
                     self.at = Some(batch.to);
-                    // Most answers contain no changes.
+                    // Record the batch only if it has something new. Most responses contain no changes.
                     if batch.to != from || batch.anew {
                         self.story.lock().tell(batch);
                     }
@@ -201,7 +201,7 @@ impl Follower {
         Ok(())
     }
 
-    /// The message, if the node refuses a revision that it has reported itself.
+    /// Returns the error message if the node refuses a revision that it has reported itself.
     fn refused(&self, answer: &Answer) -> Option<String> {
         (answer.status == http::StatusCode::BAD_REQUEST).then(|| crate::client::head(&answer.text()))
     }
@@ -220,7 +220,7 @@ impl Follower {
         Ok(self.pages(&question).await?.iter().map(changed).collect())
     }
 
-    /// The whole content at the follower's position.
+    /// Reads all resources at the follower's revision.
     async fn all(&self) -> anyhow::Result<BTreeMap<String, Value>> {
         let at = self.at.unwrap_or_default();
         let all = self
@@ -255,7 +255,8 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Removes the times: a resource that was changed and changed back does not appear in `_changes`.
+/// Returns a resource without its timestamps. A resource that was changed and changed back has new timestamps, but does not
+/// appear in `_changes`.
 fn content(resource: &Value) -> Value {
     let mut content = resource.clone();
     if let Some(fields) = content.as_object_mut() {
@@ -297,7 +298,7 @@ mod tests {
     #[derive(Clone, Copy, Default)]
     struct Node {
         revision: u64,
-        /// The oldest revision whose changes it still has.
+        /// The oldest revision whose changes the node still has.
         kept: u64,
     }
 

@@ -1,7 +1,7 @@
 //! Constant load in the background of a scenario: a [`Plan`], and its [`Outcome`] when it is stopped.
 //!
-//! `rate` requests are sent per second, whatever the system does, and each counts once, as correct or as failed. Latency counts from the moment when
-//! a request was due, so a stall counts for every request that it delayed.
+//! The load sends `rate` requests per second, however the system responds. Each request counts once, as correct or as failed.
+//! Latency is measured from when a request was due, so a stall counts for every request that it delayed.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::client::{Answer, Conn, Error, Mode};
 use crate::processes::wait::Pace;
 use crate::times::Times;
 
-/// Failures that are kept with their text; further ones are only counted.
+/// Maximum number of failures that are kept with their text. Further failures are only counted.
 const KEEP_FAILURES: usize = 50;
 
 /// Decides whether an answer is correct. Returns the label under which it is counted, or what is wrong with it.
@@ -31,7 +31,7 @@ pub struct Plan {
     pub template: RequestTemplate,
     /// Requests per second, at least 1.
     pub rate: u32,
-    /// A new connection for each request, or as few kept ones as the load needs.
+    /// Whether each request opens a new connection, or connections are reused.
     pub mode: Mode,
     /// Decides which answers are correct.
     pub judge: Judge,
@@ -43,7 +43,7 @@ impl fmt::Debug for Plan {
     }
 }
 
-/// The numbers of one second.
+/// The statistics of one second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Second {
     /// Correct answers to requests that were due in this second.
@@ -63,7 +63,7 @@ pub struct Failure {
     pub why: String,
 }
 
-/// The numbers of a load.
+/// The statistics of a load.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
     /// Number of correct answers.
@@ -127,7 +127,7 @@ impl Outcome {
     }
 }
 
-/// A running load. Dropping it stops it at once and loses the numbers; [`Load::stop`] returns them.
+/// A running load. [`Load::stop`] returns its statistics. Dropping it stops the load at once and discards them.
 #[derive(Debug)]
 pub struct Load {
     stop: CancellationToken,
@@ -178,7 +178,7 @@ async fn send(plan: Plan, limit: Option<u32>, stop: CancellationToken) -> Outcom
     let mut pace = Pace::every(Duration::from_secs(1) / plan.rate.max(1));
     let start = Instant::now();
     let (mut outcome, mut pool, mut sent) = (Outcome::default(), Pool::default(), 0);
-    // Each request ends after its limit at the latest, so their number is bounded by about `rate` times that limit.
+    // The set is bounded: each request ends by its time limit, so at most about `rate` times that limit are in flight.
     let mut on_their_way: JoinSet<Done> = JoinSet::new();
     let settle = |outcome: &mut Outcome, pool: &mut Pool, done: Result<Done, tokio::task::JoinError>| match done {
         Ok((due, answer, conn)) => {

@@ -1,8 +1,8 @@
 //! Traffic between workloads, as a client sees it: latency histograms, a series per second, and every failure.
 //!
-//! Nothing is retried. Any answer other than the expected one within [`RequestTemplate::within`] is a failure. Requests are sent on schedule and not
-//! when earlier ones are answered (open loop), so that a stall of the system shows in the numbers instead of reducing the load. The HTTP connection
-//! is in [`crate::client`].
+//! Nothing is retried. A request fails unless the expected answer arrives within [`RequestTemplate::within`]. Requests are sent
+//! on schedule, without waiting for earlier answers (an open loop). So a stall of the system shows in the statistics instead of
+//! reducing the load. The HTTP connection is in [`crate::client`].
 pub mod follow;
 pub mod load;
 pub mod pairs;
@@ -34,7 +34,7 @@ pub struct RequestTemplate {
     pub path: String,
     /// Headers in addition to `host`.
     pub headers: Vec<(HeaderName, HeaderValue)>,
-    /// A later answer is a failure. Counted from the moment when the request was due.
+    /// Time limit for the answer, counted from when the request was due. A later answer is a failure.
     pub within: Duration,
 }
 
@@ -86,7 +86,7 @@ struct Pool {
 }
 
 impl Pool {
-    /// An idle connection that is still open. New-connection mode never puts one back, so it never gets one.
+    /// Takes an idle connection that is still open. In new-connection mode the pool is always empty.
     fn take(&mut self) -> Option<Conn> {
         let open = std::iter::from_fn(|| self.idle.pop()).find_map(|mut conn| conn.is_open().then_some(conn));
         self.opened += u64::from(open.is_none());
@@ -98,8 +98,8 @@ impl Pool {
     }
 }
 
-/// Sends one request, on `conn` or on a new connection, and gives the connection back if it can be used again.
-/// The answer must be complete [`RequestTemplate::within`] after `due`.
+/// Sends one request, on `conn` or on a new connection. Also returns the connection if it can be reused. The answer must be
+/// complete within [`RequestTemplate::within`] of `due`.
 async fn fire(template: &RequestTemplate, conn: Option<Conn>, due: Instant) -> (Result<Answer, Error>, Option<Conn>) {
     let exchange = async {
         let request = template.request()?;

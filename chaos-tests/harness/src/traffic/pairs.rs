@@ -7,7 +7,7 @@ use super::load::{Load, Outcome, Plan};
 /// Requests per second of each pair.
 pub const RATE: u32 = 200;
 
-/// Running traffic. Dropping it stops it and loses the numbers.
+/// The running traffic of all pairs. Dropping it stops the traffic and discards the statistics.
 #[derive(Debug)]
 pub struct Pairs(Vec<(String, Load)>);
 

@@ -1,7 +1,9 @@
-//! Measures when writes are accepted, more precisely than clients that wait for answers can: a small write every [`PERIOD`], at each node in turn.
+//! A probe that measures when writes are accepted. It sends a small write every [`PERIOD`], to each node in turn. This is more
+//! precise than a client that waits for each answer.
 //!
-//! A write is sent when it is due, however many are unanswered, and has a deadline of its own. So a pause is measured to within [`PERIOD`], whichever
-//! node has the fault. Nothing is sent twice. Lost writes do not matter here; acknowledged writes are judged with [`super::registers`].
+//! Each write is sent when it is due, even if earlier ones are unanswered, and has its own deadline. So a pause is measured to
+//! within [`PERIOD`], whichever node has the fault. No write is sent twice. The probe does not check for lost writes;
+//! [`super::registers`] does that.
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +20,16 @@ use crate::processes::wait::{POLL, Pace, Poll, wait_until};
 
 /// Time between two writes.
 pub const PERIOD: Duration = Duration::from_millis(50);
-/// Deadline of one write. A node that finds a new leader answers the writes that it held; meanwhile newer writes are sent.
+/// Deadline of one write. A node holds writes until it finds a new leader, and the probe keeps sending newer writes meanwhile.
 const ATTEMPT: Duration = Duration::from_secs(1);
-/// Resources that are written in turn, so that concurrent writes do not conflict.
+/// Number of resources that are written in turn, so that concurrent writes do not conflict.
 const KEYS: u64 = 8;
 
 /// A running probe. Dropping it stops it.
 #[derive(Debug)]
 pub struct WriteProbe {
     stop: CancellationToken,
-    /// Aborted when the probe is dropped.
+    /// The task that sends the writes. It is aborted when the probe is dropped.
     _task: JoinSet<()>,
     seen: Arc<Mutex<ProbeResults>>,
 }
@@ -50,7 +52,7 @@ impl WriteProbe {
     /// Starts a probe, and waits until every node has accepted a write, so that the connections are open.
     ///
     /// # Errors
-    /// If a node accepts none within `deadline`.
+    /// If a node accepts no write within `deadline`.
     pub async fn start(nodes: &[Api], deadline: Duration) -> anyhow::Result<Self> {
         anyhow::ensure!(!nodes.is_empty(), "no node to write to");
         let probe = Self::at_once(nodes);
@@ -65,7 +67,7 @@ impl WriteProbe {
         Ok(probe)
     }
 
-    /// Starts a probe when possibly no write is accepted yet. The first write at each node also opens the connection.
+    /// Starts a probe without waiting for an accepted write. The first write to each node includes the time to connect.
     #[must_use]
     pub fn at_once(nodes: &[Api]) -> Self {
         Self::with_attempt_deadline(nodes, ATTEMPT)
@@ -89,7 +91,7 @@ impl WriteProbe {
     /// Waits for the first accepted write that was sent at `from` or later. Returns how long after `from` that was.
     ///
     /// # Errors
-    /// If there is none within `deadline`.
+    /// If no such write is accepted within `deadline`.
     pub async fn accepted_after(&self, from: Instant, what: &str, deadline: Duration) -> anyhow::Result<Duration> {
         let (at, _) = wait_until(what, deadline, POLL, async || {
             Ok(match self.first_accepted(from) {
@@ -132,7 +134,7 @@ fn key(turn: u64) -> String {
 
 async fn run(nodes: Vec<Api>, attempt: Duration, stop: CancellationToken, seen: Arc<Mutex<ProbeResults>>) {
     let mut idle: Vec<VecDeque<Api>> = nodes.iter().map(|_| VecDeque::new()).collect();
-    // Each write ends after `attempt` at the latest, so at most `attempt` / PERIOD are running.
+    // Each write ends after `attempt` at the latest, so at most `attempt / PERIOD` writes are in flight.
     let mut on_their_way: JoinSet<(usize, Api)> = JoinSet::new();
     let (mut pace, mut turn) = (Pace::every(PERIOD), 0_u64);
     loop {

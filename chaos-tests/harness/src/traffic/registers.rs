@@ -1,9 +1,9 @@
-//! Constant writes and reads through the REST API, at all nodes of the global control plane. The result is a [`History`] for
-//! [`crate::oracles::registers`], and what the faults cost the clients.
+//! Constant writes and reads through the REST API, at all nodes of the global control plane. The results are a [`History`] for
+//! [`crate::oracles::registers`], and the clients' failure counts and latencies.
 //!
-//! Each key has one writer, which begins a value only after the previous one was acknowledged. An attempt without an answer is sent again to the next
-//! node under the same request id ([`Retry::SameId`]), or is the last one of its key ([`Retry::Never`]). A register is a MeshTrafficPermission that
-//! selects no proxy: it is synced to the zones but has no effect there.
+//! Each key has one writer, which begins a value only after the previous one was acknowledged. If an attempt gets no answer, the
+//! writer sends it to the next node with the same request id ([`Retry::SameId`]), or abandons the key ([`Retry::Never`]). A
+//! register is a MeshTrafficPermission that selects no proxy, so it is synced to the zones but has no effect there.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,19 +18,19 @@ use crate::oracles::registers::{History, Read, Write};
 use crate::processes::wait::{POLL, Pace, pause_until};
 use crate::times::Times;
 
-/// Deadline of one attempt. If a node does not answer within it, for lack of a leader for instance, the next node is asked.
+/// Deadline of one attempt. If a node does not answer in time, for example because it has no leader, the next node is tried.
 const ATTEMPT: Duration = Duration::from_secs(1);
-/// Additional time for a running write after the end of the writing.
+/// How long a write that is in progress may still take after the writers were told to stop.
 const SETTLE: Duration = Duration::from_secs(60);
-/// Most refusals whose text is kept.
+/// Maximum number of refusals whose text is kept.
 const KEEP_REFUSALS: usize = 20;
 
 /// The behaviour of a writer when the outcome of a write is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// It sends the same write again under the same request id until it is acknowledged.
+    /// The writer sends the same write again, with the same request id, until it is acknowledged.
     SameId,
-    /// It abandons the key and continues with another one.
+    /// The writer abandons the key and continues with a new one.
     Never,
 }
 
@@ -192,7 +192,7 @@ async fn write(shared: Arc<Shared>, writer: u32, stop: CancellationToken) {
             let last_began = Instant::now();
             attempts += 1;
             node = (node + 1) % nodes.len();
-            // Recorded at the first attempt, because a read may return the value before it is acknowledged.
+            // Record the write before it is acknowledged, because a read may already return its value.
             let mut known = Write {
                 key: key.clone(),
                 value,
@@ -233,7 +233,7 @@ async fn write(shared: Arc<Shared>, writer: u32, stop: CancellationToken) {
             }
         }
         if attempts > 1 {
-            // A writer that was delayed continues at its rate; it does not make up for missed writes.
+            // Restart the schedule, so that a delayed writer does not make up for missed writes.
             pace = shared.pace();
         }
     }
@@ -242,7 +242,7 @@ async fn write(shared: Arc<Shared>, writer: u32, stop: CancellationToken) {
 /// Adds the write, or updates its entry.
 fn record(shared: &Shared, write: Write) {
     let mut history = shared.history.lock();
-    // The last write of a writer is among the newest entries.
+    // Search from the end, because a writer's last write is among the newest entries.
     let known = history
         .writes
         .iter_mut()
@@ -279,7 +279,8 @@ async fn read(shared: Arc<Shared>, reader: u32, stop: CancellationToken) {
     }
 }
 
-/// Whether the request itself is refused. Answers about too many or too slow requests concern the state of the server instead.
+/// Whether the server refused the request as invalid. The statuses 408, 409 and 429 do not count, because they depend on the
+/// server's state.
 fn is_refusal(answer: &Answer) -> bool {
     answer.status.is_client_error()
         && !matches!(
@@ -302,7 +303,7 @@ pub fn path(mesh: &str, key: &str) -> String {
 
 const VALUE: &str = "spiffe://register/";
 
-/// A permission for a workload that does not exist. The value is part of the name of the permitted caller.
+/// Builds a register: a permission for a workload that does not exist. The value is encoded in the SPIFFE ID of the permitted caller.
 pub(crate) fn resource(mesh: &str, key: &str, value: u64) -> Value {
     json!({
         "type": "MeshTrafficPermission", "mesh": mesh, "name": key,
@@ -341,8 +342,8 @@ mod tests {
     use crate::oracles::registers::Wrong;
     use crate::processes::{Poll, wait_until};
 
-    /// A faulty store. Every `lie`-th read returns an old value. Every `fail`-th write is applied but not acknowledged. Writes are alternately kept
-    /// and lost in runs of `lose`, and lost writes are acknowledged too.
+    /// A faulty store. Every `lie`-th read returns an old value. Every `fail`-th write is applied but not acknowledged. The store
+    /// alternately keeps `lose` writes and loses `lose` writes, and acknowledges both.
     #[derive(Default)]
     struct Store {
         values: Mutex<BTreeMap<String, Vec<Value>>>,
@@ -357,7 +358,7 @@ mod tests {
             nth > 0 && (self.calls.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(nth)
         }
 
-        /// Whether this write is lost: after a run of kept writes, as many are lost.
+        /// Whether this write is lost. The store keeps `lose` writes, then loses as many, and so on.
         fn loses(&self) -> bool {
             self.lose > 0 && (self.calls.fetch_add(1, Ordering::Relaxed) / self.lose) % 2 == 1
         }
@@ -367,7 +368,7 @@ mod tests {
         let lies = store.every(store.lie);
         let values = store.values.lock();
         let values = values.get(&name).ok_or(StatusCode::NOT_FOUND)?;
-        // Old enough to be wrong even while another write is running.
+        // A stale read goes back five values, so that it is wrong even while another write is in progress.
         let at = values.len().saturating_sub(if lies { 5 } else { 1 });
         Ok(Json(values[at].clone()))
     }

@@ -1,5 +1,5 @@
-//! Regularly reads what the nodes of a global report about their group, for [`crate::oracles::standings`]. Only reads; a node that does not
-//! answer is left out.
+//! Polls the cluster status of each node of a global control plane, for [`crate::oracles::standings`]. A node that does not
+//! answer is skipped.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,10 @@ pub const PERIOD: Duration = Duration::from_millis(500);
 /// Deadline of one request.
 pub const LOOK: Duration = Duration::from_secs(2);
 
-/// The present report of a node.
+/// Reads a node's current cluster status.
 ///
 /// # Errors
-/// If it does not answer as expected, or has not taken its place in the group.
+/// If the node does not answer as expected, or has not been admitted to the group yet.
 pub async fn look(api: &Api) -> anyhow::Result<Sighting> {
     let seen = api.get_json("/cluster").await?;
     Sighting::of(&seen).with_context(|| format!("{}/cluster answers {seen}", api.target()))
@@ -84,7 +84,7 @@ impl Sightings {
 pub struct SightingLog(Vec<Sighting>);
 
 impl SightingLog {
-    /// Judges the reports, together with the last ones.
+    /// Checks the collected reports together with the final reports in `last`, and adds the verdict to `report`.
     pub fn judge(mut self, report: &mut Report, during: &str, last: &[Sighting]) {
         self.0.extend_from_slice(last);
         let found = standings::wrong(&self.0);

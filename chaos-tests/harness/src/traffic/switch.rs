@@ -1,7 +1,8 @@
 //! Measures when a change takes effect for requests: one request per millisecond until the first answer under the new rule.
 //!
-//! Requests start on schedule, not when the last one was answered. On a single kept connection, where HTTP/1.1 allows one request at a time, the next
-//! one starts at the next free slot. After the first new answer some more are sent, to see whether the old rule comes back.
+//! Requests start on schedule, without waiting for the previous answer. On a kept HTTP/1.1 connection, which allows one request
+//! at a time, the next request starts at the next free slot. After the first answer under the new rule, a few more requests check
+//! whether the old rule comes back.
 use std::time::Duration;
 
 use anyhow::bail;
@@ -14,7 +15,7 @@ use crate::processes::wait::Pace;
 
 /// Time between two requests: well below the times that are measured.
 const PERIOD: Duration = Duration::from_millis(1);
-/// Most new connections that are opened at the same time. With more, the queue of this machine would be measured instead of the change.
+/// Maximum number of concurrent new connections. With more, the probe would measure this machine's queues instead of the change.
 const OVERLAP: usize = 16;
 /// Further requests after the first answer under the new rule.
 const AFTERWARDS: u32 = 10;
@@ -35,7 +36,7 @@ pub enum Side {
 pub struct SwitchOutcome {
     /// Time from sending the change to the first answer under the new rule.
     pub first_new: Duration,
-    /// Answers under the old rule to requests that were sent after the first new answer was there.
+    /// Number of answers under the old rule to requests that were sent after the first answer under the new rule.
     pub old_after_new: u64,
     /// Failed requests.
     pub wrong: Vec<String>,
@@ -60,16 +61,16 @@ impl Probe {
         }
     }
 
-    /// Connections opened so far. One that is kept stays at 1 unless it was closed by the other side.
+    /// Number of connections opened so far. In kept-alive mode it stays at 1 unless the server closes the connection.
     #[must_use]
     pub fn connections(&self) -> u64 {
         self.pool.opened
     }
 
-    /// Sends requests until the new rule shows, and some more.
+    /// Sends requests until an answer shows the new rule, and then a few more.
     ///
     /// # Errors
-    /// If it does not show within `deadline`.
+    /// If no answer shows the new rule within `deadline`.
     pub async fn watch(
         &mut self,
         template: &RequestTemplate,
@@ -164,7 +165,7 @@ mod tests {
         assert!(seen.first_new >= PERIOD * 9 && seen.first_new <= start.elapsed(), "{seen:?}");
         assert_eq!((seen.old_after_new, seen.wrong.len(), seen.requests.len()), (1, 1, 20));
         assert_eq!((probe.connections(), workload.connections()), (1, 1));
-        // The next change on the same connection.
+        // A second change must reuse the same connection.
         probe
             .watch(&template, Instant::now(), Duration::from_secs(30), |_| Side::New)
             .await

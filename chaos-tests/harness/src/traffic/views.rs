@@ -1,5 +1,5 @@
-//! Reads the same revision at all nodes, again and again, while clients write. The copies go to [`crate::oracles::replicas`]. The revision is one
-//! that some node has shown; the others are asked for exactly that one.
+//! Repeatedly reads the same revision from all nodes while clients write. [`crate::oracles::replicas`] compares the copies. One
+//! node reports its newest revision, and then all nodes are asked for exactly that revision.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ struct Found {
     wrong: Vec<String>,
 }
 
-/// Running comparisons. Dropping it stops them.
+/// The comparisons that run in the background. Dropping this value stops them.
 #[derive(Debug)]
 pub struct Views {
     found: Arc<Mutex<Found>>,

@@ -1,5 +1,6 @@
-//! Sends writes that wait for zones, and checks whether the answers are true. The claims go to [`crate::oracles::applied`]. Each is checked
-//! at once, at the node that made it; whether there was any zone to check is recorded too.
+//! Sends writes with `?wait`, and checks whether the zones really have them when the answer says so
+//! ([`crate::oracles::applied`]). Each claim is checked at once, at the node that made it. The results also record whether there
+//! was any zone to check.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::zone_streams;
 
 /// Interval of the writes.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Longest time for which a write waits for zones, as the value of the parameter and as the deadline of the call.
+/// The value of the `?wait` parameter: the longest time for which a write waits for the zones.
 const WAIT: &str = "5s";
 const CALL: Duration = Duration::from_secs(20);
 /// Header of answers to writes that waited.
@@ -32,11 +33,11 @@ const NAME: &str = "waiting";
 pub struct WaitResults {
     /// The claims in the answers, and the results of checking them.
     said: ClaimTally,
-    /// Writes whose answers did not claim that all zones have stored them.
+    /// Number of writes whose answers did not claim that all zones have stored them.
     without: u64,
 }
 
-/// The running writes. Dropping it stops them.
+/// The writes that run in the background. Dropping this value stops them.
 #[derive(Debug)]
 pub struct Waits {
     seen: Arc<Mutex<WaitResults>>,

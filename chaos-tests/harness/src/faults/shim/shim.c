@@ -1,12 +1,14 @@
-/* Faults of the disk and of the clock, inside one process: preloaded, steered through a file that is mapped into memory.
+/* A preloaded library that injects disk and clock faults into one process. A memory-mapped file controls it.
  *
- * In:  CHAOS_SHIM names a file of 64-bit numbers; see `enum`. All zero: nothing happens.
- * Out: writes to regular files fail with an error, and with EROFS whatever else changes a file system; syncs of files and folders fail or
- *      take longer, the time of day is another one.
- *      CHAOS_SYNCED names a file that gets a line "end path" for every file that was synced, with the end of what had been written
- *      to it when the sync began (its length, if nothing had been; space that is reserved ahead does not count), and a line
- *      "mv<tab>from<tab>to" for every file that got another name.
- * Note: standard output and error are left alone, for they are the log that a test reads. Files of other kinds too. */
+ * CHAOS_SHIM names the control file, which holds the 64-bit values of the `enum` below. If all are zero, there is no fault.
+ * The values can make writes to regular files fail, make syncs of files and folders fail or take longer, and shift the wall clock.
+ * If the write error is EROFS, all other calls that change a file system fail too.
+ *
+ * CHAOS_SYNCED names a file in which the library records syncs and renames. A sync adds the line "end path". `end` is the end of the
+ * written data when the sync began, without preallocated space, or the file's length if nothing was written. A rename adds the line
+ * "mv<tab>from<tab>to".
+ *
+ * Standard output and standard error are never affected, because the test reads them as the log. Neither are special files. */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -39,7 +41,7 @@ __attribute__((constructor)) static void begin(void) {
     if (mapped != MAP_FAILED) control = mapped;
 }
 
-/* Up to where each open file was written. */
+/* The end offset of the written data in each open file. */
 enum { FILES = 65536 };
 static volatile off_t ends[FILES];
 
@@ -59,8 +61,8 @@ static int regular(int fd) {
     return fd > 2 && fstat(fd, &found) == 0 && S_ISREG(found.st_mode);
 }
 
-/* Whether a write of so many bytes fails. A full disk still takes what has its blocks already, as a real one does. `at` below 0: wherever
- * the file stands. */
+/* Whether a write of `count` bytes must fail. Like a real full disk, it allows writes to blocks that are already allocated.
+ * A negative `at` means the file's current offset. */
 static int refused(int fd, off64_t at, size_t count) {
     int64_t error = number(WRITE_ERROR);
     if (error == 0 || !regular(fd)) return 0;
@@ -75,14 +77,14 @@ static int refused(int fd, off64_t at, size_t count) {
     return 1;
 }
 
-/* Whether a name must not be made, given away or removed: nothing can be on a file system that is read-only. */
+/* Whether creating, renaming or removing this path must fail, because the file system is read-only. */
 static int read_only(const char *path) {
     if (number(WRITE_ERROR) != EROFS || path == NULL || strncmp(path, "/dev/", 5) == 0 || strncmp(path, "/proc/", 6) == 0) return 0;
     errno = EROFS;
     return 1;
 }
 
-/* Whether a file must not be opened like this. A full disk has no place for a new file either. */
+/* Whether opening a file with these flags must fail. On a full disk, creating a file fails too. */
 static int refused_open(const char *path, int flags) {
     struct stat found;
     int64_t error = number(WRITE_ERROR);
@@ -95,7 +97,7 @@ static int refused_open(const char *path, int flags) {
 
 static int open_at(int dir, const char *path, int flags, mode_t mode) {
     if (refused_open(path, flags)) {
-        /* Looking at the path may have left another one. */
+        /* Set errno again, because `stat` may have overwritten it. */
         errno = (int)number(WRITE_ERROR);
         return -1;
     }
@@ -141,7 +143,7 @@ int linkat(int from_dir, const char *from, int to_dir, const char *to, int flags
     return read_only(to) ? -1 : (int)syscall(SYS_linkat, from_dir, from, to_dir, to, flags);
 }
 
-/* Whether taking space fails, or changing a length. */
+/* Whether allocating space or changing a file's length must fail. */
 static int refused_anew(int fd) {
     int64_t error = number(WRITE_ERROR);
     if (error == 0 || !regular(fd)) return 0;
