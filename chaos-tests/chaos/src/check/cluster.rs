@@ -35,7 +35,7 @@ pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<Sighting>> {
     Ok(seen)
 }
 
-/// Treats a node that reports no majority like one that does not answer, unless all of them report that.
+/// Drops the reports of nodes that have no quorum, as if they had not answered. If no node has a quorum, all reports are kept.
 fn counting(mut seen: Vec<Sighting>) -> Vec<Sighting> {
     if seen.iter().any(|one| one.quorum) {
         seen.retain(|one| one.quorum);
@@ -52,7 +52,7 @@ pub async fn settled(nodes: &[Api]) -> Vec<Sighting> {
         let disagreement = standings::disagreement(&last);
         Ok(Poll::when(disagreement.is_none(), (), || disagreement.unwrap_or_default()))
     });
-    // The reports are judged whether they agree or not.
+    // Ignore a timeout: the caller checks the reports whether they agree or not.
     let _agreed = agreed.await;
     last
 }

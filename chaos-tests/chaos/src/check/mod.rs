@@ -46,7 +46,7 @@ pub struct Options {
     pub mesh: String,
     /// Operations per second of each of the six clients.
     pub rate: u32,
-    /// Limit for the time without an accepted write. `None`: the time is only reported.
+    /// Limit for the time without an accepted write. If `None`, the time is reported but not checked.
     pub longest_pause: Option<Duration>,
     /// Folder of the report.
     pub out: PathBuf,
@@ -156,7 +156,7 @@ async fn observe(options: &Options, nodes: &[Api], stop: impl Future<Output = ()
         history.add(seen);
         costs.push(cost);
     }
-    // The clients finish before the last reports are read.
+    // Read the nodes' final status only after the clients have finished.
     let last = cluster::settled(nodes).await;
     let acknowledged: Vec<Acknowledged> = history.with_revisions().collect();
     let newest = acknowledged.iter().map(|write| write.revision).max();
@@ -235,7 +235,7 @@ fn judge_registers(report: &mut Report, history: &History, costs: &[Costs]) {
     );
 }
 
-/// The longest time without an acknowledged write.
+/// Measures, reports and returns the longest time without an acknowledged write.
 fn judge_pauses(report: &mut Report, history: &History, limit: Option<Duration>, begun: Instant, ended: Instant) -> Duration {
     let mut moments: Vec<Instant> = history.writes.iter().filter_map(|w| w.acked).filter(|at| *at < ended).collect();
     moments.extend([begun, ended]);
@@ -254,7 +254,7 @@ fn judge_pauses(report: &mut Report, history: &History, limit: Option<Duration>,
 }
 
 fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Acknowledged], history: &History, away: BTreeSet<String>) {
-    // The history of an installation may be short, so followers may start again.
+    // Allow followers to start over, because the installation may keep only a short history.
     let excused = Excused { anew: true, away };
     let found = told.wrong(acknowledged, &excused);
     let revisions: usize = told.stories.iter().map(Story::told).sum();
@@ -270,7 +270,7 @@ fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Ac
             ),
         },
     );
-    // The check proves less if a follower skipped a part or did not reach the end.
+    // Report the followers that skipped changes or did not reach the end, because they make the check weaker.
     let away: Vec<&str> = excused.away.iter().map(String::as_str).collect();
     report.fact("addresses that did not answer at the end", away.join(", "));
     let anew: Vec<&str> = told

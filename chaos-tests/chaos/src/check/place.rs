@@ -16,14 +16,15 @@ use super::Options;
 
 /// Default port of a REST API.
 const PORT: u16 = 5682;
-/// Time for a request with all its attempts. The installation may have no leader for a while, since it is being disturbed on purpose.
+/// Time limit for a request, including all its attempts. The installation may have no leader for a while, because the user may be
+/// injecting faults.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Deadline of one attempt.
 const ATTEMPT: Duration = Duration::from_secs(12);
 /// Pause between two attempts.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// `https://HOST[:PORT]`. `http://` is accepted only for this machine, for example for a forwarded port.
+/// The address of a REST API: `https://HOST[:PORT]`. `http://` is accepted only for loopback, for example for a forwarded port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     plain: Option<SocketAddr>,
@@ -177,7 +178,7 @@ impl TemporaryMesh {
             }
         }
         let path = format!("/meshes/{}", self.mesh);
-        // The deletion is refused while a zone is offline that may have proxies in the mesh.
+        // Retry, because the deletion is refused while a zone that may have proxies in the mesh is offline.
         let gone = async || -> anyhow::Result<Poll<()>> {
             let gone = ask(&self.nodes, "the mesh is removed", async |api: &Api| api.delete(&path).await).await?;
             let done = gone.status.is_success() || gone.status == StatusCode::NOT_FOUND;

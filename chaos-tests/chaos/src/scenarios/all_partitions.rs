@@ -1,5 +1,5 @@
-//! Runs all 64 directed partitions of three nodes, in random order, and checks for each that the right node led, and soon enough
-//! ([`ursa_harness::oracles::leadership`]). Each begins and ends with a complete group.
+//! Runs all 64 directed partitions of three nodes, in random order. For each, it checks that the right node became leader in time
+//! ([`ursa_harness::oracles::leadership`]). The group is healthy before each partition, and must recover after it.
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
@@ -15,13 +15,13 @@ use crate::scenarios::cluster::{self, Standing};
 use crate::scenarios::leader::row;
 use crate::scenarios::stage::Stage;
 
-/// Shortest duration of each partition: by then, every node that would stand for election has done so.
+/// Minimum duration of each partition. It is long enough for every node that would start an election to do so.
 const LASTS: Duration = Duration::from_millis(1500);
 
 /// Runs this many of the 64 partitions, or all of them.
 ///
 /// # Errors
-/// If the cluster does not recover from one.
+/// If the cluster does not recover from a partition.
 pub async fn run(stage: &mut Stage<'_>, count: usize) -> anyhow::Result<()> {
     let nodes = cluster::ids(stage.demo);
     let mut all = Partition::all(&nodes);
@@ -81,7 +81,7 @@ pub async fn any(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the partition. Runs it a second time, under the same leader, if it caused an election that it must not cause.
+/// Runs the partition. If it causes an unjustified election, runs it once more with the original leader.
 async fn tried(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Observation, Option<Wrong>)> {
     let mut tries = Tries::default();
     loop {

@@ -1,7 +1,7 @@
-//! The background load during every fault: traffic between workloads, and writes and reads at every node of the global.
+//! The background load during every fault: traffic between workloads, and writes and reads at every node of the global control plane.
 //!
-//! The traffic is judged as a whole: a single failed request fails the scenario, whatever fault was active. The generators are in [`ursa_harness::traffic`],
-//! the judge of the history in [`ursa_harness::oracles::registers`].
+//! A single failed request fails the scenario, whatever fault was active. [`ursa_harness::traffic`] generates the load, and
+//! [`ursa_harness::oracles::registers`] checks the history of writes and reads.
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,8 @@ use ursa_harness::traffic::sightings::Sightings;
 use ursa_harness::traffic::views::Views;
 use ursa_harness::traffic::waits::{self, Waits};
 
-/// The clients that write and read: one kind repeats a write without an answer, the other never does. With the latter the outcome of a
-/// write may stay unknown, but must be the same for all readers.
+/// The clients that write and read. The first group retries a write that gets no answer, and the second never does. Without a
+/// retry, the outcome of a write may stay unknown, but all readers must see the same outcome.
 const CLIENTS: [Clients; 2] = [
     Clients {
         name: "again",
@@ -43,7 +43,7 @@ const CLIENTS: [Clients; 2] = [
         readers: 1,
     },
 ];
-/// Operations per second of each of them.
+/// Operations per second of each writer and each reader.
 const OPERATIONS: u32 = 25;
 
 struct Clients {
@@ -74,7 +74,7 @@ fn answered_in(zone: &'static str) -> Judge {
     })
 }
 
-/// Permits the calls and routes them: with a header to east, all others to west. Waits until that is in effect.
+/// Permits the calls, and routes those with the canary header to east and all others to west. Waits until the policies take effect.
 ///
 /// # Errors
 /// If a resource is refused or does not take effect.
@@ -103,7 +103,7 @@ pub async fn open_the_way(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The running traffic and clients. Dropping it stops them and loses the numbers.
+/// The running traffic and clients. Dropping this value stops them and discards their results.
 #[derive(Debug)]
 pub struct Background {
     pairs: Pairs,
@@ -147,7 +147,7 @@ impl Background {
                 retry: clients.retry,
             })
         };
-        // Started before anything is written, because they must receive all of it.
+        // Start the followers before the writers, because they must receive every write.
         let followers = match registers {
             Some(_) => Some(Followers::begin(&nodes, MESH).await?),
             None => None,
@@ -168,10 +168,10 @@ impl Background {
         })
     }
 
-    /// The writes and reads so far of the clients that repeat writes.
+    /// Passes the history so far of the clients that retry writes to `look`.
     ///
     /// # Errors
-    /// If nothing is written at all.
+    /// If the scenario writes nothing.
     fn so_far<T>(&self, look: impl FnOnce(&History) -> T) -> anyhow::Result<T> {
         Ok(self.registers.first().context("nothing is written")?.so_far(look))
     }
@@ -196,7 +196,7 @@ impl Background {
         WriteProbe::with_attempt_deadline(&self.nodes, attempt)
     }
 
-    /// Waits until this many further requests of the traffic were due.
+    /// Waits for as long as the traffic takes to send this many more requests.
     pub async fn pass(&self, requests: u32) {
         let mut pace = Pace::every(Duration::from_secs(1) / RATE);
         for _ in 0..requests {
@@ -204,10 +204,10 @@ impl Background {
         }
     }
 
-    /// Waits until this many further writes are acknowledged and this many further reads are answered.
+    /// Waits until this many more writes are acknowledged.
     ///
     /// # Errors
-    /// If they are not within [`SOON`].
+    /// If the writes are not acknowledged within [`SOON`].
     pub async fn until_further(&self, writes: usize) -> anyhow::Result<()> {
         let before = self.so_far(|h| h.acknowledged())?;
         wait_through(&format!("{writes} further writes"), SOON, POLL, async || {
@@ -232,7 +232,7 @@ impl Background {
             );
             rows.push(row(during, &name, outcome.times));
         }
-        // It writes too, so it stops before the followers read for the last time.
+        // Stop the `?wait` writer first, so that it writes nothing after the followers' last read.
         let waited = match self.waits {
             Some(waits) => Some(waits.stop().await),
             None => None,
@@ -308,8 +308,8 @@ fn judge(demo: &mut Demo, during: &str, clients: &Clients, history: &History, co
     );
 }
 
-/// Judges what the followers received in addition to the history. All nodes are up by now, and no scenario lasts longer than history is
-/// kept, so nothing is excused.
+/// Checks what the followers received against the history of writes. No gap is excused: all nodes are up by now, and no scenario
+/// lasts longer than history is kept.
 async fn told(demo: &mut Demo, during: &str, followers: Followers, history: &History) {
     let acknowledged: Vec<Acknowledged> = history.with_revisions().collect();
     let newest = acknowledged.iter().map(|write| write.revision).max();
@@ -338,6 +338,6 @@ async fn remove(nodes: &[Api], history: &History) {
         .chain(probe::paths())
         .chain([waits::path(MESH)])
         .collect();
-    // Registers that are left over have no effect.
+    // Ignore failures, because leftover registers have no effect.
     let _answers = join_all(paths.iter().map(|path| node.delete(path))).await;
 }

@@ -1,6 +1,7 @@
 //! Sets the time of day of one node forward and back, at the leader and at a follower.
 //!
-//! Leadership, leases and deadlines use the monotonic clock, so no leader may change; times in stored resources must never go back.
+//! Leadership, leases and deadlines use the monotonic clock, so the leader must not change. The timestamps of stored resources
+//! must never go back.
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -9,11 +10,11 @@ use ursa_harness::oracles::leadership::Tries;
 
 use crate::scenarios::stage::Stage;
 
-/// How long the clock is off.
+/// How long the clock stays wrong.
 const LASTS: Duration = Duration::from_secs(3);
-/// Jumps in seconds: a leap second, the correction of a clock that was wrong at the start, and a wrong time zone. The clock is never set
-/// back by more than five minutes, the leeway of tokens and certificates: a node that is further behind correctly refuses those of this
-/// run.
+/// Clock jumps in seconds: a leap second, the correction of a clock that was wrong at the start, and a wrong time zone. The clock
+/// is never set back by more than five minutes, which is the leeway of tokens and certificates. A node that is further behind
+/// would correctly refuse this run's tokens and certificates.
 const JUMPS: [i64; 4] = [1, -280, 60, 2 * 3600];
 /// Range of the random jumps, in seconds.
 pub const ANY: std::ops::Range<i64> = -290..4_000;
@@ -33,7 +34,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sets the clock off by this much, and then back.
+/// Shifts the clock of the leader or of a follower by `seconds`, and then restores it.
 ///
 /// # Errors
 /// If the cluster does not recover.

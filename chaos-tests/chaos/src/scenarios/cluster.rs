@@ -1,4 +1,5 @@
-//! Asks the nodes of the global for their state: who leads, which node has which zone's stream. Read only, and only nodes that are up are asked.
+//! Reads the state of the global control plane's nodes: which node leads, and which node serves each zone's stream. It changes
+//! nothing, and queries only nodes that are up.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -15,16 +16,16 @@ const LOOK: Duration = Duration::from_secs(2);
 /// The node that leads. Waits until there is one.
 ///
 /// # Errors
-/// If there is none in time.
+/// If no node becomes leader in time.
 pub async fn leader(demo: &Demo) -> anyhow::Result<Global> {
     leader_without(demo, None).await
 }
 
-/// The node that leads, according to all nodes except this one. If two answers differ, the one with the higher term counts. Waits until
-/// there is a leader.
+/// Waits until there is a leader, and returns it. The node `left_out` is not asked. If two nodes disagree, the answer with the
+/// higher term counts.
 ///
 /// # Errors
-/// If there is none in time.
+/// If no node becomes leader in time.
 pub async fn leader_without(demo: &Demo, left_out: Option<u64>) -> anyhow::Result<Global> {
     let globals = &demo.topology.globals;
     if let [only] = globals.as_slice() {
@@ -54,10 +55,10 @@ pub fn ids(demo: &Demo) -> Vec<u64> {
     demo.topology.globals.iter().map(|g| g.id).collect()
 }
 
-/// Waits until every node answers a linearizable read, and all name the same leader in the same term. Returns their reports.
+/// Waits until every node answers a linearizable read, and all report the same leader and term. Returns that report.
 ///
 /// # Errors
-/// If they do not in time.
+/// If the nodes do not agree in time.
 pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
     let (nodes, globals) = (demo.nodes()?, &demo.topology.globals);
     let (seen, _) = wait_through("all nodes agree on the leader and read", START, POLL, async || {
@@ -80,7 +81,7 @@ pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
     Ok(seen)
 }
 
-/// A node's report about the group. A higher term is a later one.
+/// A node's report about the group. Reports are ordered by term, so the greater report is the later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Standing {
     /// The node's current term.
@@ -94,7 +95,7 @@ pub struct Standing {
 /// Asks a node's diagnostics port, which also answers without a majority.
 ///
 /// # Errors
-/// If it does not answer as expected.
+/// If the node does not answer as expected.
 pub async fn standing(demo: &Demo, node: &Global) -> anyhow::Result<Standing> {
     let seen = demo.diagnostics(node.ip).with_deadline(LOOK).get_json("/cluster").await?;
     standing_in(&seen).with_context(|| format!("/cluster of {} answers {seen}", node.name()))
@@ -111,7 +112,7 @@ fn standing_in(seen: &Value) -> Option<Standing> {
 /// The revision that each online zone reports, as this node knows it.
 ///
 /// # Errors
-/// If it does not answer.
+/// If the node does not answer.
 pub async fn zone_revisions(node: &Api) -> anyhow::Result<BTreeMap<String, u64>> {
     Ok(revisions_in(&node.get_json("/zones/_overview").await?))
 }
@@ -134,7 +135,7 @@ fn revisions_in(overview: &Value) -> BTreeMap<String, u64> {
 /// The instance id of a node, which is different after each start.
 ///
 /// # Errors
-/// If it does not answer.
+/// If the node does not answer.
 pub async fn instance(node: &Api) -> anyhow::Result<String> {
     let index = node.get_json("/").await?;
     Ok(index["instanceId"].as_str().context("no instanceId at /")?.to_owned())

@@ -1,5 +1,5 @@
-//! Configures the nodes ([`SIZES`]) to write snapshots and cut their logs every few seconds, and checks that they do. The judge is
-//! [`ursa_harness::oracles::compaction`].
+//! Configures the nodes ([`SIZES`]) to write snapshots and compact their logs every few seconds.
+//! [`ursa_harness::oracles::compaction`] checks that they do.
 use anyhow::Context as _;
 use ursa_harness::mesh::programs::StoreSizes;
 use ursa_harness::mesh::topology::Global;
@@ -8,19 +8,19 @@ use ursa_harness::oracles;
 use ursa_harness::oracles::compaction::{self, Kept};
 use ursa_harness::processes::{POLL, Poll, wait_through};
 
-/// The clients of a scenario write some 75 entries per second, of less than a KiB each: a snapshot about every three seconds, a new file of
-/// the log every one or two.
+/// Store sizes that cause a snapshot about every three seconds, and a new log file every one or two. A scenario's clients write
+/// about 75 entries per second, each smaller than a KiB.
 pub const SIZES: StoreSizes = StoreSizes {
     snapshot_every: 200,
     segment_bytes: 64 << 10,
 };
-/// Logged by a node that gets a snapshot instead of the log.
+/// The log message of a node that receives a snapshot instead of log entries.
 pub const INSTALLS: &str = "installing a snapshot from the leader";
 
 /// Reads the state of the log of one control plane.
 ///
 /// # Errors
-/// If it does not answer as expected.
+/// If the control plane does not answer as expected.
 pub async fn kept(demo: &Demo, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<Kept> {
     let seen = demo.diagnostics(ip).get_json("/cluster").await?;
     Kept::of(name, &seen).with_context(|| format!("/cluster of {name} answers {seen}"))
@@ -47,7 +47,7 @@ pub async fn purged_beyond(demo: &Demo, nodes: &[Global], entry: u64) -> anyhow:
 /// Checks that every control plane with enough writes has written snapshots, and that logs were cut.
 ///
 /// # Errors
-/// If one does not answer.
+/// If a control plane does not answer.
 pub async fn judge(demo: &mut Demo) -> anyhow::Result<()> {
     let globals = demo.topology.globals.iter().map(|global| (global.name(), global.ip));
     let zones = demo.topology.zones.iter().map(|zone| (zone.control_plane(), zone.ip));

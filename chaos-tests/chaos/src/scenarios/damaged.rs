@@ -1,4 +1,4 @@
-//! Damages a file of a node that is down (cut short, changed or deleted), starts the node and judges the result ([`ursa_harness::oracles::damage`]).
+//! Truncates, corrupts or deletes a file of a stopped node, then starts the node and checks the result ([`ursa_harness::oracles::damage`]).
 //!
 //! Depending on the damage, the node must either repair it and end up with the same content as the others, or refuse to start and name the file. It
 //! must never panic, and the other nodes must not lose or change anything.
@@ -53,7 +53,7 @@ pub async fn run(stage: &mut Stage<'_>, damages: &[Damage]) -> anyhow::Result<()
         let node = stage.another(leading.id)?;
         let (name, folder) = (node.name(), stage.demo.places.data.join(node.name()));
         if (damage.part, damage.suffix) == damage::SNAPSHOTS {
-            // From then on a restart needs both of them.
+            // Wait until the log has been compacted. From then on, a restart needs a snapshot as well as the log.
             compaction::purged_beyond(stage.demo, std::slice::from_ref(&node), 0).await?;
         }
         kill::begin(&stage.demo.fleet, &name, SOON).await?;
@@ -117,7 +117,7 @@ async fn start(stage: &mut Stage<'_>, node: &Global, expected: Expected) -> anyh
     let folder = stage.demo.places.data.join(&name).display().to_string();
     let refused = match expected {
         Expected::Refused(says) | Expected::Either(says) => refusal(&told, &folder, says),
-        // Any result ends the wait; the report shows it.
+        // No refusal is expected, so accept any error message. The report shows it.
         Expected::Repaired => refusal(&told, &folder, ""),
     };
     Ok(match (started, refused) {

@@ -1,9 +1,9 @@
-//! Slow, failing and full disks of global nodes: of a follower, of the leader, of all.
+//! Gives the nodes of the global control plane slow, failing and full disks. A fault affects a follower, the leader or all nodes.
 //!
 //! Nothing acknowledged may be lost, and a majority with good disks continues. A node whose sync failed must stop. A node whose disk is full keeps
 //! running, answers writes with 507, and accepts them again once there is space.
 //!
-//! The shim makes system calls of the process fail, so neither privileges nor a file system of its own are needed.
+//! The shim makes the process's system calls fail, so the scenario needs neither privileges nor a separate file system.
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -25,10 +25,10 @@ use crate::scenarios::{leader, outage};
 const LASTS: Duration = Duration::from_secs(4);
 /// Duration of a sync on a slow disk. It is longer than an election timeout, because a slow disk must not trigger an election.
 const SLOW: Duration = Duration::from_millis(200);
-/// Size of a write that should fill the disk: a few of them exceed the space that the log reserves in advance.
+/// Size of a write that is meant to fill the disk. A few such writes exceed the space that the log preallocates.
 const MUCH: usize = 400 << 10;
 
-/// Log lines of nodes about such disks, and about their own end.
+/// The warnings that nodes are expected to log about their faulty disks and about stopping.
 const ALLOWED_LINES: [Allowed; 9] = [
     Allowed {
         process: "global-",
@@ -158,8 +158,8 @@ async fn of_one(stage: &mut Stage<'_>, disk: Disk, of_leader: bool) -> anyhow::R
     stage.demo.report.injected(disk.name(), &format!("{role} {name}"));
     let begin = Instant::now();
     disk.begin(&shim, &name)?;
-    // Measures the first write after which writes keep succeeding, not the first that succeeds by chance. This pause is part of the judged
-    // time.
+    // Wait before measuring, so that a write that succeeds by chance at the start of the fault does not count. The pause is
+    // included in the measured time.
     stage.last(Duration::from_millis(500)).await;
     let took = probe
         .accepted_after(Instant::now(), "a write is accepted", START)
@@ -231,7 +231,7 @@ async fn refuses(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
     .map(|(text, _)| text)
 }
 
-/// Writes continue at other nodes until this one is no longer ready, so that clients use the others.
+/// Waits until this node reports that it is not ready, so that clients use the other nodes. Writes continue at those nodes meanwhile.
 async fn is_unready(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
     let diagnostics = stage.demo.diagnostics(node.ip).with_deadline(SOON);
     wait_through("the node is not ready", START, POLL, async || {
@@ -245,7 +245,7 @@ async fn is_unready(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> 
     .map(|(text, _)| text)
 }
 
-/// The node recovers as soon as its disk works again, without a restart.
+/// Waits until the node accepts writes again. It must do so without a restart once its disk works.
 async fn takes_writes_again(stage: &Stage<'_>, node: &Global) -> anyhow::Result<()> {
     let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
     let filler = "/meshes/default/secrets/filler";
@@ -264,7 +264,7 @@ async fn back(stage: &mut Stage<'_>, node: &Global, ended: bool, what: &str) -> 
     if ended {
         kill::end(&stage.demo.fleet, &name)?;
     }
-    // The node may also end later, when it learns of the failure.
+    // Keep checking for an exit, because the node may notice the failure and stop only later.
     let ready = stage.demo.diagnostics(node.ip).with_deadline(Duration::from_secs(2));
     wait_through(&format!("{name} is ready"), START, POLL, async || {
         if stage.demo.fleet.ended(&name)?.is_some() {
@@ -278,7 +278,8 @@ async fn back(stage: &mut Stage<'_>, node: &Global, ended: bool, what: &str) -> 
     Ok(())
 }
 
-/// No node can write: nothing is accepted and nothing is lost, and reads continue. With space again everything works as before, without a restart.
+/// Fills the disks of all nodes. No write may be accepted, nothing may be lost, and reads must continue. Once there is space, the
+/// nodes must recover without a restart.
 async fn all_full(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let shim = shim(stage)?;
     let globals = stage.demo.topology.globals.clone();
@@ -329,7 +330,7 @@ async fn all_full(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A slow disk triggers no election: a slow follower is not noticed, a slow leader makes writes slower.
+/// Checks that a slow disk causes no election. A slow follower must have no effect, and a slow leader may only slow writes down.
 ///
 /// # Errors
 /// If the cluster does not recover.

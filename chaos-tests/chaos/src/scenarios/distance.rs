@@ -1,6 +1,8 @@
-//! The nodes of the global move far apart while they run. Then the leader dies, a link is cut, and the round trip falls back.
+//! Increases the round trip between the running nodes of the global control plane. Then it kills the leader, cuts a link, and
+//! restores the round trip.
 //!
-//! Nothing may be lost, a leader must stay once the timings have followed the distance, and writes must go on within a limit that grows with it.
+//! Nothing may be lost. Once the nodes have adapted their timeouts to the round trip, the leader must not change. After a fault,
+//! writes must continue within a limit that grows with the round trip.
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -17,9 +19,10 @@ use crate::scenarios::stage::Stage;
 
 /// The round trips in milliseconds, one for each round.
 const ROUND_TRIPS: [u64; 3] = [280, 80, 150];
-/// How long a leader must stay.
+/// How long the leader must stay the same.
 const CALM: Duration = Duration::from_secs(8);
-/// Longest time without a write after a fault, in leases of the leader. A failover with a write takes up to five, and a tied election adds two.
+/// Maximum time without a write after a fault, in multiples of the leader's lease. A failover and a write take up to five leases,
+/// and a tied election adds two.
 const LEASES: u32 = 10;
 
 /// Runs the faults `rounds` times, each time at another distance.

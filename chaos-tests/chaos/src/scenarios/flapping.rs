@@ -1,8 +1,8 @@
-//! Links between nodes that go down and up again before the group can settle.
+//! Makes the links between nodes go down and up again, faster than the group can stabilize.
 //!
-//! Nothing may be lost; an unstable follower must not depose the leader; once a leader's links are stable, writes continue in time. The intervals are
-//! random, around the length of an election timeout, where they do the most harm. Their number depends on the machine; the random choices after them
-//! do not.
+//! Nothing may be lost, and an unstable follower must not depose the leader. Once the leader's links are stable, writes must
+//! continue in time. The intervals are random and about as long as an election timeout, which does the most harm. Their number
+//! depends on the machine's speed, so they use a separate random generator.
 use std::time::Duration;
 
 use rand::RngExt as _;
@@ -16,7 +16,7 @@ use crate::scenarios::stage::Stage;
 
 /// How long the links go up and down.
 const LASTS: Duration = Duration::from_secs(8);
-/// Range of the time in one state, in milliseconds.
+/// Range of the time for which a link stays up or down, in milliseconds.
 const PERIOD: std::ops::Range<u64> = 50..800;
 
 /// Flaps a follower's links, flaps the leader's links and resets connections, `rounds` times.
@@ -32,7 +32,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A follower's links go up and down: the leader stays.
+/// Makes a follower's links go up and down, and checks that the leader does not change.
 ///
 /// # Errors
 /// If the cluster does not recover.
@@ -83,7 +83,7 @@ pub async fn leader(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()
     Ok(())
 }
 
-/// Returns the time from which on the links stay up.
+/// Alternately cuts and heals the links for the time `lasts`. Returns the moment at which they were last healed.
 async fn flap(stage: &mut Stage<'_>, lasts: Duration, ways: &[Partition]) -> Instant {
     let (begin, mut chance) = (Instant::now(), stage.chance());
     let (mut turn, mut healed) = (0, begin);

@@ -1,7 +1,6 @@
-//! Orderly shutdowns: of the leader, of a zone ingress, of sidecars, and of every program in turn, under load.
+//! Graceful shutdowns under load: of the leader, of a zone ingress, of sidecars, and of every program in turn.
 //!
-//! A program that gets SIGTERM first hands over its work and then ends by itself with exit code 0. It is started again before the next one gets the
-//! signal.
+//! A program that gets SIGTERM must hand over its work and then exit with code 0. It is restarted before the next program gets the signal.
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -18,14 +17,14 @@ use ursa_harness::times::Times;
 use crate::scenarios::background::Background;
 use crate::scenarios::{cluster, leader, outage};
 
-/// Longest time for the orderly end of a process.
+/// Time limit for the graceful shutdown of a process.
 const GRACE: Duration = Duration::from_secs(60);
 /// Longest time without an accepted write while leadership is handed over.
 const HANDOVER_LIMIT: Duration = Duration::from_millis(300);
 /// Number of writes before and after the hand-over, so that the pause between them can be seen.
 const AROUND: usize = 30;
 
-/// SIGTERM to the leader: leadership is handed over first. Then the node is started again.
+/// Sends SIGTERM to the leader, checks that it hands over leadership before it exits, and restarts it.
 ///
 /// # Errors
 /// If the cluster does not continue.
@@ -56,10 +55,10 @@ pub async fn leader(demo: &mut Demo, background: &Background, slack: u32) -> any
     restart(demo, &leader.name()).await
 }
 
-/// SIGTERM to each node of the global in turn; the one that led at the beginning comes last.
+/// Sends SIGTERM to each node of the global control plane in turn, and restarts it. The initial leader comes last.
 ///
 /// # Errors
-/// If one does not come back.
+/// If a node does not become ready again.
 pub async fn globals(demo: &mut Demo, background: &Background, slack: u32) -> anyhow::Result<()> {
     let (probe, begin) = (background.probe().await?, Instant::now());
     let first = cluster::leader(demo).await?;
@@ -85,10 +84,10 @@ pub async fn globals(demo: &mut Demo, background: &Background, slack: u32) -> an
     Ok(())
 }
 
-/// SIGTERM to every zone's control plane in turn.
+/// Sends SIGTERM to each zone's control plane in turn, and restarts it.
 ///
 /// # Errors
-/// If one does not come back.
+/// If a control plane does not become ready again.
 pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
     for zone in demo.topology.zones.clone() {
         outage::restart_zone(demo, &zone.name, outage::How::Asked(GRACE)).await?;
@@ -96,7 +95,7 @@ pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// SIGTERM to a zone's first ingress while a second one runs, then the other way round.
+/// Starts a second ingress in a zone, and sends SIGTERM to the first. With `both`, it then sends SIGTERM to the second.
 ///
 /// # Errors
 /// If an ingress does not start or is not used in time.
@@ -119,7 +118,7 @@ pub async fn ingress(demo: &mut Demo, zone: &str, both: bool) -> anyhow::Result<
     Ok(())
 }
 
-/// Ends one ingress, checks that it was withdrawn before it ended, and starts it again.
+/// Stops one ingress, checks that callers dropped its endpoint before it exited, and restarts it.
 async fn end_ingress(demo: &mut Demo, ingress: &Proxy) -> anyhow::Result<()> {
     let asked = Instant::now();
     let withdrawn = async {
@@ -144,7 +143,7 @@ async fn end_ingress(demo: &mut Demo, ingress: &Proxy) -> anyhow::Result<()> {
     wait_addressed(demo, ingress, true).await
 }
 
-/// Waits until the callers in other zones have an ingress among their endpoints, or no longer have it.
+/// Waits until the callers in other zones have the ingress among their endpoints. If `wanted` is false, waits until they no longer have it.
 async fn wait_addressed(demo: &Demo, ingress: &Proxy, wanted: bool) -> anyhow::Result<()> {
     let address = ingress.at(port::INGRESS).to_string();
     let callers: Vec<&Proxy> = demo
@@ -162,10 +161,10 @@ async fn wait_addressed(demo: &Demo, ingress: &Proxy, wanted: bool) -> anyhow::R
     Ok(())
 }
 
-/// SIGTERM to each backend's sidecar in turn; those that have no second instance yet get one first.
+/// Sends SIGTERM to each backend's sidecar in turn, and restarts it. A backend with only one instance first gets a second.
 ///
 /// # Errors
-/// If one does not come back.
+/// If a sidecar does not become ready again.
 pub async fn sidecars(demo: &mut Demo) -> anyhow::Result<()> {
     for zone in demo.topology.zones.clone() {
         let spare = zone.spares.iter().find(|p| !p.is_ingress());

@@ -1,6 +1,6 @@
 //! Kills the leader again and again while clients write, zones are connected and workloads call each other ([`Background`]).
 //!
-//! The time of each failover counts from the signal to the first acknowledgement of a write that was sent after it, at any node.
+//! A failover is timed from the signal until any node first acknowledges a write that was sent after the signal.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -140,7 +140,7 @@ pub fn survivors(demo: &Demo, without: &Global) -> anyhow::Result<Vec<Api>> {
     others.map(|g| demo.api(&g.name(), g.ip)).collect()
 }
 
-/// Checks that the streams that ended at a surviving node are still the same.
+/// Checks that the zone streams at the surviving nodes were not interrupted.
 async fn streams_stood(
     demo: &mut Demo,
     witness: &Api,
@@ -150,7 +150,7 @@ async fn streams_stood(
 ) -> anyhow::Result<()> {
     let (now, _) = wait_through("every zone has a stream", SOON, POLL, async || {
         let now = zone_streams::streams(witness).await?;
-        // Streams that ended at the dead node move to another one.
+        // Wait until the streams of the dead node have moved to other nodes.
         let all = demo
             .topology
             .zones

@@ -1,5 +1,5 @@
-//! The network links of a scenario: between all nodes of the global, and from each zone to each node. All of their connections pass [`Link`]s of this
-//! process.
+//! The network links of a scenario: between all nodes of the global control plane, and from each zone to each node. Their
+//! connections all pass through [`Link`] proxies in this process.
 //!
 //! A link carries requests in one direction and answers in the other. Cutting one direction between two nodes therefore affects both links of the
 //! pair.
@@ -19,7 +19,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Makes a link for every connection from node to node and from zone to node, and has the topology use them.
+    /// Creates a link for every connection from node to node and from zone to node, and configures the topology to use the links.
     ///
     /// # Errors
     /// If an address is taken.

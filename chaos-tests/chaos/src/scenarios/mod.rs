@@ -1,8 +1,11 @@
 //! Scenarios: faults of nodes, zones, disks, clocks and networks under constant traffic, writes and reads.
 //!
-//! Each writes its report to `target/chaos/<name>/{report.json,summary.txt}`. All of them start with the set-up of the demo and end with the same
-//! checks: no panic, no unexpected exit, nothing rejected, nothing sent twice unchanged, no WARN or ERROR without a rule, identical replicas, short
-//! logs, no process left.
+//! Each scenario writes its report to `target/chaos/<name>/{report.json,summary.txt}`. All scenarios start with the demo's setup,
+//! and end with the same checks:
+//! - No process panicked, exited unexpectedly or was left running.
+//! - No resource was rejected, and no unchanged configuration was sent again.
+//! - Every WARN and ERROR line is allowed by a rule.
+//! - The replicas are identical, and their logs are short.
 //!
 //! Processes are in [`ursa_harness::processes`], single faults in [`ursa_harness::faults`].
 pub mod all_partitions;
@@ -44,21 +47,22 @@ use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity};
 use ursa_harness::oracles::caps::Watch;
 use ursa_harness::oracles::leadership;
 
-/// Requests of each pair while no node of the global runs: 30 s, which is longer than any deadline that the programs have for it.
+/// Length of the global control plane's outage, in requests of each pair. They take 30 s, which is longer than any timeout that
+/// the programs have for it.
 const OUTAGE: u32 = 6_000;
-/// Requests of each pair between two faults.
+/// Number of requests that each pair sends between two faults.
 const BETWEEN: u32 = 400;
 
 /// The environment that a scenario needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// Nothing special: a global of one node is enough.
+    /// A global control plane with one node is enough.
     Any,
-    /// A global of several nodes.
+    /// A global control plane with several nodes.
     Cluster,
-    /// A global of several nodes whose connections pass through fault proxies.
+    /// A global control plane with several nodes, whose connections pass through fault proxies.
     Links,
-    /// A global of several nodes with fault proxies, and with the fault library in every node.
+    /// A global control plane with several nodes, with fault proxies, and with the fault injection library in every node.
     Shim,
 }
 
@@ -240,7 +244,7 @@ impl Settings {
 /// Runs one scenario to its end. Returns whether every check passed.
 ///
 /// # Errors
-/// If it cannot begin, or its report cannot be written.
+/// If the scenario cannot start, or its report cannot be written.
 pub async fn run(scenario: &Scenario, settings: &Settings, options: &Options) -> anyhow::Result<bool> {
     let rounds = settings.rounds;
     anyhow::ensure!(
@@ -252,7 +256,7 @@ pub async fn run(scenario: &Scenario, settings: &Settings, options: &Options) ->
     if scenario.name == "zone-nodes" {
         topology.zones[1].further_nodes = vec![[127, 0, 2, 4].into(), [127, 0, 2, 5].into()];
     }
-    // Kept until the end, because they carry the connections between the programs.
+    // The links must live until the end of the run, because they carry the connections between the programs.
     let links = match scenario.needs {
         Needs::Links | Needs::Shim => Some(Links::between(&mut topology).await?),
         Needs::Any | Needs::Cluster => None,
@@ -410,10 +414,10 @@ async fn rolling_restart(demo: &mut Demo, rounds: u32, slack: u32) -> anyhow::Re
     done
 }
 
-/// The named scenarios, in the order of the list; all of them if none is named.
+/// Returns the named scenarios in the order of the scenario list, or all scenarios if `names` is empty.
 ///
 /// # Errors
-/// There is none of that name.
+/// If a name matches no scenario.
 pub fn chosen(names: &[String]) -> anyhow::Result<Vec<&'static Scenario>> {
     for name in names {
         anyhow::ensure!(

@@ -1,6 +1,7 @@
-//! All nodes of the global are down: zones continue by themselves, one of them restarts, and a new proxy joins. Then the global comes back.
+//! Takes all nodes of the global control plane down. The zones continue on their own, one of them restarts, and a new proxy
+//! joins. Then the global control plane is started again.
 //!
-//! Nothing in a zone may depend on the global: endpoints stay, tokens and certificates are still issued.
+//! Nothing in a zone may depend on the global control plane: endpoints must stay, and tokens and certificates must still be issued.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use crate::scenarios::{cluster, leader};
 
 /// A new sidecar must have its configuration and certificate within this time.
 pub const JOIN_LIMIT: Duration = Duration::from_secs(2);
-/// Every zone must have the first accepted write within this time.
+/// After the outage, every zone must receive the first accepted write within this time.
 const RETURN_LIMIT: Duration = Duration::from_secs(2);
 /// Interval of the checks of all endpoints in every Envoy of a zone.
 const LOOK: Duration = Duration::from_millis(25);
@@ -36,10 +37,10 @@ pub const GONE: [Allowed; 1] = [Allowed {
     reason: "the node that held the zone's stream was killed or stopped",
 }];
 
-/// `kill -9` of every node of the global at once.
+/// Kills all nodes of the global control plane at once, with SIGKILL.
 ///
 /// # Errors
-/// If one does not end.
+/// If a node does not exit.
 pub async fn kill_globals(demo: &mut Demo) -> anyhow::Result<()> {
     demo.allowed.extend(GONE);
     demo.allowed.extend(leader::ALLOWED);
@@ -62,16 +63,16 @@ pub async fn kill_globals(demo: &mut Demo) -> anyhow::Result<()> {
 /// How a process is ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum How {
-    /// `kill -9`.
+    /// The process is killed with SIGKILL.
     Killed,
-    /// SIGTERM, with this much time to end.
+    /// The process gets SIGTERM, and this much time to exit.
     Asked(Duration),
 }
 
 /// Ends a zone's control plane and starts it again, while checking that its proxies keep all endpoints.
 ///
 /// # Errors
-/// If it does not come back, or a proxy does not find it again.
+/// If the control plane does not become ready again, or a proxy does not reconnect to it.
 pub async fn restart_zone(demo: &mut Demo, name: &str, how: How) -> anyhow::Result<()> {
     let zone = demo.topology.zone(name).clone();
     let process = zone.control_plane();
@@ -98,7 +99,7 @@ pub async fn restart_zone(demo: &mut Demo, name: &str, how: How) -> anyhow::Resu
     let mut ready = None;
     let want = f64::from(u32::try_from(proxies.len())?);
     let diagnostics = demo.diagnostics(zone.ip).with_mode(Mode::NewConnection);
-    // The endpoints are checked together with the zone, and must be complete in two further checks.
+    // Check the endpoints at every poll. Once all proxies have reconnected, continue for two more polls.
     let mut calm = 0;
     wait_through(&format!("{process} serves its proxies again"), START, LOOK, async || {
         looks += 1;
@@ -143,10 +144,11 @@ fn losses_between(proxies: &[Proxy], before: &[Endpoints], now: &[Endpoints]) ->
         .collect()
 }
 
-/// A spare sidecar joins: token, application, sidecar. Checks that it has configuration and certificate within the limit, if there is one.
+/// Starts a spare sidecar with its token and application. If there is a `limit`, checks that the sidecar gets its configuration
+/// and certificate within it.
 ///
 /// # Errors
-/// If it gets none at all.
+/// If the sidecar never gets its configuration or certificate.
 pub async fn join_sidecar(demo: &mut Demo, name: &str, limit: Option<Duration>) -> anyhow::Result<()> {
     let start = Instant::now();
     let proxy = demo.topology.join(name);
@@ -176,10 +178,11 @@ pub async fn join_sidecar(demo: &mut Demo, name: &str, limit: Option<Duration>) 
     wait_called(demo, &proxy).await
 }
 
-/// Waits until the callers of a workload's instance have its endpoint: the frontend beside it, or its zone's ingresses.
+/// Waits until the callers of a workload's instance have its endpoint. The callers are the frontend in the same zone, and that
+/// zone's ingresses.
 ///
 /// # Errors
-/// If they do not get it.
+/// If a caller does not get the endpoint in time.
 pub async fn wait_called(demo: &mut Demo, proxy: &Proxy) -> anyhow::Result<()> {
     let start = Instant::now();
     let zone = demo.topology.zone(&proxy.zone).clone();
@@ -206,11 +209,11 @@ pub async fn wait_called(demo: &mut Demo, proxy: &Proxy) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts all nodes of the global again, and measures the time until the first write, and until every node reports that all zones have
-/// stored it.
+/// Restarts all nodes of the global control plane. Measures the time until the first write is accepted, and until every node
+/// reports that all zones have stored it.
 ///
 /// # Errors
-/// If they do not come back.
+/// If the nodes do not recover in time.
 pub async fn globals_return(demo: &mut Demo) -> anyhow::Result<()> {
     let start = Instant::now();
     for name in demo.topology.globals.iter().map(Global::name) {

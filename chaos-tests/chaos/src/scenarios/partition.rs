@@ -1,8 +1,9 @@
-//! Network faults between the nodes of the global, and between zones and nodes: every way in which a link can fail.
+//! Network faults between the nodes of the global control plane, and between zones and nodes. They cover every way in which a
+//! link can fail.
 //!
-//! Each fault ends before the next one begins, and after each the cluster must accept writes at every node again. Two mechanisms are tested above
-//! all: a follower that was cut off must not raise the term when it returns (pre-vote), and a leader that hears no majority must stop leading
-//! (check-quorum).
+//! Each fault ends before the next one begins, and every node must then accept writes again. The faults mainly test two
+//! mechanisms. With pre-vote, a follower that was cut off must not raise the term when it returns. With check-quorum, a leader
+//! that cannot reach a majority must step down.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,15 +20,15 @@ use ursa_harness::zone_streams;
 use crate::scenarios::cluster;
 use crate::scenarios::stage::Stage;
 
-/// Several election timeouts: by then, every node that would stand for election has done so.
+/// Duration of a fault: several election timeouts. It is long enough for every node that would start an election to do so.
 const DISTURBED: Duration = Duration::from_secs(3);
-/// Writes that must pass during a fault which must not stop them.
+/// Number of writes that must succeed during a fault that should not stop writes.
 const DURING: usize = 60;
 
 /// Runs all faults one after another, and repeats that this many times.
 ///
 /// # Errors
-/// If the cluster does not recover from one.
+/// If the cluster does not recover from a fault.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     for _ in 0..rounds {
         leader_alone(stage).await.context("the leader is cut off")?;
@@ -98,7 +99,7 @@ async fn leaves_the_leader(stage: &mut Stage<'_>, what: &str, (sent, heard): (bo
         stage
             .links
             .cut(&Partition::of_one(follower.id, &cluster::ids(stage.demo), sent, heard));
-        // A node that stands for election during all this time would be elected, or raise the term, many times over.
+        // Keep the fault long enough for many elections, so that a disruptive follower would be elected or raise the term.
         wait_through("the follower has had time to stand for election", START, POLL, async || {
             Ok(Poll::when(begin.elapsed() > DISTURBED, (), || "not yet".into()))
         })
@@ -119,14 +120,14 @@ async fn follower_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
-    // The delay is close to the longest round trip that the default periods are meant for, 40 ms. No message exchange of the leader may take two
-    // round trips. Groups with longer round trips need longer periods.
+    // The round trip of 36 ms is close to 40 ms, the longest that the default timeouts are meant for. It works only if no message
+    // exchange of the leader takes two round trips. Groups with longer round trips need longer timeouts.
     let each = Duration::from_millis(18);
     let (leading, before) = stage.leader().await?;
     stage.links.between_nodes(Weather::slow(each));
     stage.background.until_further(DURING).await?;
     let after = stage.whole("slow links").await?;
-    // A busy machine adds to the delay, so an election is not an error here: it only takes time. That writes continue was checked before.
+    // Only report an election, because a busy machine adds to the delay and may cause one. The check above has shown that writes continue.
     stage.demo.report.fact(
         &format!(
             "{} each way between the nodes: {DURING} further writes, and elections",
@@ -154,10 +155,11 @@ async fn resets(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Longest time until a zone with a half-open link has its stream at another node. It notices the fault by missing answers.
+/// Time limit for a zone with a half-open link to move its stream to another node. The zone detects the fault when answers stop.
 const HALF_OPEN_LIMIT: Duration = Duration::from_secs(90);
 
-/// The link of a zone to the node that serves its stream goes silent: the zone connects to another node, and receives new changes.
+/// Makes the link between a zone and the node that serves its stream unresponsive. The zone must connect to another node, and
+/// receive new changes.
 async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let (demo, links) = (&mut *stage.demo, stage.links);
     let nodes = demo.nodes()?;
@@ -181,7 +183,7 @@ async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     .await?;
     demo.report
         .did("a zone's stream was half open; the zone has found another node", begin.elapsed());
-    // Cut off from all nodes, the zone keeps working, and connects again by itself.
+    // Now cut the zone off from all nodes. It must keep working, and reconnect by itself afterwards.
     links.of_zone("east", Weather::CUT);
     stage.background.until_further(DURING).await?;
     links.of_zone("east", Weather::FAIR);

@@ -29,10 +29,10 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The leader is paused; the others continue without it.
+/// Pauses the leader, and checks that the other nodes elect a new one.
 ///
 /// # Errors
-/// If they do not.
+/// If the other nodes do not continue without the leader.
 pub async fn leader(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let (leader, before) = stage.leader().await?;
     let name = leader.name();
@@ -75,7 +75,7 @@ pub async fn follower(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All nodes are paused at once, as when their machine is.
+/// Pauses all nodes at once, as if their machine were suspended.
 async fn all(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let names: Vec<String> = stage.demo.topology.globals.iter().map(Global::name).collect();
     stage.demo.report.injected("pause", "every global node");

@@ -16,10 +16,10 @@ use ursa_harness::processes::logs::Allowed;
 
 use crate::scenarios::stage::Stage;
 
-/// Additional duration of each sync in milliseconds, as on a busy disk, so that the power fails between a write and its sync. It is too
-/// short to cause elections.
+/// Range of the delay that is added to each sync, in milliseconds. It makes the power likely to fail between a write and its
+/// sync, and is too short to cause elections.
 const BUSY: std::ops::Range<u64> = 50..200;
-/// Log line of a node whose log has a torn end.
+/// The warning of a node that finds a partly written entry at the end of its log.
 const TORN: Allowed = Allowed {
     process: "global-",
     text: "WARN ursa_store::log::recover: torn tail of the log: cut",
@@ -50,7 +50,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// This many random nodes lose their power at once. Returns how many bytes they lost.
+/// Cuts the power of `count` random nodes at once. Returns how many bytes they lost.
 ///
 /// # Errors
 /// If the cluster does not recover.

@@ -1,7 +1,8 @@
-//! Every node of the global loses its disk, and a new global is made from a backup. The zones keep running, and keep what only they still have.
+//! Every node of the global control plane loses its disk, and a new control plane is restored from a backup. The zones keep
+//! running, and keep the resources that were created after the backup.
 //!
-//! Nothing may be deleted in a zone because the backup is older than the zone's content, until an operator confirms it. The commands are those of
-//! `docs/operate/backup.md`.
+//! A zone must not delete a resource that the backup lacks until an operator confirms the deletion. The scenario uses the
+//! commands of `docs/operate/backup.md`.
 use anyhow::Context as _;
 use serde_json::json;
 use ursa_harness::client::Api;
@@ -13,11 +14,11 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 
 use crate::scenarios::{cluster, outage};
 
-/// Meshes that are made after the backup, and after the restore.
+/// Names of the meshes that are created after the backup and after the restore.
 const LATER: &str = "after-backup";
 const NEW: &str = "after-restore";
 
-/// Log lines of the zones about the new global.
+/// The warning that zones log when the restored control plane lacks resources.
 const ALLOWED: [Allowed; 1] = [Allowed {
     process: "zone-",
     text: "their deletion is pending",
@@ -52,7 +53,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     everywhere(&zones, &later, 200).await?;
 
     outage::kill_globals(demo).await?;
-    // Kept until the end for later analysis.
+    // Keep the old data folders until the end, for analysis after a failure.
     let lost = demo.topology.globals.iter().map(|g| Wiped::begin(&places.data.join(g.name())));
     let _lost: Vec<Wiped> = lost.collect::<anyhow::Result<_>>()?;
     let restore = ["restore", "--from", &file, "--identity", &key, "--config", &config];
@@ -74,7 +75,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         format!("{standing:?}; it knows nothing of the later mesh"),
     );
 
-    // New changes arrive, and what only the zones have is kept.
+    // Check that the zones get new changes, and keep the mesh that the backup lacks.
     let mesh = json!({"type": "Mesh", "name": NEW});
     let new = format!("/meshes/{NEW}");
     demo.global()?.put(&new, &mesh).await?.success()?;
@@ -98,7 +99,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until every zone gives this answer.
+/// Waits until every zone answers a GET of `path` with `status`.
 async fn everywhere(zones: &[(Zone, Api)], path: &str, status: u16) -> anyhow::Result<()> {
     wait_through(&format!("every zone answers GET {path} with {status}"), START, POLL, async || {
         for (zone, api) in zones {

@@ -55,7 +55,7 @@ async fn suffer(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow::Resu
         Fault::Network => {
             stage.demo.report.injected("partition", &format!("zone {zone} is cut off"));
             stage.links.of_zone(zone, Weather::CUT);
-            // Longer than the bake time.
+            // Keep the zone cut off for longer than the rollout's bake time.
             stage.last(Duration::from_secs(7)).await;
         }
     }
@@ -147,10 +147,10 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// One rollout with one fault. Returns its last status.
+/// Runs one rollout with one fault. Returns the rollout's last status.
 async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (Fault, Phase), aborts: bool) -> anyhow::Result<Value> {
     let steer = async |action: &str| anyhow::Ok(global.post(&format!("{ROLLOUTS}/r/{action}"), &Value::Null).await?);
-    // A fault on two shared cores slows calls down, and holds reports back.
+    // Ignore the gates for latency and volume: on two shared cores, a fault slows calls down and delays their reports.
     let request =
         json!({"name": "r", "waves": "east; west", "bake": "5s", "minCalls": 10, "ignore": ["slow", "volume"], "put": policies(round)});
     global.post(ROLLOUTS, &request).await?.success()?;
@@ -172,7 +172,7 @@ async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (F
     }
     suffer(stage, fault, if matches!(phase, Phase::LastWave) { "west" } else { "east" }).await?;
     if aborts {
-        // The rollout may have ended by itself.
+        // Do not check the status of the response, because the rollout may already have ended.
         steer("_abort").await?;
     }
     for _ in 0..5 {
@@ -205,10 +205,10 @@ async fn rotation_is(global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> a
     Ok(wait_through(what, START, LOOK * 5, look).await?.0)
 }
 
-/// Rotates the CAs of both zones. Each rotation begins while west is cut off, and has a fault while east changes over.
+/// Rotates the CAs of both zones. Each rotation begins while west is cut off, and a fault is injected while east switches to its new CA.
 ///
 /// # Errors
-/// If a rotation does not wait, or does not end.
+/// If a rotation does not wait for west, or does not finish.
 pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     let global = stage.demo.global()?;
     // Limit the age of connections, because an open connection never presents a new certificate.
@@ -250,7 +250,7 @@ pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
             is_new,
             format!("{} roots", after.len()),
         );
-        // New connections are made with only the new roots.
+        // Keep the traffic running, so that it opens new connections now that only the new roots are trusted.
         stage.last(Duration::from_secs(3)).await;
     }
     Ok(())

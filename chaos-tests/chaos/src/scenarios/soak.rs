@@ -1,7 +1,7 @@
 //! Random faults, one after another and sometimes two at once, for as long as requested.
 //!
-//! The same seed chooses the same faults with the same parameters in the same order, regardless of the machine: each fault has a random generator of
-//! its own. Which node it affects depends on who leads.
+//! The same seed chooses the same faults, with the same parameters and in the same order, on any machine. For this, each fault
+//! has its own random generator. The node that a fault affects still depends on which node leads.
 use std::time::Duration;
 
 use rand::RngExt as _;
@@ -15,7 +15,7 @@ use crate::scenarios::cluster;
 use crate::scenarios::stage::{Stage, split};
 use crate::scenarios::{all_partitions, clocks, disks, flapping, leader, outage, pauses, power};
 
-/// The possible faults. After each of them the group is complete again.
+/// The possible faults. The group must recover completely after each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     KillLeader,
@@ -49,11 +49,11 @@ const FAULTS: [Fault; 13] = [
     Fault::RestartZone,
 ];
 
-/// Chooses the next fault.
+/// The random generator that chooses the faults.
 struct Chance(StdRng);
 
 impl Chance {
-    /// A fault and its random generator.
+    /// Chooses the next fault, and creates a random generator for it.
     fn pick(&mut self) -> Option<(Fault, StdRng)> {
         let fault = FAULTS.choose(&mut self.0).copied()?;
         Some((fault, split(&mut self.0)))
@@ -63,7 +63,7 @@ impl Chance {
 /// Runs this many faults, or with `lasts` as many as fit into that time.
 ///
 /// # Errors
-/// If the cluster does not recover from one.
+/// If the cluster does not recover from a fault.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32, lasts: Option<Duration>) -> anyhow::Result<()> {
     stage.demo.allowed.extend(leader::ALLOWED);
     stage.demo.allowed.extend(outage::GONE);

@@ -25,7 +25,7 @@ use crate::scenarios::background::Background;
 use crate::scenarios::cluster::{self, Standing};
 use crate::scenarios::links::Links;
 
-/// Writes that must pass after each fault.
+/// Number of writes that must succeed after each fault.
 const AFTER: usize = 20;
 
 /// The environment of a scenario.
@@ -33,7 +33,7 @@ const AFTER: usize = 20;
 pub struct Stage<'a> {
     /// The programs.
     pub demo: &'a mut Demo,
-    /// The links between them.
+    /// The network links between the programs.
     pub links: &'a Links,
     /// Traffic, writes and reads.
     pub background: &'a Background,
@@ -45,13 +45,13 @@ pub struct Stage<'a> {
     pub returns: Vec<Return>,
 }
 
-/// Makes a separate generator, so that later numbers of `rng` do not depend on how many are drawn from it.
+/// Derives a separate generator from `rng`. Drawing numbers from the new generator does not affect the later numbers of `rng`.
 pub fn split(rng: &mut StdRng) -> StdRng {
     StdRng::seed_from_u64(rng.random())
 }
 
 impl Stage<'_> {
-    /// Waits while a fault lasts.
+    /// Sleeps for `time`, to let a fault last that long.
     pub async fn last(&self, time: Duration) {
         pause_until(Instant::now() + time).await;
     }
@@ -59,7 +59,7 @@ impl Stage<'_> {
     /// The node that leads, and its report about the group.
     ///
     /// # Errors
-    /// If there is none.
+    /// If the nodes do not agree on a leader in time.
     pub async fn leader(&self) -> anyhow::Result<(Global, Standing)> {
         let standing = cluster::whole(self.demo).await?;
         let leader = self.node(standing.leader.context("a whole group has a leader")?)?;
@@ -69,22 +69,22 @@ impl Stage<'_> {
     /// The node with this id.
     ///
     /// # Errors
-    /// If there is none.
+    /// If there is no such node.
     pub fn node(&self, id: u64) -> anyhow::Result<Global> {
         let node = self.demo.topology.globals.iter().find(|g| g.id == id);
         node.cloned().with_context(|| format!("no node {id}"))
     }
 
-    /// A random node other than this one.
+    /// Returns a random node other than node `than`.
     ///
     /// # Errors
-    /// If there is no other.
+    /// If there is no other node.
     pub fn another(&mut self, than: u64) -> anyhow::Result<Global> {
         let others: Vec<&Global> = self.demo.topology.globals.iter().filter(|g| g.id != than).collect();
         others.choose(&mut self.rng).copied().cloned().context("no other node")
     }
 
-    /// A separate random generator, for choices whose number depends on the machine.
+    /// Returns a separate random generator. Use it where the number of random choices depends on the machine's speed.
     pub fn chance(&mut self) -> StdRng {
         split(&mut self.rng)
     }
@@ -92,7 +92,7 @@ impl Stage<'_> {
     /// Waits until the group is complete, and makes this node the leader.
     ///
     /// # Errors
-    /// If it does not become the leader.
+    /// If the node does not become the leader in time.
     pub async fn lead(&mut self, id: u64) -> anyhow::Result<()> {
         wait_through(&format!("node {id} leads"), START, POLL, async || {
             let standing = cluster::whole(self.demo).await?;
@@ -106,11 +106,11 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Removes all faults of the links, and waits until the group is complete and accepts writes. The time until a write is accepted is
-    /// judged at the end. Returns the present leader and term.
+    /// Heals all links, and waits until all nodes agree on a leader and accept writes. The time until the first accepted write is
+    /// recorded, and checked at the end of the scenario. Returns the leader and term.
     ///
     /// # Errors
-    /// If it does not become whole.
+    /// If the group does not recover in time.
     pub async fn whole(&mut self, after: &str) -> anyhow::Result<Standing> {
         let probe = self.background.probe_at_once();
         let start = Instant::now();
@@ -128,7 +128,7 @@ impl Stage<'_> {
         Ok(standing)
     }
 
-    /// A majority was connected since the fault at `from`, so writes must continue within the judge's limit.
+    /// Checks that a write is accepted within the time limit after the fault at `from`. Call it only if a majority has stayed connected.
     pub async fn goes_on(&mut self, probe: WriteProbe, from: Instant, after: &str) {
         let limit = leadership::LIMIT * self.slack;
         // Waits far beyond the limit, so that the report shows how long it took.
@@ -142,7 +142,8 @@ impl Stage<'_> {
         );
     }
 
-    /// Checks that the same process leads in the same term as before ([`leadership`]). The first failure only leads to a repetition.
+    /// Checks that the leader and the term have not changed ([`leadership`]). On the first try, a change is only noted, and
+    /// `tries` asks for a second try.
     pub fn same_leader(&mut self, tries: &mut Tries, before: Standing, after: Standing, during: &str) {
         let of = |standing: Standing| (standing.leader.unwrap_or_default(), standing.term);
         let seen = Observation {
@@ -192,7 +193,7 @@ pub fn returns_in_time(demo: &mut Demo, returns: &[Return], slack: u32) {
 /// Checks that all nodes have the same content at the same revision. Must be called when nothing is being written.
 ///
 /// # Errors
-/// If they do not come to the same revision in time.
+/// If the nodes do not reach the same revision in time.
 pub async fn equal_replicas(demo: &mut Demo) -> anyhow::Result<()> {
     let nodes = demo.nodes()?;
     let names: Vec<String> = demo.topology.globals.iter().map(Global::name).collect();

@@ -1,7 +1,7 @@
-//! A node loses its data folder and starts again under its old id. It must be refused with instructions, and the other nodes must not be affected.
-//! Then the old folder is put back, after the others have cut the part of the log that it lacks.
+//! A node loses its data folder and restarts with its old id. It must be refused with instructions, and the other nodes must not
+//! be affected. Then the old folder is restored, after the other nodes have compacted the log entries that it lacks.
 //!
-//! A node that forgot what it had acknowledged never votes. With its old folder it is accepted, and gets a snapshot.
+//! A node that has lost what it acknowledged must never vote. With its old folder the node is accepted again, and receives a snapshot.
 use ursa_harness::faults::kill;
 use ursa_harness::faults::wipe::Wiped;
 use ursa_harness::mesh::topology::Global;
@@ -13,7 +13,7 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use crate::scenarios::stage::Stage;
 use crate::scenarios::{compaction, leader, outage};
 
-/// Log lines about a node that is refused, from itself and from the others.
+/// The warnings that the refused node and the other nodes log about the refusal.
 const REFUSED: [Allowed; 1] = [Allowed {
     process: "global-",
     text: WAY_OUT,

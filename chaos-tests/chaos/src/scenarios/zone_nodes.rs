@@ -1,5 +1,6 @@
-//! Three nodes share the store of a zone, and the active node fails in each of three ways. Its proxies move to another node within seconds, and no
-//! request fails. The zone has one connection to the global, whichever node is active.
+//! Three nodes share the store of a zone, and the active node fails in each of three ways. The proxies must move to another node
+//! within seconds, and no request may fail. The zone must have one connection to the global control plane, whichever node is
+//! active.
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -20,11 +21,11 @@ use crate::scenarios::{cluster, leader, outage};
 /// Time limit for all proxies to connect to the next active node. An Envoy waits 3 s for a frozen node before it gives up (`connection_keepalive` in
 /// `zone-cp/server/src/dp/bootstrap/envoy.rs`), and may then try the same node once more.
 const LIMIT: Duration = Duration::from_secs(10);
-/// Longest time for the orderly end of a node.
+/// Time limit for the graceful shutdown of a node.
 const GRACE: Duration = Duration::from_secs(60);
-/// Requests of each pair between two faults: 2 s.
+/// Number of requests that each pair sends between two faults. They take 2 s.
 const BETWEEN: u32 = 400;
-/// Resource files whose changes show, in both zones, that the zone still syncs with the global.
+/// Resource files that are applied to check that both zones still sync with the global control plane.
 const CHANGE: [&str; 2] = ["propagation/permission-west-allow.yaml", "propagation/permission-east.yaml"];
 
 const ALLOWED: [Allowed; 2] = [
@@ -59,7 +60,7 @@ async fn taken_over(demo: &Demo, zone: &Zone, lost: u64) -> anyhow::Result<u64> 
             let diagnostics = demo.diagnostics(node.ip).with_mode(Mode::NewConnection);
             let connected = match diagnostics.get("/metrics").await {
                 Ok(answer) => Metrics::parse(&answer.text()).sum("xds_connected_proxies"),
-                // The node starts over while it becomes active.
+                // A node does not answer for a moment while it becomes active.
                 Err(_) => None,
             };
             if connected == Some(want) {
@@ -122,7 +123,7 @@ pub async fn run(demo: &mut Demo, background: &Background, zone: &str, rounds: u
         }
         demo.fleet.wait_ready(&process, START).await?;
     }
-    // The checks at the end look at node 1, as in any other zone.
+    // Make node 1 active again, because the final checks query node 1, as in any other zone.
     let active = whole(demo, &zone).await?;
     if active.id != 1 {
         let api = demo.api(&zone.control_plane(), active.ip)?;
@@ -133,7 +134,7 @@ pub async fn run(demo: &mut Demo, background: &Background, zone: &str, rounds: u
     Ok(())
 }
 
-/// Checks that a change at the global reaches the zone's new active node, over the zone's only stream.
+/// Checks that a change at the global control plane reaches the zone's new active node, over the zone's only stream.
 async fn follows_the_global(demo: &mut Demo, zone: &Zone, active: u64, file: &str) -> anyhow::Result<()> {
     let (revision, _) = demo.apply(file).await?;
     let global = demo.global()?;
