@@ -35,7 +35,7 @@ pub enum Show {
 /// Starts the demo and keeps it running until Ctrl-C or SIGTERM.
 ///
 /// # Errors
-/// If it cannot be started. The text says what to do.
+/// If the demo cannot be started. The error says what to do.
 pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Result<()> {
     // The report's checks are only printed with `CHECK=1`.
     demo.report = Report::quiet("demo");
@@ -71,7 +71,7 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
     Ok(())
 }
 
-/// Brings the mesh up, and returns as soon as its services answer. The shop runs as long as the caller keeps it.
+/// Starts the mesh, and returns as soon as its services answer. The shop runs until the caller drops the returned value.
 ///
 /// # Errors
 /// If a wait times out.
@@ -180,7 +180,7 @@ fn quoted(path: &Path) -> String {
 /// Returns the instructions for a new user, with the commands in the order to type them.
 fn first_steps(demo: &Demo, options: &Options) -> anyhow::Result<String> {
     let here = std::env::current_dir()?;
-    // Paths below this folder are printed relative to it, because the first command enters it.
+    // Print paths relative to the current folder, because the first printed command changes into it.
     let short = |path: &Path| quoted(path.strip_prefix(&here).unwrap_or(path));
     let url = format!("http://{}/", demo.topology.proxy("frontend-east").at(port::OUTBOUND));
     let call = format!("curl {url}");

@@ -1,7 +1,7 @@
 //! The demo: real programs on loopback deliver the policies of a global control plane to Envoys in two zones.
 //!
-//! [`greet`] starts the mesh for interactive use. With `check`, the demo runs all [`steps`] and writes a report with a verdict. [`manual`] runs the
-//! commands of the manual against the same mesh, which [`ursa_harness::mesh`] provides.
+//! [`greet`] starts the mesh for interactive use. With `check`, the demo runs all [`steps`] and writes a report with a verdict.
+//! [`manual`] runs the commands of the manual against the same mesh. The mesh itself is in [`ursa_harness::mesh`].
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
@@ -16,7 +16,7 @@ mod resolve;
 pub mod shop;
 pub mod steps;
 
-/// Runs the demo to its end. Returns whether every check passed; without `check` there are none.
+/// Runs the demo to its end. Returns whether every check passed. Without the option `check`, no check runs.
 ///
 /// # Errors
 /// If the demo cannot start (an address is in use, a program is missing), or the report cannot be written.
@@ -28,7 +28,7 @@ pub async fn run(options: Options) -> anyhow::Result<bool> {
     greet::run(demo, &options, greet::Show::Mesh).await.map(|()| true)
 }
 
-/// Runs the calls by name. The process must already be in its own network namespace.
+/// Runs the demo of calls by DNS name. The process must already be in its own network namespace.
 ///
 /// # Errors
 /// If the demo cannot start, or the report cannot be written.

@@ -1,11 +1,11 @@
 //! Runs the commands of the manual against the demo, as a user types them.
 //!
-//! The `sh` blocks of a page run from top to bottom in one shell, which ends at the first command that fails. What they have changed is rolled
-//! back before the next page. `ursactl apply --dry-run` must accept each resource in a `yaml` block.
+//! The `sh` blocks of a page run from top to bottom in one shell, which exits at the first command that fails. Their changes are
+//! rolled back before the next page. `ursactl apply --dry-run` must accept each resource in a `yaml` block.
 //!
-//! A line of the form `COMMAND # expect: TEXT` also fails unless the command prints the text. The command runs in a subshell.
-//! A write before such a `curl` must have `--wait`. That flag waits only for the zones, so on a busy machine a proxy can get the change after the
-//! call. Therefore a `curl`, and no other command, is retried until it prints the text.
+//! A line of the form `COMMAND # expect: TEXT` runs in a subshell, and fails unless the command prints the text. If that command
+//! is a `curl`, a write before it must have `--wait`. That flag waits only for the zones, so on a busy machine a proxy can get
+//! the change after the call. Therefore a `curl` is retried until it prints the text. Other commands are not retried.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -96,7 +96,7 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
                 problem.unwrap_or_default()
             );
             greet::answers(demo).await?;
-            // A proxy that a page has started and stopped stays listed for a minute.
+            // Wait for the list of proxies to settle: a proxy that a page has started and stopped stays listed for a minute.
             after::global_knows_the_proxies(demo, LONGEST).await?;
         }
         let mut refused = Vec::new();

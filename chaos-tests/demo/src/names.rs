@@ -34,8 +34,8 @@ const NAMES: [(&str, &str); 4] = [
 ];
 /// Requests per second while endpoints fail.
 const RATE: u32 = 200;
-/// The user whose connections are not redirected. Every program in the namespace runs as root, the proxies too. That causes no loop: only calls to
-/// virtual IPs are redirected, and no proxy makes such calls.
+/// The user whose connections are not redirected. No program runs as this user: all run as root, including the proxies. That
+/// causes no loop, because only calls to virtual IPs are redirected, and no proxy makes such calls.
 const SIDECAR_USER: &str = "5678";
 /// The address of the simulated machine, from the range for benchmarks (RFC 2544).
 const ADDRESS: &str = "198.18.0.1/32";
@@ -77,7 +77,7 @@ pub fn in_own_network(arguments: &[String]) -> anyhow::Result<Command> {
 /// Runs the calls by name as the last step of the demo.
 ///
 /// # Errors
-/// If it cannot be started.
+/// If the step cannot be started.
 pub async fn run_as_step(demo: &mut Demo) -> anyhow::Result<()> {
     demo.report.step("9. Calls by name, in a separate network namespace");
     let option = |name: &str, value: String| [name.to_owned(), value];
@@ -93,7 +93,7 @@ pub async fn run_as_step(demo: &mut Demo) -> anyhow::Result<()> {
     let arguments: Vec<String> = flags.into_iter().chain(arguments.into_iter().flatten()).collect();
     let command = match in_own_network(&arguments) {
         Ok(command) => command,
-        // In CI this step must not be skipped.
+        // Skip the step if no namespace can be created, except in CI.
         Err(why) if std::env::var_os("CI").is_none() => {
             demo.report.note(&format!("skipped: {why:#}"));
             return Ok(());

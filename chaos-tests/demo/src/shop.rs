@@ -28,7 +28,7 @@ struct Workload {
     name: &'static str,
     zone: &'static str,
     ip: [u8; 4],
-    /// The protocol that it serves, and the milliseconds that an answer takes.
+    /// The protocol that the workload serves, and its response time in milliseconds. `None` if it serves nothing.
     serves: Option<(Protocol, u64)>,
     /// The protocols of its outbounds, in the order of their ports.
     calls: &'static [Protocol],
@@ -64,7 +64,7 @@ const WORKLOADS: [Workload; 6] = [
 ];
 /// The workload that the staged outage breaks.
 const BROKEN: &str = "pay";
-/// The time between two calls of `web` to cart, catalog and checkout.
+/// The intervals at which `web` calls cart, catalog and checkout.
 const PERIODS: [Duration; 3] = [Duration::from_millis(400), Duration::from_millis(250), Duration::from_millis(600)];
 /// The address at which the running demo takes `PUT /outage` and `DELETE /outage`.
 const CONTROL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 1, 64)), 18081);
@@ -115,11 +115,11 @@ pub async fn start(demo: &mut Demo) -> anyhow::Result<Shop> {
     ports::require_free(addresses.chain([(CONTROL, "the shop")]))?;
     demo.apply("allow-shop.yaml").await?;
     let (mut servers, mut tasks, mut load) = (Vec::new(), JoinSet::new(), Vec::new());
-    // The called services start first, so that no sidecar has an outbound that leads nowhere.
+    // Start the called services first, so that no sidecar has an outbound without a destination.
     for depth in [0, 1, PERIODS.len()] {
         let group = || WORKLOADS.iter().filter(|one| one.calls.len() == depth);
         for one in group() {
-            // The demo stops and checks the proxies of its topology.
+            // Add the proxy to the topology, so that the demo checks it and stops it at the end.
             let zone = demo.topology.zones.iter_mut().find(|zone| zone.name == one.zone);
             zone.context("the shop needs the zones east and west")?.sidecars.push(one.proxy());
             bring_up::start_sidecar(demo, &one.proxy()).await?;
@@ -167,7 +167,7 @@ async fn control(server: Arc<Server>, usual: Fault) -> anyhow::Result<impl Futur
     Ok(async move { drop(axum::serve(listener, router).await) })
 }
 
-/// Begins or ends the outage in the demo that runs on this machine, and says what to look at.
+/// Begins or ends the outage in the demo that runs on this machine, and prints where the user can see the effect.
 ///
 /// # Errors
 /// If no demo runs.

@@ -10,7 +10,7 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{Load, Outcome, Plan};
 
-/// Number of calls per measurement; for a tenth of 1,000 the standard deviation is 9.5.
+/// Number of calls per measurement. If a tenth of 1,000 calls go east, the standard deviation of their count is 9.5.
 const CALLS: u32 = 1000;
 /// Calls per second during a measurement.
 const RATE: u32 = 500;
@@ -45,7 +45,7 @@ async fn changes(demo: &mut Demo) -> anyhow::Result<()> {
     let call = demo.call();
     switch(demo, "mesh-http-route-90-10.yaml", &call, "east", 1).await?;
     let east = count(demo, "90/10", &call).await.get("east").copied().unwrap_or_default();
-    // Five standard deviations: a false alarm once in a million runs.
+    // Allow five standard deviations, which gives a false alarm once in a million runs.
     demo.report.check(
         "90/10: about one call in ten goes east",
         (52..=148).contains(&east),

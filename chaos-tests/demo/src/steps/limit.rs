@@ -33,7 +33,7 @@ async fn of_a_caller(demo: &mut Demo) -> anyhow::Result<()> {
     let mut passed = 0_u32;
     demo.apply("mesh-rate-limit.yaml").await?;
     let (limited, took) = wait_through("429 for the frontend", SOON, POLL, async || {
-        // Without a pause, since every request counts.
+        // Call without a pause, so that the requests use up the limit.
         loop {
             let answer = api.get("/").await?;
             match answer.status {

@@ -1,4 +1,5 @@
-//! Part of the calls by name: a policy spreads calls evenly over the backends of all zones. Without it, callers use their own zone.
+//! A step of the calls-by-name demo: a policy spreads calls evenly over the backends of all zones. Without the policy, callers
+//! use their own zone.
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! Step 4: measures how fast a change takes effect. 200 changes alternate between a permission (effect in west) and a route (effect in
 //! east).
 //!
-//! For each change the time is measured from sending the PUT until it is (a) committed, (b) stored by the zone, (c) acknowledged by Envoy,
-//! and (d) visible in the first answer under the new rule, on new connections and on one that is kept throughout. Probes send a request
-//! every millisecond, from before the PUT until the new rule shows, and nothing else is waited for.
+//! Each change is timed from sending the PUT until it is (a) committed, (b) stored by the zone, (c) acknowledged by Envoy, and
+//! (d) visible in an answer. The last time is measured both on new connections and on one connection that stays open. Probes send
+//! a request every millisecond, from before the PUT until an answer shows the new rule.
 //!
-//! The two rules do not hide each other: east is always permitted, so a denied answer can only come from west.
+//! The effects of the two rules can be told apart: east is always permitted, so a denial can only come from west.
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
@@ -88,7 +88,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         demo.changes
     ));
     let mut toggles = prepare(demo).await?;
-    // The PUTs go to the nodes in turn; the latency stages of that node show when the change was committed.
+    // The PUTs go to the nodes in turn. The latency stages of the receiving node show when a change was committed.
     let nodes = demo.nodes()?;
     let mut committed: Vec<Stages> = demo.topology.globals.iter().map(|g| Stages::new(demo.diagnostics(g.ip))).collect();
     let mut zones: Vec<(String, Stages)> = demo
@@ -124,7 +124,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     restore(demo, &nodes[0]).await
 }
 
-/// Puts the permission for each zone into a resource of its own, so that west can be denied while east is not.
+/// Creates a separate permission for each zone, so that west can be denied while east is allowed.
 async fn prepare(demo: &mut Demo) -> anyhow::Result<[Toggle; 2]> {
     demo.apply("propagation/permission-east.yaml").await?;
     demo.apply("propagation/permission-west-allow.yaml").await?;

@@ -17,7 +17,7 @@ impl Secrets {
     /// GlobalSecrets.
     ///
     /// # Errors
-    /// If one of them is refused.
+    /// If a write or the token request is refused.
     pub async fn write(demo: &Demo) -> anyhow::Result<Self> {
         let global = demo.global()?;
         let mut written = Self(Vec::new());
@@ -28,7 +28,7 @@ impl Secrets {
             ),
             ("/global-secrets/search", json!({"type": "GlobalSecret", "name": "search"})),
         ] {
-            // Hexadecimal digits are base64 as well.
+            // Hexadecimal digits are valid base64, so the data needs no encoding.
             let data = format!("{}{}", uuid::Uuid::new_v4().simple(), uuid::Uuid::new_v4().simple());
             resource["data"] = json!(data);
             global.put(&format!("{path}?wait=30s"), &resource).await?.success()?;

@@ -1,4 +1,5 @@
-//! Steps 5 to 8: leaders die, the global disappears and returns, and programs are shut down, while traffic continues. Not a single request may fail.
+//! Steps 5 to 8: leaders are killed, the global control plane goes down and returns, and programs are shut down. Traffic
+//! continues throughout, and no request may fail.
 //!
 //! The faults themselves are in [`ursa_chaos::scenarios`], whose scenarios repeat them longer and harder.
 use anyhow::Context as _;
@@ -7,7 +8,7 @@ use ursa_chaos::scenarios::outage::{self, How, JOIN_LIMIT};
 use ursa_chaos::scenarios::{graceful, leader};
 use ursa_harness::mesh::Demo;
 
-/// Number of requests per caller and callee that pass after a fault (2 s), so that delayed effects show.
+/// Number of requests that each pair sends after a fault, so that delayed effects show. They take 2 s.
 const CALM: u32 = 400;
 
 /// Runs steps 5 to 8.

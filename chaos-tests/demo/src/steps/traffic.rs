@@ -1,5 +1,5 @@
-//! After step 4: traffic statistics reveal a wrong timeout. An alarm names the revision that caused it, and clears after a rollback in the browser.
-//! The calls continue for [`super::rollout`].
+//! After step 4: traffic statistics reveal a wrong timeout. An alarm names the revision that caused the failures, and clears
+//! after a rollback in the browser. The calls then continue for [`super::rollout`].
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use ursa_harness::traffic::load::{Load, Plan};
 const RATE: u32 = 25;
 /// A call to this path takes 30 ms, which is longer than the wrong timeout.
 const PATH: &str = "/?takes=30";
-/// Time limit of each wait. An edge has a baseline after two minutes. An alarm fires after about two, and clears after about one.
+/// Time limit of each wait. The calls between two services have a baseline after two minutes. An alarm fires after about two
+/// minutes, and clears after about one.
 const PATIENCE: Duration = Duration::from_secs(300);
 /// Poll interval. The global control plane updates its numbers once a second.
 const LOOK: Duration = Duration::from_millis(250);
