@@ -66,7 +66,7 @@ impl Bootstrap {
     /// Decodes the node identity that the Envoy sends.
     ///
     /// # Errors
-    /// Never in practice, because [`Bootstrap::parse`] encoded it.
+    /// This does not fail in practice, because [`Bootstrap::parse`] encoded the identity.
     pub fn node(&self) -> Result<Node, prost::DecodeError> {
         Node::decode(&*self.node)
     }
@@ -80,7 +80,7 @@ impl Bootstrap {
     }
 }
 
-/// Protobuf's JSON has two names for each field: `connect_timeout`, `connectTimeout`.
+/// Converts a path to camel case. Protobuf's JSON allows two names for each field, such as `connect_timeout` and `connectTimeout`.
 fn in_camel_case(path: &str) -> String {
     let mut words = path.split('_');
     let mut out = words.next().unwrap_or_default().to_owned();

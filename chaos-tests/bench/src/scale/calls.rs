@@ -1,7 +1,7 @@
 //! Measures the cost of a cross-zone call through two sidecars and a zone ingress, with mutual TLS and a permission.
 //!
-//! It reports latencies and rates relative to the same call without proxies, and the CPU time of each Envoy. Each compared policy has its own mesh,
-//! and the meshes are measured in turn.
+//! The benchmark reports latencies and rates relative to the same call without proxies, and the CPU time of each Envoy. Each
+//! compared policy has its own mesh, and the meshes are measured in turn.
 mod path;
 
 use std::net::Ipv4Addr;
@@ -22,7 +22,7 @@ use self::path::{CallPath, ENVOYS};
 const CALLERS: [usize; 2] = [1, 32];
 /// Duration of one round of calls to one address.
 const ROUND: Duration = Duration::from_secs(1);
-/// Maximum number of policies. Each needs three addresses.
+/// Maximum number of policies to compare. Each needs a mesh with three loopback addresses.
 const MAX_POLICIES: u8 = 20;
 
 /// Options of the cross-zone call benchmark.
@@ -127,7 +127,7 @@ fn tell(group: &str, direct: Measured, through: Vec<(&str, Measured)>, report: &
         );
         let figures = json!({"calls_per_s": rate, "ratio": ratio, "envoys_cpu_us": each_us});
         report.about(&format!("{group}: {name}"), figures);
-        // The direct calls take equally long, and the Envoys are idle during them.
+        // Use the direct calls as the idle baseline: their rounds are equally long, and the Envoys do nothing during them.
         let passed = measured.cpu_s.iter().zip(direct.cpu_s).all(|(busy, idle)| *busy > 2.0 * idle);
         report.check(&format!("{group}, {name}: calls pass all three Envoys"), passed, envoys.join(", "));
     }

@@ -1,6 +1,7 @@
-//! Measures the cost of distance, relative to the bare link in the same run: writes, propagation of a change to a zone, fail-over, and calls between zones.
+//! Measures the cost of distance for writes, the propagation of a change to a zone, failover, and calls between zones. Each
+//! result is relative to the bare link in the same run.
 //!
-//! The global's three nodes and the two zones are all equally far from each other. All settings are defaults.
+//! The three nodes of the global control plane and the two zones are all equally far from each other. All settings are defaults.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ const KILLS: u32 = 3;
 const DOWNLOADS: u32 = 3;
 /// Interval of the small calls beside downloads.
 const SMALL_CALLS: Duration = Duration::from_millis(100);
-/// Time for the nodes' timings to adapt to a new distance. They shrink 10 s after they were last needed.
+/// Time for the nodes' timeouts to adapt to a new distance. Longer timeouts are kept for 10 s after they were last needed.
 const SETTLE: Duration = Duration::from_secs(12);
 /// Rate in Mbit/s and size in bytes of the download that is timed.
 const DOWNLOAD: (u32, usize) = (100, 60_000_000);
@@ -54,7 +55,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
     };
     let (round_trips, mut lent) = (options.round_trips.clone(), std::mem::replace(report, Report::quiet("")));
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    // The hosts need a thread that can leave the machine's network namespace.
+    // Run on a new thread, because the simulated hosts need a thread that can leave the machine's network namespace.
     std::thread::Builder::new().spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let done = runtime.map(|runtime| runtime.block_on(Box::pin(measure(paths, &round_trips, &mut lent))));
@@ -147,8 +148,8 @@ async fn warm_call(caller: &Caller) -> anyhow::Result<Duration> {
     Ok(times.quantile(0.5))
 }
 
-/// Times small calls, each on a new connection, while two downloads fill the link. A call does not wait for the previous one: otherwise most samples
-/// would be from the moments when calls are quick.
+/// Times small calls, each on a new connection, while two downloads fill the link. A call does not wait for the previous one,
+/// because most samples would then come from the moments when calls are fast.
 async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<()> {
     let small = caller.call_steadily(Call::default(), SMALL_CALLS);
     let downloads = join_all([0, 1].map(|_| caller.call(Call::default().download(Body::bytes(LOAD.1))))).await;
@@ -158,7 +159,7 @@ async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<
     downloads.iter().try_for_each(|outcome| succeeded(outcome).map(drop))
 }
 
-/// Times downloads, and small calls beside them, in turn without and with the mesh.
+/// Times downloads, and small calls during downloads. It alternates between the bare link and the mesh.
 async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: &mut Results<'_>) -> anyhow::Result<()> {
     let [mut alone, mut beside] = <[[Times; 2]; 2]>::default();
     for _ in 0..DOWNLOADS {

@@ -1,7 +1,9 @@
 //! The client side of a delta ADS stream as a state machine without I/O. It accepts every response, and keeps only names and versions.
 //!
-//! Invariants, as in Envoy: clusters and listeners use wildcard subscriptions, and other types are requested by the names that those refer to.
-//! Listeners are requested once the clusters are complete. A new stream reports the versions that are already there.
+//! The client behaves like Envoy. Clusters and listeners use wildcard subscriptions. Other types are requested by the names that
+//! clusters and listeners refer to. Listeners are requested once the clusters are complete. A new stream reports the versions
+//! that the client already has.
+//!
 //! Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>, "Incremental xDS". Connections are in [`super::sidecar`].
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -122,7 +124,8 @@ impl Envoy {
         requests
     }
 
-    /// Processes a response. Returns its ACK and the subscriptions that follow from it. The ACK comes last, except for a first request for listeners.
+    /// Processes a response. Returns its ACK and any subscription changes that the response causes. The ACK comes last, unless
+    /// the first request for listeners follows it.
     ///
     /// # Errors
     /// If a cluster or listener cannot be decoded.
@@ -161,7 +164,7 @@ impl Envoy {
         versions.is_some_and(|versions| versions.contains_key(name))
     }
 
-    /// Returns the request that a first connection to this address causes.
+    /// Returns the on-demand cluster request that Envoy sends for the first connection to this address.
     pub fn ask_for(&mut self, address: &str) -> DeltaDiscoveryRequest {
         let name = format!("wanted:{address}");
         self.on_demand.insert(name.as_str().into());
@@ -177,7 +180,7 @@ impl Envoy {
         [CLUSTER, ENDPOINT, SECRET].into_iter().all(|kind| self.has_all(kind))
     }
 
-    /// Returns whether the names that clusters and listeners refer to have changed.
+    /// Stores the resources of a response. Returns whether the names that clusters and listeners refer to have changed.
     fn store(&mut self, kind: &'static str, response: &DeltaDiscoveryResponse) -> Result<bool, DecodeError> {
         let refers = matches!(kind, CLUSTER | LISTENER);
         let mut differs = refers && !response.removed_resources.is_empty();
@@ -259,7 +262,7 @@ mod tests {
 
     /// Encodes an EDS cluster with this name.
     fn cluster(name: &str) -> Vec<u8> {
-        // Field 1 with a length, field 2 with the number of EDS.
+        // Protobuf encoding: field 1 is the name, with its length, and field 2 is the cluster type, where 3 means EDS.
         [&[10, u8::try_from(name.len()).unwrap()], name.as_bytes(), &[16, 3]].concat()
     }
 

@@ -1,4 +1,4 @@
-//! A global control plane of one node, and zones that join it, each as a process of its own.
+//! Starts a global control plane with one node, and zones that join it. Each control plane is a separate process.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use ursa_harness::processes::Fleet;
 
 use super::process::{ControlPlane, merge, token};
 
-/// A global control plane. Its zones get the addresses after its own.
+/// A running global control plane that can start zones. The zones get the IP addresses that follow its own.
 #[derive(Debug)]
 pub struct Federation {
     /// The global control plane.
@@ -23,15 +23,15 @@ pub struct Federation {
 pub struct Zones {
     /// The REST API of the global control plane.
     pub global: Api,
-    /// The addresses of its nodes.
+    /// The addresses of the global control plane's nodes.
     pub nodes: Vec<Ipv4Addr>,
-    /// The CA of their certificates.
+    /// Path of the CA that signed the nodes' certificates.
     pub ca_file: PathBuf,
     /// Folder of the built programs.
     pub bin: PathBuf,
     /// Folder for the zones' data.
     pub data: PathBuf,
-    /// The next zone gets the address after this one.
+    /// The last address in use. The next zone gets the following address.
     pub last: Ipv4Addr,
 }
 
@@ -73,7 +73,7 @@ impl Zones {
     /// Starts the control plane of a further zone, with `more` settings.
     ///
     /// # Errors
-    /// If it does not start.
+    /// If the control plane does not start.
     pub async fn start(&mut self, name: &str, more: Value) -> anyhow::Result<ControlPlane> {
         self.last = Ipv4Addr::from(u32::from(self.last) + 1);
         let token_file = self.data.join(format!("{name}.token"));

@@ -3,8 +3,8 @@
 //!
 //! The checks compare counts and never times, so a busy machine cannot fail them. CPU time is only reported.
 //!
-//! The zone grows between the measurements, but the affected proxies stay the same. An endpoint joins and leaves a service with [`CALLERS`] callers,
-//! and a policy for the workload of one proxy is changed.
+//! The zone grows between the measurements, but the affected proxies stay the same. There are two kinds of change: an endpoint
+//! joins or leaves a service with [`CALLERS`] callers, and a policy for a single proxy is updated.
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use super::topology::{Size, service_name};
 const SMALL: usize = 40;
 /// Number of proxies in the large zone.
 pub const LARGE: usize = 400;
-/// Proxies that call the service whose endpoints change.
+/// Number of proxies that call the service whose endpoints change.
 const CALLERS: usize = 10;
 /// Repetitions of each change. The lowest count is used, because other work of the control plane can only add to it.
 const ROUNDS: usize = 2;
@@ -118,7 +118,7 @@ async fn measure(
         };
         policies.push(sidecars.effect(zone_cp, idle, LIMIT, policy).await?);
     }
-    // Sometimes a stream sees a newer state than the one that woke it, and builds everything.
+    // Use the best round. Sometimes a stream sees a newer state than the one that woke it, and then builds its whole configuration.
     let alone = endpoints.iter().map(|effect| effect.only_endpoints).max().unwrap_or_default();
     let of_policies = policies.iter().map(|effect| effect.only_endpoints).min().unwrap_or_default();
     report.check(
@@ -149,7 +149,7 @@ fn compare(what: &str, concerned: usize, small: &Cost, large: &Cost, report: &mu
         ("proxies that are sent something", small.proxies, large.proxies),
     ];
     for (count, small, large) in counts {
-        // Too few would mean that the change did not arrive, and that nothing was measured.
+        // Also require a minimum: a lower count would mean that the change did not arrive, so nothing was measured.
         let holds = small >= concerned && large >= concerned && large <= small;
         report.check(
             &format!("{what}: {count} do not grow with the zone"),

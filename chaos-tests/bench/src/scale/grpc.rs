@@ -12,7 +12,7 @@ use ursa_harness::client::Trust;
 /// Returns the connection settings for this address. tonic sees plain HTTP, because [`connect`] adds TLS below it.
 ///
 /// # Errors
-/// Never in practice, because every socket address is a valid URI.
+/// This does not fail in practice, because every socket address is a valid URI.
 pub fn endpoint(address: SocketAddr) -> Result<Endpoint, Error> {
     Endpoint::from_shared(format!("http://{address}"))
 }
@@ -20,7 +20,7 @@ pub fn endpoint(address: SocketAddr) -> Result<Endpoint, Error> {
 /// Opens a connection.
 ///
 /// # Errors
-/// If it is refused, or takes longer than the settings allow.
+/// If the connection is refused or times out.
 pub async fn connect(endpoint: &Endpoint, address: SocketAddr, trust: &Trust) -> Result<Channel, Error> {
     let trust = trust.clone();
     let connector = service_fn(move |_uri| secure(address, trust.clone()));

@@ -1,7 +1,7 @@
 //! Simulates thousands of sidecars and zones in one process, and measures what they cost a control plane in time, CPU and memory.
 //!
-//! The control planes are the real programs, on loopback. A simulated sidecar speaks as `kuma-dp` and its Envoy do, a simulated zone as a zone control
-//! plane does; both accept everything, and keep nothing but what the protocol needs.
+//! The control planes are the real programs, on loopback. A simulated sidecar behaves like `kuma-dp` and its Envoy, and a
+//! simulated zone behaves like a zone control plane. Both accept every response, and keep only what the protocol needs.
 //!
 //! - [`proxies`]: a zone control plane with many sidecars; [`zones`]: a global control plane with many zones
 //! - [`watchers`]: a global control plane with many clients that watch a list
@@ -116,7 +116,7 @@ impl Part {
 /// Runs a benchmark. Returns whether every check passed.
 ///
 /// # Errors
-/// Too few file descriptors, a missing program, an address in use, a control plane that fails.
+/// If there are too few file descriptors, a program is missing, an address is in use, or a control plane fails.
 pub async fn run(part: &Part, places: &Places) -> anyhow::Result<bool> {
     descriptors::require(part.connections())?;
     let data = places.out.join(format!("{}-data", part.name()));

@@ -31,7 +31,7 @@ pub const IDENTITY: &str = "identity";
 pub struct ControlPlane {
     /// The control plane's address.
     pub ip: Ipv4Addr,
-    /// The CA that its clients trust.
+    /// The CA that the control plane's clients trust.
     pub trust: Trust,
     program: &'static str,
     fleet: Fleet,
@@ -44,7 +44,7 @@ impl ControlPlane {
     /// its clients connect to.
     ///
     /// # Errors
-    /// A missing program, an address in use, a program that does not become ready.
+    /// If the program is missing, an address is in use, or the program does not become ready.
     pub async fn start(bin: &Path, program: &'static str, dir: &Path, ip: Ipv4Addr, server: u16, settings: Value) -> anyhow::Result<Self> {
         let path = bin.join(program);
         let path = path.canonicalize().ok().with_context(|| {
@@ -92,7 +92,7 @@ impl ControlPlane {
     /// Kills the process with SIGKILL.
     ///
     /// # Errors
-    /// If it does not end.
+    /// If the process does not exit.
     pub async fn kill(&self) -> anyhow::Result<()> {
         self.fleet.signal(self.program, Signal::SIGKILL)?;
         self.fleet.wait_gone(self.program, START).await?;
@@ -102,7 +102,7 @@ impl ControlPlane {
     /// Sends SIGTERM and waits until the process has exited.
     ///
     /// # Errors
-    /// If it does not exit cleanly.
+    /// If the process does not exit cleanly.
     pub async fn stop(&self) -> anyhow::Result<()> {
         let ending = self.fleet.terminate(self.program, START).await?;
         anyhow::ensure!(ending.clean, "{} did not end in order: {}", self.program, ending.how);
@@ -112,7 +112,7 @@ impl ControlPlane {
     /// Waits until a zone has the mesh from the global control plane, with the key that signs the tokens of proxies.
     ///
     /// # Errors
-    /// If it does not get it.
+    /// If the zone does not get the mesh in time.
     pub async fn wait_for_mesh(&self) -> anyhow::Result<()> {
         let claims = json!({"mesh": MESH, "name": "first", "validFor": "1m"});
         let issued = async || Ok(Poll::Ready(token(&self.api, "dataplane", &claims).await?));
@@ -122,7 +122,7 @@ impl ControlPlane {
     /// Restarts the control plane on its stored data. Returns the time until it was ready.
     ///
     /// # Errors
-    /// If it does not become ready.
+    /// If the control plane does not become ready.
     pub async fn start_again(&self) -> anyhow::Result<Duration> {
         let began = Instant::now();
         self.fleet.restart(self.program)?;
@@ -133,7 +133,7 @@ impl ControlPlane {
     /// Returns the control plane's resource usage since its start.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If the control plane is not running.
     pub fn usage(&self) -> anyhow::Result<Usage> {
         let pids = self.fleet.pids();
         let (_, pid) = pids.first().context("nothing was started")?;
@@ -143,7 +143,7 @@ impl ControlPlane {
     /// Measures the control plane's CPU use for `time`, as a share of one processor.
     ///
     /// # Errors
-    /// If it does not run.
+    /// If the control plane is not running.
     pub async fn idle(&self, time: Duration) -> anyhow::Result<f64> {
         let before = self.usage()?;
         pause_until(Instant::now() + time).await;
@@ -159,7 +159,7 @@ impl ControlPlane {
     /// Scrapes the control plane's metrics.
     ///
     /// # Errors
-    /// If it does not answer.
+    /// If the control plane does not answer.
     pub async fn metrics(&self) -> anyhow::Result<Metrics> {
         let answer = self.diagnostics.get("/metrics").await.and_then(Answer::success);
         Ok(Metrics::parse(
@@ -206,7 +206,7 @@ impl ControlPlane {
         &self.api
     }
 
-    /// Makes the mesh, and lets its proxies have certificates and call each other.
+    /// Creates the mesh, and a MeshIdentity that gives its proxies certificates.
     ///
     /// # Errors
     /// If a call is refused.
@@ -246,7 +246,7 @@ pub(super) fn merge(into: &mut Value, from: Value) {
 /// Stores a resource, and returns the revision of the write.
 ///
 /// # Errors
-/// If it is refused.
+/// If the write is refused.
 pub async fn put(api: &Api, path: &str, resource: &Value) -> anyhow::Result<u64> {
     let answer = api.put(path, resource).await.and_then(Answer::success);
     let answer = answer.with_context(|| format!("PUT {path}"))?;
@@ -256,7 +256,7 @@ pub async fn put(api: &Api, path: &str, resource: &Value) -> anyhow::Result<u64>
 /// Requests a token of this kind (`dataplane` or `zone`).
 ///
 /// # Errors
-/// If it is refused.
+/// If the request is refused.
 pub async fn token(api: &Api, kind: &str, claims: &Value) -> anyhow::Result<String> {
     let answer = api.post(&format!("/tokens/{kind}"), claims).await.and_then(Answer::success);
     Ok(answer.with_context(|| format!("POST /tokens/{kind}"))?.text().trim().to_owned())
@@ -265,7 +265,7 @@ pub async fn token(api: &Api, kind: &str, claims: &Value) -> anyhow::Result<Stri
 /// Stores a MeshTimeout for the proxies of a workload, or for all. Returns its revision.
 ///
 /// # Errors
-/// If it is refused.
+/// If the write is refused.
 pub async fn put_timeout(api: &Api, name: &str, workload: Option<&str>, seconds: usize) -> anyhow::Result<u64> {
     let target = match workload {
         Some(workload) => json!({"kind": "Dataplane", "labels": {"kuma.io/workload": workload}}),

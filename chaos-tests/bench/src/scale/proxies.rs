@@ -19,7 +19,7 @@ use crate::store::usage::Usage;
 
 /// Where the zone control plane listens.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 1);
-/// Proxies that call the service whose endpoints change.
+/// Number of proxies that call the service whose endpoints change.
 const CALLERS: usize = 50;
 /// Number of changes of the mesh-wide policy. Each one updates every proxy.
 const POLICIES: usize = 3;
@@ -43,14 +43,14 @@ pub struct Options {
     pub services: Vec<usize>,
     /// Number of changes of each kind.
     pub rounds: usize,
-    /// Every proxy calls ten services by name, and gets them on demand; otherwise each lists five.
+    /// If set, every proxy calls ten services by name and loads them on demand. Otherwise, each proxy lists five outbounds.
     pub by_name: bool,
 }
 
 /// Starts a zone control plane with a mesh and a mesh-wide policy.
 ///
 /// # Errors
-/// If it does not start.
+/// If the control plane does not start.
 pub async fn start(bin: &Path, data: &Path) -> anyhow::Result<ControlPlane> {
     let settings = json!({"zone": ZONE, "dp_server": {"address": format!("{ADDRESS}:{}", port::DP_SERVER)}});
     let zone_cp = ControlPlane::start(bin, "zone-cp", data, ADDRESS, port::DP_SERVER, settings).await?;

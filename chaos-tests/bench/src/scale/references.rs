@@ -1,23 +1,22 @@
 //! Extracts the names of endpoints, secrets and routes from an encoded `Cluster` or `Listener`. An Envoy requests these next.
 //!
-//! The messages here have only the fields that lead to those names. Protobuf skips the rest, and thousands of simulated sidecars need no more of
-//! Envoy's types.
-//! Source: Envoy's API v3 (field numbers): `cluster.proto`, `listener.proto`, `listener_components.proto`, `base.proto`, `tls.proto`, `common.proto`
-//! and `http_connection_manager.proto`.
+//! The protobuf messages here declare only the fields that lead to those names. The decoder skips all other fields, which the
+//! simulated sidecars do not need. Source: Envoy's API v3 (field numbers): `cluster.proto`, `listener.proto`,
+//! `listener_components.proto`, `base.proto`, `tls.proto`, `common.proto` and `http_connection_manager.proto`.
 use prost::{DecodeError, Message, Oneof};
 use prost_types::Any;
 
 /// `Cluster.DiscoveryType.EDS`.
 const EDS: i32 = 3;
 
-/// Names of resources that another one refers to.
+/// The names of the resources that a cluster or listener refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct References {
-    /// `ClusterLoadAssignment`s.
+    /// Names of `ClusterLoadAssignment` resources.
     pub endpoints: Vec<String>,
-    /// `Secret`s.
+    /// Names of `Secret` resources.
     pub secrets: Vec<String>,
-    /// `RouteConfiguration`s.
+    /// Names of `RouteConfiguration` resources.
     pub routes: Vec<String>,
 }
 
@@ -53,7 +52,7 @@ struct TransportSocket {
     typed_config: Option<Any>,
 }
 
-/// The first field of both `UpstreamTlsContext` and `DownstreamTlsContext`.
+/// Decodes both `UpstreamTlsContext` and `DownstreamTlsContext`, whose first field is the same.
 #[derive(Clone, PartialEq, Message)]
 struct TlsContext {
     #[prost(message, optional, tag = "1")]

@@ -41,7 +41,7 @@ pub struct Shared {
     bootstraps: Api,
     endpoint: Endpoint,
     trust: Trust,
-    /// The CA certificate (PEM) that a sidecar sends to the control plane. `None`: the control plane uses its own CA.
+    /// The CA certificate (PEM) that a sidecar sends to the control plane. If `None`, the control plane uses its own CA.
     ca: Option<String>,
     known: Arc<Known>,
     /// Number of control plane starts. Each start issues new certificates, so a sidecar can tell which start served it.
@@ -54,7 +54,7 @@ impl Shared {
     /// Creates the shared state for the sidecars of this zone control plane.
     ///
     /// # Errors
-    /// Never in practice, because every socket address is a valid URI.
+    /// This does not fail in practice, because every socket address is a valid URI.
     pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
         Self::at((zone_cp.ip, port::DP_SERVER).into(), &zone_cp.trust, None)
     }
@@ -62,7 +62,7 @@ impl Shared {
     /// Creates the shared state for the sidecars of a control plane at this address.
     ///
     /// # Errors
-    /// Never in practice, because every socket address is a valid URI.
+    /// This does not fail in practice, because every socket address is a valid URI.
     pub fn at(address: SocketAddr, trust: &Trust, ca: Option<String>) -> anyhow::Result<Self> {
         let target = Target::Tls(address, trust.of_many("http/1.1"));
         Ok(Self {
@@ -93,14 +93,14 @@ impl Shared {
     }
 }
 
-/// The reports of calls that the sidecars of a zone send.
+/// The settings and results of the call reports that the sidecars of a zone send.
 #[derive(Debug, Default)]
 pub struct Reports {
     /// The first reports are spread over this time.
     pub spread: Duration,
-    /// Set it to end the reports.
+    /// Set this flag to stop the reports.
     pub is_over: AtomicBool,
-    /// Calls in the reports that were acknowledged.
+    /// Total number of calls in the acknowledged reports.
     pub calls: AtomicU64,
     /// The duration of each acknowledged report.
     pub times: Mutex<Times>,
@@ -109,9 +109,9 @@ pub struct Reports {
 /// The configuration progress of a sidecar.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// The number of the control plane start that issued the sidecar's certificate.
+    /// Which start of the control plane issued the sidecar's certificate, counted from 1. It is 0 until there is a certificate.
     certified: u32,
-    /// The number of a control plane start, and when the sidecar first had its whole configuration from it.
+    /// Which start of the control plane gave the sidecar its whole configuration, and when it was first complete.
     pub complete: Option<(u32, Instant)>,
     /// When the sidecar last accepted a response.
     pub accepted: Option<Instant>,
@@ -137,7 +137,7 @@ pub struct Sidecar {
     token: String,
     /// The sidecar's Dataplane, as JSON.
     dataplane: String,
-    /// The services that its application calls by name.
+    /// The services that the sidecar's application calls by name.
     called: Vec<usize>,
     progress: Mutex<Progress>,
 }
@@ -203,7 +203,8 @@ impl Sidecar {
         }
     }
 
-    /// Reports calls as `dataplane` does, over a connection of its own, until it is dropped. `clusters` has what it counts in each period.
+    /// Sends call reports as `dataplane` does, over a separate connection, until the future is dropped. `clusters` holds the
+    /// counts that each report contains.
     pub async fn report(self: Arc<Self>, clusters: Value, reports: Arc<Reports>) {
         let api = self.shared.bootstraps.fork().with_mode(Mode::KeptAlive);
         let calls = clusters
@@ -260,7 +261,7 @@ impl Sidecar {
         let is_there = |service: usize| envoy.has(LISTENER, &format!("kri_msvc_{MESH}_{ZONE}__{}_http", service_name(service)));
         for service in self.called.iter().copied().filter(|service| !is_there(*service)) {
             let request = json!({"mesh": MESH, "name": self.name, "dataplaneToken": self.token, "hostname": hostname(service)});
-            // The service may be that of a sidecar which has not joined yet.
+            // Retry until the name resolves, because the service's own sidecar may not have joined yet.
             loop {
                 let answer: Value = api.post("/names/lookup", &request).await.and_then(Answer::success)?.json()?;
                 match answer["records"][0]["ips"][0].as_str() {
@@ -272,14 +273,15 @@ impl Sidecar {
         Ok(addresses)
     }
 
-    /// One connection with its stream. Returns when the control plane ends it.
+    /// Connects and runs one xDS stream. Returns when the control plane ends the stream.
     async fn stream(&self, bootstrap: &Bootstrap, envoy: &mut Envoy) -> anyhow::Result<()> {
         let shared = &self.shared;
         let endpoint = shared.endpoint.clone().connect_timeout(bootstrap.connect_timeout);
         let channel = grpc::connect(&endpoint, shared.address, &shared.trust)
             .await
             .context("connecting")?;
-        // Read the counter after connecting: the current start accepted the connection, and the previous one is gone.
+        // Read the start counter only after connecting. The process that accepted the connection is then the one that the counter
+        // refers to.
         let start = shared.starts.load(Ordering::Relaxed);
         let mut client = AggregatedDiscoveryServiceClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, outbound) = mpsc::channel(REQUESTS);

@@ -23,7 +23,7 @@ const STEP: Duration = Duration::from_millis(200);
 const QUIET_STEPS: u32 = 4;
 /// CPU seconds per poll that still count as idle. The kernel reports CPU time in steps of 10 ms.
 const IDLE_CPU_PER_POLL: f64 = 0.02;
-/// The extra instance of service 0.
+/// Name of the Dataplane that joins and leaves service 0.
 const EXTRA: &str = "extra";
 
 /// The simulated sidecars of one zone. Prepare them, connect them, then measure changes with [`Sidecars::effect`].
@@ -70,10 +70,10 @@ impl Counted {
     }
 }
 
-/// A metric of the control plane that is a whole number.
+/// Reads an integer metric of the control plane.
 ///
 /// # Errors
-/// If it does not have it.
+/// If the control plane does not have the metric.
 pub async fn counter(zone_cp: &ControlPlane, name: &str) -> anyhow::Result<u64> {
     let value = zone_cp.metrics().await?.sum(name);
     let value = value.with_context(|| format!("the control plane has no metric {name}: it is of another version than this program"))?;
@@ -84,7 +84,7 @@ impl Sidecars {
     /// Creates an empty set of sidecars for the zone [`ZONE`].
     ///
     /// # Errors
-    /// Never in practice, because every socket address is a valid URI.
+    /// This does not fail in practice, because every socket address is a valid URI.
     pub fn new(zone_cp: &ControlPlane) -> anyhow::Result<Self> {
         Self::in_zone(zone_cp, ZONE)
     }
@@ -92,7 +92,7 @@ impl Sidecars {
     /// Creates an empty set of sidecars for the zone named `zone`.
     ///
     /// # Errors
-    /// Never in practice, because every socket address is a valid URI.
+    /// This does not fail in practice, because every socket address is a valid URI.
     pub fn in_zone(zone_cp: &ControlPlane, zone: &str) -> anyhow::Result<Self> {
         Ok(Self {
             zone: zone.to_owned(),
@@ -115,7 +115,7 @@ impl Sidecars {
             let name = format!("still-{n}");
             put(api, &path(&name), &dataplane(&self.zone, &name, MOST - 1 - n, service, Some(&[]))).await
         };
-        // After an earlier size, these Dataplanes exist already.
+        // Store these Dataplanes only on the first call. They still exist when the zone grows later.
         if have == 0 {
             zone_cp.each(still, store).await?;
         }
@@ -141,10 +141,10 @@ impl Sidecars {
         self.connected = self.all.len();
     }
 
-    /// Lets all sidecars report 20 calls to each service that they name, again and again. Half of the calls to service 1 fail.
+    /// Makes each sidecar repeatedly report 20 calls to each of its outbounds. Half of the calls to service 1 are reported as failed.
     pub fn report(&mut self, size: Size, reports: &Arc<Reports>) {
         let cluster = |service: usize| {
-            // Ten buckets, from 10 ms on.
+            // Spread the calls over ten latency buckets, starting at 10 ms.
             let latency: Vec<_> = (0..10).map(|n| (91 + (service % 50 + 7 * n), 2)).collect();
             let counts = json!({"requests": 20, "status5xx": if service == 1 { 10 } else { 0 }, "sentBytes": 4000, "receivedBytes": 30_000, "latency": latency});
             json!({"name": format!("kri_msvc_{MESH}_{}__{}_http", self.zone, service_name(service)), "open": 1, "counts": counts})
@@ -155,8 +155,8 @@ impl Sidecars {
         }
     }
 
-    /// Waits until all sidecars have their whole configuration from the running control plane. Returns their times. Sidecars that miss `limit` are
-    /// left out.
+    /// Waits until all sidecars have their whole configuration from the running control plane. Returns how long each took since
+    /// `began`. Sidecars that are not complete within `limit` are left out.
     pub async fn wait_complete(&self, began: Instant, limit: Duration) -> Times {
         loop {
             // Stop at the first incomplete sidecar, because checking all of them would take CPU from the control plane.
@@ -185,7 +185,7 @@ impl Sidecars {
     /// # Errors
     /// If the control plane ends.
     pub async fn settle(&self, zone_cp: &ControlPlane, limit: Duration) -> anyhow::Result<()> {
-        // The idle cost of the streams is not measured yet. Anything above this estimate counts as work.
+        // Estimate the idle CPU use of the streams, which has not been measured yet. Anything above the estimate counts as work.
         let idle = 0.05 + self.connected as f64 / 20_000.0;
         self.effect(zone_cp, idle, limit, async { anyhow::Ok(()) }).await.map(drop)
     }
@@ -250,7 +250,7 @@ fn path(dataplane: &str) -> String {
 /// Adds an extra instance of service 0.
 ///
 /// # Errors
-/// If it is refused.
+/// If the write is refused.
 pub async fn endpoint_joins(zone_cp: &ControlPlane) -> anyhow::Result<()> {
     put(zone_cp.api(), &path(EXTRA), &dataplane(ZONE, EXTRA, MOST, 0, Some(&[]))).await?;
     Ok(())
@@ -259,7 +259,7 @@ pub async fn endpoint_joins(zone_cp: &ControlPlane) -> anyhow::Result<()> {
 /// Removes the extra instance of service 0.
 ///
 /// # Errors
-/// If it is refused.
+/// If the deletion is refused.
 pub async fn endpoint_leaves(zone_cp: &ControlPlane) -> anyhow::Result<()> {
     let answer = zone_cp.api().delete(&path(EXTRA)).await.and_then(Answer::success);
     answer.with_context(|| format!("DELETE {}", path(EXTRA)))?;

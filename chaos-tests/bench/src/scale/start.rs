@@ -1,7 +1,7 @@
 //! Measures a real sidecar that calls ten services by name, in meshes of several sizes: its memory, its start, and its first calls.
 //!
-//! It needs a network namespace of its own, in which it redirects the virtual IPs. The ten services have real sidecars too, with mutual TLS, and
-//! one server in this process is the application behind them all.
+//! The benchmark needs its own network namespace, in which it redirects the virtual IPs. The ten services have real sidecars too,
+//! with mutual TLS. One server in this process is the application behind all of them.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -31,19 +31,19 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Poll interval.
 const STEP: Duration = Duration::from_millis(50);
 const RESOLVER: u16 = 15053;
-/// Number of starts of a sidecar whose workload has already made its calls. The best start counts.
+/// Number of measured starts of a sidecar whose workload has already made its calls. The best result counts.
 const STARTS: usize = 5;
 
 /// Options of the sidecar start benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Numbers of services, measured one after another and compared with the first; more than ten each.
+    /// The numbers of services to measure, each more than ten. The results are compared with those of the first number.
     pub services: Vec<usize>,
     /// The Envoy binary.
     pub envoy: PathBuf,
 }
 
-/// The processor time and memory of a launcher and its Envoy together.
+/// The CPU time and memory of `dataplane` and its Envoy together.
 #[derive(Clone, Copy, Debug)]
 struct Cost {
     /// CPU seconds until the sidecar was ready.
@@ -209,7 +209,7 @@ mod tests {
     use super::super::{Part, Places, run};
     use super::*;
 
-    /// The measurement itself; `docs/reference/benchmarks.md` has the command.
+    /// Runs the benchmark. `docs/reference/benchmarks.md` has the command.
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "it measures, and needs Envoy and the built zone-cp and dataplane"]
     async fn start_of_an_envoy() {

@@ -21,7 +21,7 @@ pub const INSTANCES: usize = 10;
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 /// The redirect port for applications that call by name.
 pub const REDIRECTED: u16 = 15001;
-/// The most Dataplanes with an address of their own, in 127.1.0.0/16.
+/// Maximum number of Dataplanes. Each needs its own address in 127.1.0.0/16.
 pub const MOST: usize = 65_000;
 
 /// How large the zone is.
@@ -33,7 +33,7 @@ pub struct Size {
     pub services: usize,
     /// Number of sidecars that call service 0. They are the first sidecars.
     pub callers: usize,
-    /// Every sidecar calls by name, and gets its destinations on demand.
+    /// Whether every sidecar calls by name, and loads its destinations on demand.
     pub by_name: bool,
 }
 
@@ -41,7 +41,7 @@ impl Size {
     /// Validates the size.
     ///
     /// # Errors
-    /// If it is too small or too large to be simulated.
+    /// If the size is too small or too large to be simulated.
     pub fn check(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.services >= 2,
@@ -67,7 +67,8 @@ impl Size {
         (!self.by_name).then(|| self.called_by(proxy))
     }
 
-    /// Returns the services that a sidecar calls by name. The instances of a service call the same ones, except service 0.
+    /// Returns the services that a sidecar calls by name. All instances of a service call the same services, except that only the
+    /// first `callers` sidecars call service 0.
     #[must_use]
     pub fn called_by_name(&self, proxy: usize) -> Vec<usize> {
         let called = |n: usize| match n {
@@ -104,8 +105,8 @@ pub fn hostname(service: usize) -> String {
     format!("{}.svc.mesh.local", service_name(service))
 }
 
-/// Builds the Dataplane of a service that calls other services of its zone. `None` means that it calls all of them by name. `number` determines its
-/// address.
+/// Builds the Dataplane of one instance of a service. `calls` are its outbounds; with `None` it calls all services by name.
+/// `number` determines its address.
 #[must_use]
 pub fn dataplane(zone: &str, name: &str, number: usize, service: usize, calls: Option<&[usize]>) -> Value {
     let address = Ipv4Addr::from(u32::from(FIRST).saturating_add(u32::try_from(number).unwrap_or_default()));

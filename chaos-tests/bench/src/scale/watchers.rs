@@ -1,7 +1,7 @@
 //! Measures a global control plane of one node while many clients watch its list of policies, and others read and write.
 //!
-//! It reports request times with and without watchers, the time until a change reaches the clients, and the cost of each client. It checks that every
-//! client received every change once and in order.
+//! The benchmark reports request times with and without watchers, the time until a change reaches the clients, and the cost of
+//! each client. It checks that every client received every change once and in order.
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
@@ -32,11 +32,11 @@ const LIMIT: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(5);
 /// Pause before memory is measured.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Clients that connect at a time.
+/// Number of clients that connect at the same time.
 const AT_ONCE: usize = 64;
-/// Connections for the requests.
+/// Number of connections that send the read requests.
 const READERS: u32 = 16;
-/// The policy that is changed. The timeout in it counts the changes.
+/// The policy that is changed. Its timeout, in seconds, is the number of the change.
 const CHANGED: &str = "policy-0";
 
 /// Options of the watch benchmark.
@@ -67,7 +67,7 @@ struct Shared {
 struct Got {
     is_current: bool,
     changes: usize,
-    /// A change was missing, repeated or out of order, or the stream ended.
+    /// The first error: a change was missing, repeated or out of order, or the stream ended.
     fault: Option<String>,
 }
 
@@ -81,7 +81,7 @@ impl Got {
             let number = line
                 .split_once("\"connectionTimeout\":\"")
                 .and_then(|(_, rest)| rest.split_once('"'));
-            // 60s comes back as 1m0s.
+            // Parse the value as a duration, because the API returns 60s as 1m0s.
             let number = number.and_then(|(text, _)| text.parse::<GoDuration>().ok());
             let number = number.and_then(|time| usize::try_from(time.0.as_secs()).ok());
             if number != Some(self.changes + 1) {

@@ -1,8 +1,8 @@
-//! One simulated zone: speaks to the global control plane as a zone control plane does, accepts everything, and stores nothing.
+//! One simulated zone. It talks to the global control plane as a zone control plane does, accepts everything, and stores nothing.
 //!
-//! It records when it had each revision completely. It asks for progress markers, and resumes from the last one if it may. Its streams towards the
-//! global are open, but it sends nothing on them.
-//! Source: [`ursa_sync::peer`] (features and headers), [`ursa_sync::client`] (streams).
+//! The zone records when it has received each revision completely. It requests progress markers, and resumes from the last marker
+//! if resuming is enabled. It opens its streams towards the global control plane, but sends nothing on them. Source:
+//! [`ursa_sync::peer`] (features and headers), [`ursa_sync::client`] (streams).
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ use ursa_sync::{MAX_DECODED_BYTES, PROGRESS_TYPE_URL};
 use super::grpc;
 use super::process::ControlPlane;
 
-/// Room for the first requests, one for each kind, so that they are sent before the first answer.
+/// Capacity of the request queue. It holds one request for each kind, so that all are sent before the first answer.
 const REQUESTS: usize = 128;
 /// The connect timeout. This and the following values match those of the zone control plane.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -46,8 +46,8 @@ const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fr
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 
-/// The fields of a global's response that are needed here. Resources stay encoded, because decoding them for hundreds of zones would take longer than
-/// sending them.
+/// The needed fields of a response from the global control plane. Resources stay encoded, because decoding them for hundreds of
+/// zones would take longer than sending them.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Received {
     #[prost(string, tag = "1")]
@@ -75,7 +75,7 @@ impl Shared {
     /// Creates the shared state for the zones of this global control plane.
     ///
     /// # Errors
-    /// Never in practice, because every socket address is a valid URI.
+    /// This does not fail in practice, because every socket address is a valid URI.
     pub fn new(global_cp: &ControlPlane) -> anyhow::Result<Self> {
         let address = SocketAddr::from((global_cp.ip, port::KDS));
         let endpoint = grpc::endpoint(address)?
@@ -116,7 +116,7 @@ pub struct Zone {
 /// The zone's sync position, built from progress markers. Each marker has only the digests that changed.
 #[derive(Debug, Default)]
 struct SyncPosition {
-    /// `<history>:<revision>`.
+    /// The revision, as `<history>:<revision>`.
     revision: String,
     /// The digest of each kind.
     digests: BTreeMap<String, u128>,
@@ -169,7 +169,7 @@ impl Zone {
         let mut back_off = Backoff::new(BACK_OFF.0, BACK_OFF.1);
         for session in 1_u64.. {
             let began = Instant::now();
-            // The global logs the reason, and the benchmark notices the missing zone.
+            // Ignore the error: the global control plane logs the reason, and the benchmark notices the missing zone.
             let _ended = Box::pin(self.session(session)).await;
             if self.complete.lock().last().is_some_and(|(_, at)| *at > began) {
                 back_off.reset();
@@ -178,7 +178,7 @@ impl Zone {
         }
     }
 
-    /// One connection, until any of its streams ends.
+    /// Connects, and runs the zone's streams until one of them ends.
     async fn session(&self, session: u64) -> anyhow::Result<()> {
         let channel = grpc::connect(&self.shared.endpoint, self.shared.address, &self.shared.trust).await?;
         let (mut sync, global) = (
@@ -203,7 +203,7 @@ impl Zone {
         }
     }
 
-    /// The stream from the global.
+    /// Runs the stream on which the global control plane sends resources to the zone.
     async fn down(&self, channel: Channel, session: u64) -> anyhow::Result<()> {
         let me = Identity {
             zone: self.name.clone(),
@@ -238,7 +238,7 @@ impl Zone {
             if response.type_url == PROGRESS_TYPE_URL {
                 self.note(&response)?;
             } else if response.type_url.starts_with("ursa.io/") {
-                // An announcement, which is not answered.
+                // This is an announcement, which needs no acknowledgement.
                 continue;
             }
             let accepted = DeltaDiscoveryRequest {
@@ -262,7 +262,7 @@ impl Zone {
         Ok(())
     }
 
-    /// A call with the metadata that all of a zone's calls have.
+    /// Builds a gRPC request with the metadata that a zone sends with every call.
     fn request<T>(&self, session: u64, message: T) -> anyhow::Result<Request<T>> {
         let mut request = Request::new(message);
         let metadata: &mut MetadataMap = request.metadata_mut();
@@ -286,7 +286,7 @@ impl Zone {
     }
 }
 
-/// Keeps a stream open without sending anything, until the global ends it.
+/// Keeps a stream open without sending anything, until the global control plane ends it.
 async fn silent<T>(call: impl Future<Output = Result<Response<Streaming<T>>, Status>>) -> anyhow::Result<()> {
     let mut asked = call.await?.into_inner();
     while asked.message().await?.is_some() {}

@@ -28,9 +28,9 @@ const CHANGE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(1);
 /// The wait before the idle control plane is measured.
 const SETTLE: Duration = Duration::from_secs(3);
-/// Duration of the idle measurement. It may miss the write of the last health check's time, which happens every five minutes.
+/// Duration of the idle measurement. It may miss the periodic write of the zones' health check times, which happens every five minutes.
 const IDLE: Duration = Duration::from_secs(60);
-/// Name of the figures of the first connection.
+/// The report's name for the figures of the initial sync.
 const FIRST_SETS: &str = "first sets";
 
 /// Options of the benchmark with many zones.
@@ -38,9 +38,9 @@ const FIRST_SETS: &str = "first sets";
 pub struct Options {
     /// The numbers of zones to measure. Each gets a new control plane.
     pub zones: Vec<usize>,
-    /// Policies that every zone gets.
+    /// Number of policies that every zone gets.
     pub policies: usize,
-    /// Changes of one policy.
+    /// Number of times that one policy is changed.
     pub rounds: usize,
 }
 
@@ -174,7 +174,7 @@ impl<'a> Run<'a> {
         Ok(all)
     }
 
-    /// When each zone had everything up to this revision, from `began` on.
+    /// Waits until every zone has everything up to `revision`, or until `limit`. Returns how long each zone took since `began`.
     async fn wait(&self, began: Instant, revision: u64, limit: Duration) -> Times {
         loop {
             if self.zones.iter().all(|zone| zone.complete_at(revision).is_some()) || began.elapsed() >= limit {

@@ -1,6 +1,6 @@
 //! A client of one member, with the same two calls for each system: store a value, read a value.
 //!
-//! It has a connection of its own and makes one call at a time. Nothing is sent twice.
+//! Each client has its own connection and makes one call at a time. Nothing is retried.
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -123,7 +123,8 @@ impl Client {
             .header(header::AUTHORIZATION, bearer.as_str())
             .header(header::CONTENT_TYPE, "application/json")
             .body(Full::new(body))?;
-        // Taken out while in use: a call that fails or is dropped leaves no half-read connection behind.
+        // Take the connection out while it is in use, so that a failed or cancelled call does not leave a half-read connection
+        // for the next one.
         let mut open = match conn.take() {
             Some(open) => open,
             None => Conn::open(target).await?,

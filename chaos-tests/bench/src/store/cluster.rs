@@ -1,5 +1,5 @@
-//! Three members of one system as processes on loopback: `global-cp`, its store alone, or etcd. All have the same number of members and TLS between
-//! members and to clients; everything else has its default.
+//! Runs three members of one system as processes on loopback. The system is `global-cp`, its store alone, or etcd. All systems
+//! use TLS between members and to clients, and have default settings otherwise.
 //!
 //! Dropping the cluster ends all members. Source: `global-cp --help`; etcd's configuration flags (Debian's package etcd-server).
 use std::net::{Ipv4Addr, SocketAddr};
@@ -32,11 +32,11 @@ pub const MEMORY: &str = "/dev/shm";
 /// The system that a cluster runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum System {
-    /// global-cp.
+    /// Ursa's `global-cp`, with its REST API.
     Ursa,
     /// global-cp with its data in memory, where a sync is free. It shows the limit that the CPU sets.
     Memory,
-    /// The store of global-cp without its REST API; the load is made inside the leader.
+    /// The store of global-cp without its REST API. The load is generated inside the leader's process.
     Inside,
     /// etcd, for comparison.
     Etcd,
@@ -64,13 +64,13 @@ pub struct Places {
     pub etcd: Option<PathBuf>,
     /// strace, if it is installed.
     pub strace: Option<PathBuf>,
-    /// Folder of the run's data; on the disk that is measured.
+    /// Folder of the run's data. It must be on the disk to measure.
     pub data: PathBuf,
     /// Second byte of all addresses, so that two runs do not use the same ones.
     pub network: u8,
 }
 
-/// One member.
+/// One member of a benchmark cluster.
 #[derive(Clone, Debug)]
 pub struct Member {
     /// The member's ID, from 1.
@@ -92,7 +92,7 @@ pub struct Cluster {
     pub fleet: Fleet,
     dir: PathBuf,
     token: Option<std::sync::Arc<str>>,
-    /// Declared last, so that the folder is removed after the processes have stopped.
+    /// The in-memory data folder, if there is one. It is the last field, so that it is removed after the processes have stopped.
     _in_memory: Option<InMemory>,
 }
 
@@ -113,7 +113,7 @@ impl Cluster {
     /// every sync in `NAME.syncs` there.
     ///
     /// # Errors
-    /// A missing program, an address in use, a member that does not start.
+    /// If a program is missing, an address is in use, or a member does not start.
     pub async fn start(system: System, places: &Places, name: &str, traced: bool) -> anyhow::Result<Self> {
         let in_memory = (system == System::Memory).then(|| InMemory(Path::new(MEMORY).join(format!("ursa-bench-{}", std::process::id()))));
         let dir = in_memory.as_ref().map_or_else(|| places.data.join(name), |folder| folder.0.clone());
@@ -185,7 +185,7 @@ impl Cluster {
         Ok(ports::require_free(wanted)?)
     }
 
-    /// A CA and a certificate for each member, of the same kind for both systems.
+    /// Creates a CA and a certificate for each member. Ursa and etcd get the same kind of certificate.
     async fn make_certificates(&self, global_cp: &Path) -> anyhow::Result<()> {
         let ca = self.dir.join("ca");
         let pki = async |arguments: Vec<String>| -> anyhow::Result<()> {
@@ -329,7 +329,7 @@ impl Cluster {
     /// What this member reports about itself and the others (`GET /cluster`).
     ///
     /// # Errors
-    /// If it does not answer.
+    /// If the member does not answer.
     pub async fn status(&self, member: &Member) -> anyhow::Result<Value> {
         let diagnostics = Api::new(Target::Tcp((member.ip, port::DIAGNOSTICS).into())).with_deadline(Duration::from_secs(1));
         Ok(diagnostics.get_json("/cluster").await?)
@@ -386,7 +386,7 @@ impl Cluster {
     /// The member that leads. Waits until there is one.
     ///
     /// # Errors
-    /// If there is none in time.
+    /// If no member becomes leader in time.
     pub async fn leader(&self) -> anyhow::Result<Member> {
         let what = format!("a leader of {}", self.system.name());
         let (leader, _) = wait_until(&what, START, POLL, async || {
@@ -422,7 +422,7 @@ impl Cluster {
     /// Returns the resource usage of each member so far, in the order of `members`.
     ///
     /// # Errors
-    /// If one is gone.
+    /// If a member is not running.
     pub fn usage(&self) -> anyhow::Result<Vec<Usage>> {
         let pids = self.fleet.pids();
         self.members
@@ -437,14 +437,14 @@ impl Cluster {
     /// Waits until this member is ready. Returns how long that took.
     ///
     /// # Errors
-    /// It ended, or the deadline passed.
+    /// If the member exits, or is not ready by the deadline.
     pub async fn wait_ready(&self, member: &Member) -> anyhow::Result<Duration> {
         self.fleet.wait_ready(&member.name, START * 2).await
     }
 }
 
-/// Wraps `spec` in strace, which records every sync. With `-D` the program stays our child and gets our signals. The kernel's filter stops it at no
-/// other system call.
+/// Wraps `spec` in strace, which records every sync. With `-D`, the program stays our child and gets our signals. With
+/// `--seccomp-bpf`, other system calls are not slowed down.
 fn under_strace(spec: Spec, places: &Places, to: &Path) -> anyhow::Result<Spec> {
     let strace = places.strace.as_ref().context("strace is not installed")?;
     let mut traced = Spec::new(&spec.name, strace)

@@ -25,7 +25,7 @@ struct PutRequest {
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-/// Fields that are left out have their defaults: one key, the newest revision, linearizable.
+/// An etcd read request. The omitted fields keep their defaults, so it reads the newest revision of one key, linearizably.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -54,7 +54,7 @@ impl EtcdApi {
     /// Connects to this member, which must show a certificate of this CA.
     ///
     /// # Errors
-    /// If it cannot be reached.
+    /// If the member cannot be reached.
     pub async fn connect(address: SocketAddr, ca_file: &Path) -> anyhow::Result<Self> {
         let pem = std::fs::read(ca_file).with_context(|| format!("cannot read {}", ca_file.display()))?;
         let tls = ClientTlsConfig::new()

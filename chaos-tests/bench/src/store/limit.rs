@@ -17,11 +17,11 @@ use super::cluster::{Cluster, Member, Places, System};
 use super::load::{ratio, text};
 use super::restart::GRACE;
 
-/// Length of a value. The largest allowed secrets are a third longer.
+/// Length of a value. The largest secret that is allowed is a third longer.
 const LARGE: usize = 1 << 20;
 /// Maximum bytes of memory for each stored byte.
 const MEMORY: f64 = 3.0;
-/// Writers: enough to keep the leader busy.
+/// Number of writers, which is enough to keep the leader busy.
 const CLIENTS: usize = 8;
 
 fn path(key: u64) -> String {
@@ -57,7 +57,7 @@ pub async fn run(places: &Places, report: &mut Report) -> anyhow::Result<()> {
     let told = refusals.into_iter().next().unwrap_or_default();
     report.check("the answer names the limit and the way out", told.contains("store.max_bytes"), told);
     memory(&cluster, "the largest member needs", stored, report)?;
-    // Each concurrent writer may have exceeded the limit by one value.
+    // Delete one value more than there are writers, because each concurrent writer may have exceeded the limit by one value.
     let mut gone = Vec::new();
     for key in 0..=CLIENTS as u64 {
         gone.push(api.delete(&path(key)).await?.status);

@@ -15,7 +15,7 @@ use super::client::{Client, Endpoint};
 
 /// Length of a value, in bytes.
 pub const VALUE: usize = 512;
-/// Keys of one client; it writes them in turn, over and over.
+/// Number of keys of one client, which writes them in turn.
 pub const KEYS: u64 = 16;
 /// Duration of the load before counting begins.
 pub(super) const WARM_UP: Duration = Duration::from_millis(300);
@@ -58,13 +58,13 @@ impl Outcome {
     }
 }
 
-/// A quotient; 0 if there is nothing to divide by.
+/// Returns `a / b`, or 0 if `b` is not positive.
 #[must_use]
 pub fn ratio(a: f64, b: f64) -> f64 {
     if b > 0.0 { a / b } else { 0.0 }
 }
 
-/// A value that no other write has: base64 text, as a secret's must be.
+/// Returns a value that no other write has. It is base64 text, as a secret's value must be.
 #[must_use]
 pub fn value(n: u64) -> Bytes {
     text(n, VALUE).into()
@@ -88,7 +88,7 @@ pub fn text(n: u64, length: usize) -> String {
 /// Connects `count` clients, spread over these endpoints.
 ///
 /// # Errors
-/// If one cannot connect.
+/// If a client cannot connect.
 pub async fn connect(endpoints: &[Endpoint], count: usize) -> anyhow::Result<Vec<Client>> {
     anyhow::ensure!(!endpoints.is_empty(), "nobody to connect to");
     let mut clients = Vec::with_capacity(count);
@@ -131,7 +131,7 @@ pub async fn run<T>(
 
 async fn one(mut client: Client, number: u64, work: Work, begin: Instant, end: Instant) -> Outcome {
     let mut outcome = Outcome::default();
-    // Values differ from run to run, too.
+    // Start from a random number, so that values also differ between runs.
     let mut n = (rand_seed() << 20) | (number << 40);
     loop {
         let start = Instant::now();
@@ -152,7 +152,7 @@ async fn one(mut client: Client, number: u64, work: Work, begin: Instant, end: I
             Err(error) => {
                 outcome.failed += 1;
                 outcome.failure.get_or_insert_with(|| format!("{error:#}"));
-                // A server that refuses at once must not be asked ten thousand times a second.
+                // Pause after a failure, so that a server that refuses at once does not get ten thousand requests a second.
                 ursa_harness::processes::wait::pause_until(now + Duration::from_millis(5)).await;
             }
         }

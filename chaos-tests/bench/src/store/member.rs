@@ -1,4 +1,4 @@
-//! A member of a group of stores without REST API that generates its own load. It shows what a write costs a program that embeds the store.
+//! A store member that has no REST API and generates its own load. It shows what a write costs a program that embeds the store.
 //!
 //! Configured by a JSON file ([`Config`]). Serves `/ready`, `/status` and `POST /load`, in plaintext on loopback. It writes the same resources as the
 //! API would, and as durably.
@@ -47,7 +47,7 @@ pub struct Config {
 /// A member's answer to `/status`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Status {
-    /// The member leads and has a quorum.
+    /// Whether the member is the leader and has a quorum.
     pub leads: bool,
 }
 
@@ -65,7 +65,7 @@ pub struct Load {
 /// Runs until it is told to stop.
 ///
 /// # Errors
-/// A file that cannot be read, an address in use, a store that does not open.
+/// If a file cannot be read, an address is in use, or the store does not open.
 pub async fn run(config: &Path) -> anyhow::Result<()> {
     let text = std::fs::read(config).with_context(|| format!("cannot read {}", config.display()))?;
     let config: Config = serde_json::from_slice(&text).with_context(|| format!("{} is no member", config.display()))?;
@@ -126,7 +126,7 @@ async fn load(State(store): State<Store>, Json(load): Json<Load>) -> Result<Json
     }
 }
 
-/// The mesh that owns the secrets.
+/// Creates the mesh that owns the secrets.
 async fn put_mesh(store: &Store) -> anyhow::Result<()> {
     propose(store, ResourceKey::mesh_itself(MESH)?, serde_json::json!({}), None).await
 }

@@ -25,7 +25,7 @@ use probe::Probe;
 use ursa_harness::mesh::programs::fresh_folder;
 use ursa_harness::report::Report;
 
-/// A row counts only if the probe's median moved by at most this factor between its slices.
+/// A row of the report is valid only if the disk probe's median latency varies by at most this factor between slices.
 pub const RATIO_OF_VALID: f64 = 2.0;
 
 /// The options of the store benchmark.
@@ -64,7 +64,7 @@ pub enum Part {
     Failover,
     /// Memory and restart.
     Restart,
-    /// A store that is full: gigabytes of memory and disk.
+    /// The behaviour of a full store. This part needs gigabytes of memory and disk.
     Limit,
 }
 
@@ -84,7 +84,7 @@ fn installed(name: &str) -> Option<PathBuf> {
 /// Runs the store benchmark. Returns whether every check passed.
 ///
 /// # Errors
-/// A missing program, an address in use, a member that fails.
+/// If a program is missing, an address is in use, or a member fails.
 pub async fn run(options: &Options) -> anyhow::Result<bool> {
     let data = options.out.join("data");
     std::fs::create_dir_all(&options.out).with_context(|| format!("cannot make {}", options.out.display()))?;
@@ -107,7 +107,7 @@ pub async fn run(options: &Options) -> anyhow::Result<bool> {
     let (_, failed) = report.finish();
     report.write_json(&options.out.join("store.json"))?;
     report.write_summary(&options.out.join("store.txt"))?;
-    // Logs are kept for later analysis; gigabytes of data are not.
+    // Remove the gigabytes of data unless the run ended with an error. In that case they are kept with the logs, for analysis.
     if done.is_ok() {
         std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
     }

@@ -1,4 +1,4 @@
-//! Measures the disk itself: one thread appends a number of bytes and calls fdatasync, again and again. These are the calls that every log needs.
+//! Measures the bare disk. One thread repeatedly appends bytes and calls fdatasync, as every durable log must.
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use ursa_harness::times::Times;
 
-/// The file is started again at this length, so that a long run does not fill the disk.
+/// The file starts over at this length, so that a long run does not fill the disk.
 const LONGEST: u64 = 256 << 20;
 
 /// A file to append to.

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 
-/// Calls that wait for a disk, by name.
+/// The number of sync calls, by the name of the system call.
 pub type Syncs = BTreeMap<String, u64>;
 
 /// Time since 1970.
@@ -15,7 +15,7 @@ pub fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The calls that began within `from..to` (times since 1970).
+/// Counts the sync calls in a strace file that began within `from..to`. Both are times since 1970.
 ///
 /// # Errors
 /// If the file cannot be read.

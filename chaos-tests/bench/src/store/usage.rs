@@ -11,7 +11,7 @@ const TICKS: f64 = 100.0;
 pub struct Usage {
     /// CPU seconds, user and system together.
     pub cpu_s: f64,
-    /// Bytes that it caused to be written to disks (whole pages, as the kernel counts them).
+    /// Bytes that the process caused to be written to disk. The kernel counts whole pages.
     pub disk_bytes: u64,
     /// Resident memory in bytes, now.
     pub resident: u64,
@@ -23,7 +23,7 @@ impl Usage {
     /// Reads the usage of the process `pid`.
     ///
     /// # Errors
-    /// If it is gone.
+    /// If the process has exited.
     pub fn of(pid: i32) -> anyhow::Result<Self> {
         let read = |what: &str| std::fs::read_to_string(format!("/proc/{pid}/{what}")).with_context(|| format!("process {pid} is gone"));
         Self::parse(&read("stat")?, &read("io")?, &read("status")?).with_context(|| format!("/proc/{pid} is not as expected"))
@@ -45,7 +45,7 @@ impl Usage {
         })
     }
 
-    /// What was used since `earlier`; memory as it is now.
+    /// Returns the CPU time and disk writes since `earlier`. The memory fields keep their current values.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
@@ -59,15 +59,15 @@ impl Usage {
 /// Returns the proportional set size (PSS) of a process in bytes: shared memory is divided among its users.
 ///
 /// # Errors
-/// If it is gone.
+/// If the process has exited.
 pub fn proportional(pid: i32) -> anyhow::Result<u64> {
     rollup(pid, "Pss:")
 }
 
-/// Returns the memory of a process in bytes that no other can share: its heap and stacks, without its program's file.
+/// Returns the private memory of a process in bytes: its heap and stacks, without its executable file.
 ///
 /// # Errors
-/// If it is gone.
+/// If the process has exited.
 pub fn own_memory(pid: i32) -> anyhow::Result<u64> {
     rollup(pid, "Anonymous:")
 }

@@ -1,5 +1,5 @@
-//! Durable writes through the API, inside the store, to etcd and to the bare disk. They take turns of some seconds, so that changes in the machine's
-//! speed affect all of them alike.
+//! Measures durable writes through the API, inside the store, to etcd and to the bare disk. The systems take turns of a few
+//! seconds, so that changes in the machine's speed affect all of them alike.
 //!
 //! A row is valid only if the probe's median changed by at most a factor of 2 between its slices.
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ pub const MANY: usize = 256;
 /// How long the bare disk is measured before and after each slice.
 const PROBE: Duration = Duration::from_millis(500);
 
-/// How one system syncs at one number of clients.
+/// How one system batches writes into syncs, for a given number of clients.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Batch {
     /// Accepted writes for each sync of the leader.
@@ -31,7 +31,7 @@ pub struct Batch {
     pub log_bytes: f64,
 }
 
-/// Writes per sync, by number of clients: what a probe must append at a time to be comparable.
+/// The batch size for each number of clients. The disk probe appends batches of this size, so that its results are comparable.
 pub type Batches = BTreeMap<usize, Batch>;
 
 /// Counts the syncs of both systems under strace, on clusters of their own.
@@ -58,7 +58,7 @@ pub async fn sync_counts(options: &Options, places: &Places, report: &mut Report
                 if member.id == leader.id {
                     let batch = Batch {
                         writes_per_sync: ratio(writes as f64, syncs::sum(&seen) as f64),
-                        // The warm-up's writes are in the growth too, so they are in the divisor.
+                        // The log also grew during the 0.3 s of warm-up, so scale the number of writes to include it.
                         log_bytes: ratio(
                             grown as f64,
                             writes as f64 * ratio(options.slice.as_secs_f64() + 0.3, options.slice.as_secs_f64()),
@@ -106,7 +106,7 @@ fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
         .flatten()
         .flatten()
         .map(|file| file.path())
-        // The folder also holds the lock file.
+        // Skip the lock file, which is in the same folder.
         .filter(|path| path.extension().is_some_and(|end| end == "log"))
         .collect();
     files.sort();
@@ -120,12 +120,12 @@ fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
     older + used as u64
 }
 
-/// What one system did in all its slices of one row.
+/// What one system did in all its slices of one row. The first entry of `used` is the leader's usage.
 #[derive(Debug, Default)]
 struct Part {
     outcome: Outcome,
     used: Vec<Usage>,
-    /// The result of each slice. The leader is the first entry of `used`.
+    /// The rate of accepted calls in each slice.
     slices: Vec<f64>,
 }
 
@@ -154,7 +154,7 @@ impl Part {
         ratio(self.used.iter().map(|u| u.cpu_s).sum::<f64>() * 1e6, self.writes())
     }
 
-    /// Bytes that the three members had written, for each byte of a value stored three times.
+    /// Returns the write amplification: the bytes that a member wrote to disk, on average, for each byte of a value.
     fn amplification(&self) -> f64 {
         let written: u64 = self.used.iter().map(|u| u.disk_bytes).sum();
         ratio(written as f64, self.writes() * VALUE as f64 * self.used.len() as f64)
@@ -270,7 +270,7 @@ impl RowOf {
         ours.filter_map(move |system| Some((system, self.of(system)?, theirs?)))
     }
 
-    /// Writes per second that the probe would do at the same batch size.
+    /// Returns the writes per second that the bare disk allows at the same batch size.
     fn limit(&self) -> f64 {
         ratio(self.batch.writes_per_sync.max(1.0), self.probe.mean().as_secs_f64())
     }
@@ -315,7 +315,8 @@ impl RowOf {
         }
     }
 
-    /// The limits of this benchmark (`docs/reference/benchmarks.md`). They are not checked if the disk's speed changed during the run.
+    /// Checks the results against the targets in `docs/reference/benchmarks.md`. They are not checked if the disk's speed changed
+    /// during the run.
     fn judge(&self, report: &mut Report) {
         let clients = self.clients;
         let Some(ours) = self.of(System::Ursa) else { return };

@@ -1,4 +1,4 @@
-//! Two zones with the three real Envoys that a call from one to the other passes. The application is a server in this process.
+//! Sets up two zones, with the three real Envoys that a cross-zone call passes through. The application is a server in this process.
 use std::net::Ipv4Addr;
 use std::path::Path;
 
@@ -34,7 +34,8 @@ pub(super) struct CallPath {
 }
 
 impl CallPath {
-    /// Returns once a call is answered. The zones get the two addresses after `ip`.
+    /// Starts the programs, and returns once a call is answered. The global control plane gets `ip`, and the zones get the next
+    /// two addresses.
     pub(super) async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, policy: Option<&Value>) -> anyhow::Result<Self> {
         let mut federation = Federation::start(bin, data, ip).await?;
         federation.global.make_mesh().await?;

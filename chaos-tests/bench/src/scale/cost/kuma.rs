@@ -1,7 +1,7 @@
-//! Kuma's control planes for [`super`]: universal mode, with the memory store, and settings as they are by default.
+//! Starts Kuma's control planes for [`super`], in universal mode with the memory store and default settings.
 //!
-//! Its servers listen on every address of the machine, so each process has ports of its own.
-//! Source: `pkg/config/app/kuma-cp/kuma-cp.defaults.yaml` in Kuma's repository.
+//! Kuma's servers listen on every address of the machine, so each process needs its own ports. Source:
+//! `pkg/config/app/kuma-cp/kuma-cp.defaults.yaml` in Kuma's repository.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
@@ -119,7 +119,8 @@ pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Re
     })
 }
 
-/// Creates a CA in `dir/ca` and a server certificate in `dir/server`. Kuma's self-generated certificate is both at once, which many clients refuse.
+/// Creates a CA in `dir/ca` and a server certificate in `dir/server`. Kuma's own certificate is both a CA and a server
+/// certificate, which many clients refuse.
 async fn certificate(bin: &Path, dir: &Path) -> anyhow::Result<()> {
     let (ca, server, address) = (dir.join("ca"), dir.join("server"), ADDRESS.to_string());
     let commands = [

@@ -53,9 +53,9 @@ pub struct Options {
     pub changes: usize,
     /// Sidecars in each zone.
     pub proxies: usize,
-    /// Ursa's global control plane has three nodes. Kuma's always has one: its memory store cannot be shared.
+    /// Whether Ursa's global control plane has three nodes. Kuma's always has one, because its memory store cannot be shared.
     pub replicated: bool,
-    /// An Envoy, whose start is measured at the end of each round.
+    /// The Envoy binary whose start is measured at the end of each round. If `None`, that measurement is skipped.
     pub envoy: Option<PathBuf>,
 }
 
@@ -81,7 +81,7 @@ struct Planes {
 /// Runs the rounds and adds the results to `report`.
 ///
 /// # Errors
-/// A program that is missing or ends, or a change that does not arrive.
+/// If a program is missing or exits, or a change does not arrive.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
     let (mut own, mut peers) = (Vec::new(), Vec::new());
     for round in 1..=options.rounds {
@@ -168,7 +168,7 @@ async fn measure(
         "ms",
         times.quantile(0.99).as_secs_f64() * 1e3,
     );
-    // A proxy that connects again gets new clusters too, which would count as the change.
+    // Check that no proxy reconnected. A reconnect also delivers new clusters, which would be mistaken for the change.
     let ended = problems();
     report.check("no stream ended afterwards", ended.is_empty(), format!("{ended:?}"));
     report.times(vec![Row {
@@ -207,7 +207,7 @@ impl Planes {
             for n in 0..proxies {
                 let (name, next) = (format!("dp-{n}"), (n + 1) % proxies);
                 let claims = json!({"mesh": MESH, "name": name, "workload": service_name(n), "validFor": "24h"});
-                // The key that signs the token comes from the global control plane.
+                // Retry, because the zone must first get the signing key from the global control plane.
                 let what = format!("zone {} issues a token", zone.name);
                 let got = wait_through(&what, START, POLL, async || {
                     Ok(Poll::Ready(token(&zone.api, "dataplane", &claims).await?))
@@ -221,7 +221,7 @@ impl Planes {
         Ok(all)
     }
 
-    /// Changes the policy for all, and waits until every sidecar has accepted new clusters. Returns how long that took.
+    /// Changes the mesh-wide policy, and waits until every sidecar has accepted new clusters. Returns how long that took.
     async fn change(&self, sidecars: &[Arc<Sidecar>], number: usize) -> anyhow::Result<Duration> {
         let began = Instant::now();
         self.put_timeout(1 + number).await?;

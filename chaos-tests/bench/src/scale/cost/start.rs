@@ -1,4 +1,5 @@
-//! Measures how long a real Envoy needs to listen for all its services, with the bootstrap and configuration of a zone control plane (Ursa or Kuma).
+//! Measures the time until a real Envoy has a listener for each service that it calls. The Envoy gets its bootstrap and
+//! configuration from a zone control plane of Ursa or Kuma.
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
@@ -53,7 +54,7 @@ pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Pa
         .opt("--config-path", config.display())
         .opt("--concurrency", 2);
     fleet.start(spec.arg("--disable-hot-restart"))?;
-    // Envoy listens at no port before it has the whole first configuration.
+    // Envoy opens no port before it has its whole first configuration.
     for port in (port::OUTBOUND..).take(called.len()) {
         let listens = async || Ok(Poll::Ready(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?));
         wait_through("the Envoy listens", START, LOOK, listens).await?;

@@ -22,9 +22,9 @@ use crate::scale::traffic::caller::sidecar;
 
 /// The zones.
 pub const ZONES: [&str; 3] = ["east", "west", "north"];
-/// Calls a second, to each service in each zone.
+/// Calls per second to each service in each zone.
 const RATE: u32 = 20;
-/// Each call takes 100 ms, so that two run at a time.
+/// The request path. It makes each call take 100 ms, so that two calls are in flight at a time.
 const PATH: &str = "/?takes=100";
 /// A call that takes longer than this counts as slow.
 pub const SLOW: Duration = Duration::from_millis(350);
@@ -56,7 +56,7 @@ pub struct Extras {
 /// The protocols besides HTTP, each with its name and the port of its application.
 const OTHER_PROTOCOLS: [(Protocol, &str, u16); 2] = [(Protocol::Grpc, "grpc", 18_081), (Protocol::Tcp, "tcp", 18_082)];
 
-/// The entry of [`OTHER_PROTOCOLS`] for a service. `None` for HTTP.
+/// Returns the entry of [`OTHER_PROTOCOLS`] for a service, or `None` if the service uses HTTP.
 fn other_protocol(service: usize, has_all_protocols: bool) -> Option<(Protocol, &'static str, u16)> {
     let index = (service % 3).checked_sub(1).filter(|_| has_all_protocols)?;
     OTHER_PROTOCOLS.get(index).copied()
@@ -82,7 +82,7 @@ fn resource(zone: &str, ip: Ipv4Addr, service: usize, services: usize) -> Value 
 }
 
 impl Mesh {
-    /// Returns once every service answers in every zone. The zones get the addresses after `ip`.
+    /// Starts the mesh, and returns once every service answers in every zone. The zones get the addresses after `ip`.
     ///
     /// # Errors
     /// If a program does not start.
@@ -90,7 +90,7 @@ impl Mesh {
         Box::pin(Self::start_with(bin, data, envoy, ip, services, Extras::default())).await
     }
 
-    /// [`Self::start`] with more settings.
+    /// Like [`Self::start`], with extra settings.
     ///
     /// # Errors
     /// If a program does not start.
@@ -204,8 +204,9 @@ impl Mesh {
         self.calls().map(start).collect()
     }
 
-    /// Waits until the global control plane has only good calls to a service in the last seconds, and some calls before these. A rollout compares with
-    /// calls that were reported seconds before its wave, and the first report of a sidecar may bring many calls at once.
+    /// Waits until the global control plane shows only good calls to a service in the last few seconds, and some earlier calls
+    /// too. The earlier calls are needed because a rollout's baseline is the calls that were reported seconds before its wave. A
+    /// sidecar's first report may deliver many calls at once.
     ///
     /// # Errors
     /// If the wait times out.

@@ -1,7 +1,7 @@
 //! Measures how well rollouts tell bad policies from good ones, with real Envoys in three zones under traffic.
 //!
-//! [`mesh`] starts the programs; [`policies`] has what is rolled out. The services speak HTTP, gRPC and TCP in turn.
-//! Each has its own rollouts, one after the other.
+//! [`mesh`] starts the programs, and [`policies`] defines the policies to roll out. The services use HTTP, gRPC and TCP in turn.
+//! The rollouts of one service run one after another.
 pub mod mesh;
 pub mod policies;
 
@@ -50,7 +50,7 @@ struct End {
 async fn roll_out(mesh: &Mesh, options: &Options, number: usize, (sort, policy): (&'static str, Value)) -> anyhow::Result<End> {
     let (api, service) = (mesh.global(), number % options.services);
     mesh.is_well(service).await?;
-    // Each zone comes first in turn.
+    // Rotate the order, so that each zone is the first wave in turn.
     let mut zones = ZONES;
     zones.rotate_left(number / options.services % ZONES.len());
     let request = json!({"waves": zones.join(";"), "bake": format!("{}s", options.bake), "minCalls": 20, "put": [policy]});

@@ -164,7 +164,7 @@ fn connection_rate(service: usize, connections: u32) -> Value {
     inbound("MeshRateLimit", service, rate)
 }
 
-/// Like [`bad`], for a TCP service. No policy delays a TCP connection, so a permission takes the place of the delay.
+/// Like [`bad`], for a TCP service. No policy can delay a TCP connection, so a denying permission replaces the delay.
 #[must_use]
 pub fn bad_for_tcp(number: usize, service: usize) -> (&'static str, Value) {
     let (own, nobody) = (backend(&service_name(service), service, 80), backend("nobody", service, 20));

@@ -49,13 +49,14 @@ pub struct Used {
 }
 
 impl Caller {
-    /// Makes the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar of the next one that calls them. Returns once it has them all.
+    /// Creates the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar that calls them. The sidecar belongs to the next
+    /// service number. Returns once it has a listener for each service.
     ///
     /// # Errors
     /// If the sidecar does not start.
     pub async fn start(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, envoy: &Path) -> anyhow::Result<Self> {
         let ip = zone_cp.ip;
-        // Sidecars speak HTTP/2 to each other, which this server does too.
+        // This server stands in for the services' sidecars, so it must accept HTTP/2, which sidecars use between them.
         let listener = TcpListener::bind((ip, port::INBOUND)).await.context("the server of all services")?;
         let mut server = JoinSet::new();
         server.spawn(async { axum::serve(listener, Router::new().fallback(async || "ok")).await });
@@ -70,7 +71,7 @@ impl Caller {
         zone_cp.fleet().start(spec(zone_cp, zone, services, bin, envoy).await?)?;
         zone_cp.fleet().wait_ready(NAME, START).await?;
         let (dataplane, envoy) = pids(zone_cp, NAME)?;
-        // A connection without a request does not count as a call.
+        // Probe each listener with a bare connection, which does not count as a call.
         for address in &addresses {
             let listens = async || Ok(Poll::Ready(TcpStream::connect(address).await?));
             wait_through("the sidecar has all services", START, POLL, listens).await?;
@@ -136,10 +137,10 @@ impl Caller {
 /// Seconds that all threads of a process have run.
 ///
 /// # Errors
-/// If it has ended.
+/// If the process has exited.
 pub fn all_ran(process: i32) -> anyhow::Result<f64> {
     let threads = std::fs::read_dir(format!("/proc/{process}/task"))?;
-    // A thread may end meanwhile.
+    // Ignore a thread that exits while the threads are being read.
     threads.map(|thread| Ok(ran(&thread?.path()).unwrap_or(0.0))).sum()
 }
 
@@ -163,7 +164,7 @@ async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, e
 /// Describes the process of a sidecar with this Dataplane. The process has the Dataplane's name.
 ///
 /// # Errors
-/// If it gets no token, or `dataplane` is not built.
+/// If the token request fails, or `dataplane` is not built.
 pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
     let name = own["name"].as_str().context("a Dataplane has a name")?;
     let claims = json!({"mesh": MESH, "name": name, "workload": own["labels"]["kuma.io/workload"], "validFor": "24h"});
@@ -174,7 +175,7 @@ pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &
     Ok(spec.opt("--dataplane-file", file.display()))
 }
 
-/// The process of a sidecar or an ingress at the address of its zone, with the options that both have.
+/// Describes the process of a sidecar or an ingress, with the options that both have in common. It listens at its zone's address.
 ///
 /// # Errors
 /// If the program is not built.
@@ -200,7 +201,7 @@ pub fn proxy(zone_cp: &ControlPlane, program: &Path, name: &str, token: &str, re
 /// The process ids of a proxy's program and of its Envoy.
 ///
 /// # Errors
-/// If one of them does not run.
+/// If the program or its Envoy is not running.
 pub fn pids(zone_cp: &ControlPlane, name: &str) -> anyhow::Result<(i32, i32)> {
     let found = zone_cp.fleet().pids().into_iter().find(|(started, _)| started == name);
     let (_, program) = found.with_context(|| format!("{name} was not started"))?;

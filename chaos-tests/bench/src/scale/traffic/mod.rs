@@ -25,7 +25,7 @@ pub struct Options {
     pub proxies: Vec<usize>,
     /// How long each cost is measured.
     pub measured: Duration,
-    /// How long calls are counted around a restart of the zone control plane, with the first number of services.
+    /// How long calls are counted around a restart of the zone control plane. This is measured only for the first entry of `services`.
     pub counted: Duration,
 }
 
@@ -62,7 +62,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
 /// The calls that a control plane has counted in the last hour.
 ///
 /// # Errors
-/// If it does not answer.
+/// If the control plane does not answer.
 pub async fn counted(api: &Api) -> anyhow::Result<u64> {
     let picture = api.get_json("/traffic?window=1h&size=1").await?;
     Ok(picture["total"]["calls"].as_u64().unwrap_or(0))

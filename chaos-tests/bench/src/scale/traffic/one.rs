@@ -1,5 +1,6 @@
-//! Runs a real sidecar that reports its calls and one that does not, under equal load at the same time. The difference is the cost. Then measures how
-//! soon a call appears in the statistics, and checks that all calls are counted across a restart of the zone control plane.
+//! Runs two real sidecars under equal load, of which only one reports its calls. The difference in their usage is the cost of
+//! reporting. It then measures how soon a call appears in the statistics, and checks that all calls are counted across a restart
+//! of the zone control plane.
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
@@ -48,7 +49,7 @@ pub async fn run(
     // A report names at most `MOST` services, and sums up the others.
     let services = services.min(MOST - SAMPLES);
     let mut federation = Federation::start(bin, data, ADDRESS).await?;
-    // No identity: the server behind all services has no sidecar.
+    // Create the mesh without a MeshIdentity, because the server behind the services has no sidecar for mutual TLS.
     put(
         federation.global.api(),
         &format!("/meshes/{MESH}"),
@@ -62,7 +63,7 @@ pub async fn run(
         anyhow::Ok((zone_cp, caller))
     };
     let ((zone_cp, on), (_other, off)) = (start("on", true).await?, start("off", false).await?);
-    // The calls take turns. Of two calls at the same moment, the first costs a tenth more.
+    // Offset the second sidecar's calls by half a period. If two calls start at the same moment, the first costs a tenth more CPU.
     let later = async |time| {
         pause_until(Instant::now() + Duration::from_secs(1) / RATE / 2).await;
         off.load(services, RATE, time).await
@@ -119,7 +120,7 @@ fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duratio
 async fn soon(caller: &Caller, first: usize, zone: &Api, global: &Api) -> anyhow::Result<[(&'static str, Times); 3]> {
     let mut rows = ["a call is at the zone", "its latency is at the zone", "both are at the global"].map(|name| (name, Times::default()));
     for service in first..first + SAMPLES {
-        // Otherwise each call would be made just after a report.
+        // Wait a random time. Otherwise each call would be made just after a report.
         pause_until(Instant::now() + Duration::from_secs(2).mul_f64(rand::random())).await;
         caller.call(service).await?;
         let path = format!("/traffic?to={}", service_name(service));
@@ -139,7 +140,7 @@ async fn soon(caller: &Caller, first: usize, zone: &Api, global: &Api) -> anyhow
     Ok(rows)
 }
 
-/// Calls go on for this time, and the zone control plane is restarted in the middle of it.
+/// Makes calls for `time`, restarts the zone control plane halfway, and checks that the calls were counted.
 async fn count(caller: &Caller, services: usize, zone_cp: &ControlPlane, time: Duration, report: &mut Report) -> anyhow::Result<()> {
     let restart = async {
         pause_until(Instant::now() + time / 2).await;
@@ -149,7 +150,7 @@ async fn count(caller: &Caller, services: usize, zone_cp: &ControlPlane, time: D
     try_join(caller.load(services, RATE, time), restart).await?;
     let made = caller.calls();
     let all = async || Ok(Poll::when(counted(zone_cp.api()).await? >= made, (), String::new));
-    // A timeout shows in the check below.
+    // Ignore a timeout here, because the check below reports it.
     let _waited = wait_through("all calls are counted", SOON, LOOK, all).await;
     let found = counted(zone_cp.api()).await?;
     let name = format!("after {time:?} with a restart, the zone has counted the calls to 0.1 %");
