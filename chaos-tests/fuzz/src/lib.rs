@@ -26,7 +26,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// A refusal.
+    /// Builds the answer for a rejected input.
     pub fn refused(why: impl std::fmt::Display) -> Self {
         Self::Refused(why.to_string())
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 
 mod parsers;
-// See `parsers::store`.
+// The store's parsers import these modules from the crate root. See `parsers::store`.
 use parsers::store::{defects, log};
 
 /// Fuzzes the parsers of Ursa.

@@ -4,9 +4,9 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedMutRandom as _, IndexedRandom as _, IteratorRandom as _};
 use serde_json::{Map, Value, json};
 
-/// Longest input. Parsers have limits of their own, which are larger.
+/// Maximum length of an input. The parsers' own limits are larger.
 pub const MAX_BYTES: usize = 64 << 10;
-/// Total length of the repeated part in the shorter of two inputs whose times are compared.
+/// Total length of the repeated part in the shorter input of a timing comparison.
 const SHORT: usize = 8 << 10;
 
 /// Boundary values and overflowing numbers.
@@ -179,7 +179,7 @@ impl Repeated {
 
     /// Returns two inputs. The second repeats the part ten times as often as the first.
     pub fn short_and_long(&self) -> (Vec<u8>, Vec<u8>) {
-        // An even count, so that either both inputs close their quotes or neither does.
+        // Use an even count, so that either both inputs close their quotes or neither does.
         let times = (SHORT / self.unit.len().max(1)).next_multiple_of(2);
         (self.times(times), self.times(10 * times))
     }

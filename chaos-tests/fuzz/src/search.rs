@@ -1,4 +1,4 @@
-//! Runs many inputs. Each parser has its own process, which may crash at any time, so its latest input is always in a file.
+//! Runs many inputs. Each parser runs in its own process, which may crash at any time. So each input is written to a file before it is run.
 use std::collections::BTreeSet;
 use std::io::{Seek as _, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
@@ -34,7 +34,7 @@ const PRINTED: usize = 400;
 /// Limits the memory and CPU time of this process, for a search of the duration `lasts`.
 ///
 /// # Errors
-/// If the system refuses them.
+/// If the system refuses to set the limits.
 pub fn limit(lasts: Duration) -> anyhow::Result<()> {
     for (resource, most) in [(Resource::Data, MEMORY), (Resource::Cpu, (lasts + GRACE).as_secs())] {
         let limit = Rlimit {
@@ -109,7 +109,7 @@ pub fn many(parser: &Parser, seed: u64, lasts: Duration, last: &Path) -> anyhow:
     Ok((tried, reasons.len()))
 }
 
-/// Removes quoted text and numbers from a refusal reason.
+/// Removes quoted text and numbers from a refusal reason, so that similar reasons compare equal.
 fn form(why: &str) -> String {
     let why = why.replace("\\\\", "").replace("\\\"", "");
     let plain = why.split('"').step_by(2).flat_map(|part| part.split('`').step_by(2));

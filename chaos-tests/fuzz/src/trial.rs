@@ -66,7 +66,7 @@ pub fn time(parser: &Parser, input: &[u8]) -> Result<Duration, String> {
 /// Returns the CPU time of this thread, or 0 if the kernel does not report it.
 /// Source: <https://docs.rs/procfs/latest/procfs/process/struct.Schedstat.html>.
 fn processor_time() -> Duration {
-    // The kernel updates the counter when it schedules, and otherwise only every few milliseconds.
+    // Yield first: the kernel updates the counter when it schedules, and otherwise only every few milliseconds.
     std::thread::yield_now();
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let nanoseconds = text.split(' ').next().and_then(|first| first.parse().ok());

@@ -7,7 +7,7 @@ use ursa_runtime::{document, text};
 
 use super::{of_text, same};
 
-/// The demo's resources, and all examples of a page.
+/// Seed inputs: the demo's resources. The examples of a manual page are added to them.
 const RESOURCES: [&str; 8] = [
     include_str!("../../../../deploy/demo/mesh-identity.yaml"),
     include_str!("../../../../deploy/demo/allow-frontend.yaml"),
@@ -26,7 +26,7 @@ fn seeds() -> Vec<Value> {
         .into_iter()
         .chain(examples)
         .filter_map(|text| document::all_from_yaml(text).ok());
-    // The page also shows configurations of other programs.
+    // Keep only resources, because the page also shows configurations of other programs.
     let is_resource = |document: &Value| document["type"].as_str().is_some_and(|kind| kind.parse::<Kind>().is_ok());
     documents.flatten().filter(is_resource).collect()
 }

@@ -53,14 +53,14 @@ pub fn run(command: Command) -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // Without the backtrace that anyhow adds.
+            // Print the error without the backtrace that anyhow adds.
             eprintln!("{error:#}");
             ExitCode::FAILURE
         }
     }
 }
 
-/// Returns whether nothing was found.
+/// Runs the command. Returns `true` if there is no finding.
 fn try_run(command: Command) -> anyhow::Result<bool> {
     match command {
         Command::Search {

@@ -79,7 +79,7 @@ pub fn log() -> Parser {
     for content in &records() {
         let mut one = Vec::new();
         record::encode(&mut one, SEGMENT, 0, 0, content);
-        // Kind and version, and the payload without its padding.
+        // Also add a seed with only the record's kind, version and unpadded payload, which `sealed` turns into a record.
         let length = usize::from(one[8]);
         seeds.push([&one[12..14], &one[24..24 + length]].concat());
     }
@@ -142,7 +142,8 @@ fn is_whole(state: &State) -> Result<(), String> {
     )
 }
 
-/// The fuzz target for log entries. Every replica applies every entry, also after each restart, so no entry that decodes may crash it.
+/// The fuzz target for log entries. An entry that decodes must never crash a replica, because every replica applies every entry,
+/// and does so again after each restart.
 pub fn entries() -> anyhow::Result<Parser> {
     let state = state()?;
     let check = move |input: &[u8]| -> Checked {
