@@ -17,7 +17,7 @@ const CIRCLES: [(&str, &str); 3] = [
 
 type Needs = BTreeMap<String, BTreeSet<String>>;
 
-/// The crate's folder, and the module that a file is in, with its parents. `None` for the root of a crate.
+/// Returns a file's crate folder and its module path. Returns `None` for the root file of a crate.
 fn place(path: &str) -> Option<(&str, Vec<&str>)> {
     let (folder, file) = path.split_once("/src/")?;
     let file = file.trim_end_matches(".rs").trim_end_matches("/mod");

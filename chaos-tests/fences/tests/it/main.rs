@@ -1,7 +1,7 @@
 //! Rules about the structure of the workspace, as tests: which crate may depend on which, and what may be used where.
 //!
-//! They read `cargo metadata` and the sources. A failure names the crate, or the file and line. The fences are a crate without
-//! dependencies on ours, so `make check` and `make lint` build them in seconds.
+//! The tests read `cargo metadata` and the sources. A failure names the crate, or the file and line. This crate depends on no
+//! other crate of Ursa, so `make check` and `make lint` build it in seconds.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "tests may")]
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -57,14 +57,14 @@ struct Graph {
 }
 
 impl Graph {
-    /// Read once for all tests.
+    /// Returns the graph, which is read once and shared by all tests.
     fn read() -> &'static Self {
         static GRAPH: LazyLock<Graph> = LazyLock::new(Graph::ask_cargo);
         &GRAPH
     }
 
     fn ask_cargo() -> Self {
-        // Only this platform's packages: those of others were never downloaded.
+        // List only this platform's packages, because those of other platforms were never downloaded.
         let metadata = [
             "metadata",
             "--format-version",
@@ -165,7 +165,7 @@ fn only_the_zone_compiles_the_types_of_envoy() {
     );
 }
 
-/// Otherwise a change of one policy compiles more than its crate and `main.rs`.
+/// If a library depended on `ursa-zone-envoy`, a change to one policy would recompile more than that crate and `main.rs`.
 #[test]
 fn only_the_program_depends_on_the_effects_of_policies() {
     assert_eq!(
@@ -174,13 +174,14 @@ fn only_the_program_depends_on_the_effects_of_policies() {
     );
 }
 
-/// Otherwise a change of the GUI compiles the libraries of the control planes.
+/// If a library depended on the GUI, every change to the GUI would recompile the libraries of the control planes.
 #[test]
 fn only_programs_depend_on_the_gui() {
     assert_eq!(Graph::read().dependents_of("ursa-gui"), ["ursa-global-cp", "ursa-zone-cp"]);
 }
 
-/// Otherwise a change of a page compiles the crate, and every crate that depends on it. The fuzzer takes its first inputs from a page.
+/// If a crate included a page, every change to the page would recompile that crate and its dependents. The fuzzer is an
+/// exception, because it takes its seed inputs from a page.
 #[test]
 fn no_library_or_program_includes_a_page_of_the_manual() {
     let mut includes = named_outside(&["include_str!", "include_bytes!"], &["chaos-tests/fuzz"]);
@@ -478,14 +479,14 @@ impl Text {
         files.into_iter().filter_map(read).collect()
     }
 
-    /// Paths in the text: `docs/reference/api.md` out of `see [x](docs/reference/api.md).`, and nothing out of a URL.
+    /// Extracts the file paths from a line, such as `docs/reference/api.md` from `see [x](docs/reference/api.md).`. URLs are skipped.
     fn paths(line: &str) -> impl Iterator<Item = &str> {
         let words = line.split(|c: char| !(c.is_ascii_alphanumeric() || "/._-".contains(c)));
         words.map(|word| word.trim_end_matches('.')).filter(|word| !word.starts_with("//"))
     }
 
-    /// Lines that cite a document that the repository does not have: one of [`UNPUBLISHED`], or a Markdown file that is neither at this path
-    /// from the root nor beside the text.
+    /// Returns the lines that cite a document that the repository does not have. That is either one of [`UNPUBLISHED`], or a
+    /// Markdown file that exists neither relative to the root nor relative to this file.
     fn citing_nothing(&self, exists: impl Fn(&Path) -> bool) -> Vec<String> {
         let beside = self.path.parent().unwrap_or(Path::new(""));
         let is_missing = |path: &str| {
@@ -519,7 +520,7 @@ fn whatever_is_cited_can_be_opened() {
     assert_eq!(texts.iter().flat_map(|text| text.citing_nothing(exists)).collect::<Vec<_>>(), NONE);
 }
 
-/// `ARCHITECTURE.md` names files to begin with. It must be updated when they move.
+/// `ARCHITECTURE.md` names the files that a new reader should start with. It must be updated when they move.
 #[test]
 fn the_tour_leads_to_files_that_exist() {
     let root = root();
