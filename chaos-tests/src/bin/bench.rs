@@ -226,7 +226,7 @@ impl From<Parts> for Part {
     }
 }
 
-/// Matches the allocator of the measured programs, because `bench member` is measured too.
+/// The allocator of the measured programs. This program uses it too, because `bench member` is one of the measured systems.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -241,7 +241,7 @@ async fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // Without the backtrace that anyhow adds: the text says what to do.
+            // Print the error without the backtrace that anyhow adds. The message says what to do.
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
         }

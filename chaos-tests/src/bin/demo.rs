@@ -77,7 +77,7 @@ async fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            // Without the backtrace that anyhow adds: the text says what to do.
+            // Print the error without the backtrace that anyhow adds. The message says what to do.
             eprintln!("error: {error:#}");
             ExitCode::FAILURE
         }

@@ -1,4 +1,5 @@
-//! Runs `chaos check` against a real global of three nodes: undisturbed, while its leader dies, and through a proxy that falsifies answers.
+//! Runs `chaos check` against a real global control plane of three nodes: undisturbed, while its leader is killed, and through a
+//! proxy that falsifies answers.
 //!
 //! Needs the built `global-cp` (`make build`).
 //! Invariant: a check that passes leaves nothing behind, and the responsible oracle catches each kind of false answer.
@@ -25,7 +26,7 @@ use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
 use ursa_test_kit::{network, patience};
 
 const API: u16 = 5682;
-/// Duration of a check. It is enough for every oracle to see a false answer, because those come all the time.
+/// Duration of a check. False answers are frequent, so every oracle sees one within this time.
 const SHORT: Duration = Duration::from_secs(4);
 
 /// A global control plane of three nodes.
@@ -200,11 +201,11 @@ enum Lie {
     None,
     /// Reads show an older value.
     Stale,
-    /// Writes are acknowledged, and every other run of them is not done.
+    /// Writes are acknowledged, but every second batch of them is dropped.
     Loses,
     /// The history lacks a revision.
     Gap,
-    /// A list at a revision shows something else.
+    /// A list at a given revision has different content than on the other nodes.
     OtherView,
     /// The node claims to lead too.
     TwoLeaders,
@@ -276,8 +277,8 @@ impl Liar {
         }
     }
 
-    /// Whether this write is acknowledged but dropped. Writes are dropped in runs as long as the preceding successful run, because the next write
-    /// would hide a single one.
+    /// Whether this write is acknowledged but dropped. Writes are alternately kept and dropped in batches of 20, because the next
+    /// write would hide a single dropped one.
     fn loses(&self, uri: &Uri) -> bool {
         let mut writes = self.writes.lock();
         writes.0 += 1;

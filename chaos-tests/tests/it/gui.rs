@@ -219,7 +219,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     tab.visit(&address).await?;
     tab.shows("svc-1 in").await?;
 
-    // The programs are in the folder of the build.
+    // Save the screenshots in the build folder, next to the folder of the programs.
     let pictures = bin.with_file_name("gui");
     for (page, text) in PAGES {
         tab.visit(&format!("{base}#/{page}")).await?;
@@ -235,7 +235,7 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     map::stays_bounded(&tab, base, &pictures).await?;
     roll_out(&tab, base, &pictures).await?;
 
-    // The keyboard gets past the menu and the alarms with one key each, and through 300 services to the edges.
+    // Check keyboard navigation: one key skips the menu, one skips the alarms, and the table of edges is reachable despite 300 services.
     tab.visit(&format!("{base}#/traffic")).await?;
     tab.run("location.reload()").await?;
     tab.shows("svc-1 in").await?;

@@ -8,12 +8,12 @@ use std::process::{Child, Command, Output, Stdio};
 use serde_json::{Value, json};
 use ursa_test_kit::wait;
 
-/// The user of the sidecars. It needs no name.
+/// The user id of the sidecars. It does not need an entry in `/etc/passwd`.
 const SIDECAR: &str = "5678";
-/// A network from the range for benchmarks (RFC 2544).
+/// The control plane's address, from the range for benchmarks (RFC 2544).
 const CONTROL_PLANE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 
-/// Prints the answer to a GET: status and body.
+/// A Python script that sends a GET request, and prints the status and the body.
 const GET: &str = "
 import sys, urllib.request, urllib.error
 try:
@@ -85,7 +85,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         for child in &mut self.running {
-            // `ip netns exec` becomes the program.
+            // Killing the child kills the program, because `ip netns exec` replaces itself with the program.
             let _gone = child.kill();
             let _reaped = child.wait();
         }
@@ -105,7 +105,7 @@ fn done(command: &mut Command) -> String {
     String::from_utf8(stdout).unwrap()
 }
 
-/// Whether this machine can run the test. If not, it prints the reason, and fails in CI.
+/// Returns the path of Envoy if this machine can run the test. Otherwise it prints the reason, and fails in CI.
 fn may_run() -> Option<PathBuf> {
     let is_root = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata("/proc/self").unwrap()) == 0;
     if !is_root {
@@ -119,12 +119,12 @@ fn may_run() -> Option<PathBuf> {
 async fn applications_on_two_machines_call_each_other_by_name() {
     let Some(envoy) = may_run() else { return };
     let dir = tempfile::tempdir().unwrap();
-    // The sidecars run as another user.
+    // Make the folder readable, because the sidecars run as another user.
     std::fs::set_permissions(dir.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let at = |name: &str| dir.path().join(name);
     let program = |name: &str| Path::new(env!("CARGO_BIN_EXE_echo-workload")).with_file_name(name);
 
-    // That user may also be unable to read the build folder.
+    // Copy the programs here, because that user may also be unable to read the build folder.
     let reachable = |from: &Path, name: &str| {
         std::fs::copy(from, at(name)).unwrap();
         at(name)
@@ -195,7 +195,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
         assert_eq!(said["instance"], name);
         assert!(said["headers"]["x-request-id"].is_string(), "it came through the sidecar: {body}");
     }
-    // Another address, a port without a service, and the machine's own loopback.
+    // A call to a virtual IP without a service fails, and a call to the machine's own loopback bypasses the sidecar.
     assert_eq!(web.get("http://241.0.7.7/").0, 0);
     let (status, body) = web.get("http://127.0.0.1/");
     assert_eq!((status, body.contains("x-request-id")), (200, false), "{body}");
@@ -221,7 +221,7 @@ async fn what_gets_out(web: &Machine, zone: &Machine, data: &Path) {
         ask(zone, data, "PUT", "/meshes/default/meshpassthroughs/out", &policy);
     };
     let plain = |host: &str| web.get(&format!("http://{host}:5680/ready"));
-    // A client that gets to see the server's certificate has passed through.
+    // A certificate error shows that the call has passed through, because the client has received the server's certificate.
     let tls = |host: &str| web.get(&format!("https://{host}:5682/")).1.contains("CERTIFICATE_VERIFY_FAILED");
     let address = CONTROL_PLANE.to_string();
     assert_eq!(plain(&address).0, 200, "without a policy everything gets out");

@@ -1,4 +1,5 @@
-//! A service in all zones by one label, with real Envoys and two zones of machines. Clusters: `deploy/kubernetes/check-zones.sh`.
+//! Tests the label that makes a service available in all zones, with real Envoys and two zones of machines.
+//! `deploy/kubernetes/check-zones.sh` tests it on Kubernetes.
 use nix::sys::signal::Signal;
 use serde_json::Value;
 use ursa_test_kit::wait;
@@ -15,7 +16,7 @@ fn answering(cell: &Cell) -> std::collections::BTreeSet<String> {
 async fn a_labelled_service_fails_over_under_its_own_name_without_a_failed_call() {
     let Some(mut mesh) = Mesh::start().await else { return };
     mesh.clouds.sidecar_labels = vec![("ursa.io/multi-zone", "true"), ("ursa.io/slow-start", "1s")];
-    // The callers' outbounds mean the oldest service of this name, which is that of their own zone.
+    // Create the service in the callers' own zone first, because their outbounds resolve to the oldest service of this name.
     mesh.add_instance_in("east", "web", None).await;
     mesh.wait_for_services(&["web"]).await;
     mesh.add_service("web", 2).await;

@@ -1,5 +1,5 @@
-//! Tests that a change waits for no timer. Its path is: PUT at the global's REST API -> its store -> KDS -> the zone's store -> reconciler -> build
-//! -> the response on a proxy's delta ADS stream.
+//! Tests that a change waits for no timer. Its path is: PUT at the global control plane's REST API -> its store -> KDS -> the
+//! zone's store -> reconciler -> build -> the response on a proxy's delta ADS stream.
 //!
 //! The stores are in memory, and both servers talk gRPC over pipes. Everything else is real. tokio's clock is paused, and advances only when all
 //! tasks are idle. So if any part waited for a timer, the clock would advance and the test's own, shorter timeout would expire first.
@@ -144,7 +144,7 @@ impl ZoneAuth for Everybody {
     }
 }
 
-/// Serves `routes` over a pipe; gives the other end.
+/// Serves `routes` over an in-memory pipe, and returns the client's end.
 fn serve(tasks: &Tasks, routes: Routes) -> DuplexStream {
     let (ours, theirs) = tokio::io::duplex(1024 * 1024);
     tasks.spawn("pipe", OnExit::Ignore, move |_| async move {
@@ -166,7 +166,7 @@ async fn connect(pipe: DuplexStream) -> Channel {
         .unwrap()
 }
 
-/// The global: REST API and KDS server.
+/// The global control plane's side: the REST API and the KDS server.
 struct Global {
     api: axum::Router,
     token: String,

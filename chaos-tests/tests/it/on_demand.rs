@@ -1,5 +1,6 @@
-//! Destinations on demand, with real sidecars: workload `web` in zone east calls services of zone west by name. The callers' results are the truth.
-//! Cluster IPs and Pod addresses: `zone-cp/tests/it/build_on_demand.rs`, and `make test-kubernetes`.
+//! Tests destinations on demand with real sidecars: workload `web` in zone east calls services of zone west by name. The tests
+//! judge by the callers' results. Cluster IPs and Pod addresses are tested by `zone-cp/tests/it/build_on_demand.rs` and `make
+//! test-kubernetes`.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -240,7 +241,8 @@ async fn what_a_workload_has_called_works_without_the_zone_and_is_remembered() {
     first.expect_services(&mesh, &[]).await;
     let has_all = async || first.number(&mesh, "total_listeners_active").await == 2 + 3 * 4;
     wait::until("the label gives web-1 all services", has_all).await;
-    // Envoy would close the connections of a changed listener or chain only after the drain time.
+    // Check that nothing is draining. If a listener or filter chain had changed, Envoy would close its connections only after the
+    // drain time.
     for gauge in ["total_listeners_draining", "total_filter_chains_draining"] {
         assert_eq!(first.number(&mesh, gauge).await, 0, "{gauge}");
     }

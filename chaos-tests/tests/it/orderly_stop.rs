@@ -1,6 +1,8 @@
-//! A graceful shutdown fails no call: sidecars stop one after the other, then zone ingresses. Real processes, real Envoys,
-//! traffic at 200 requests/s per pair, open loop. Nothing hides a failure: neither the client nor the mesh retries (the mesh is made
-//! without its initial policies, so there is no MeshRetry). Needs Envoy and the built programs.
+//! Tests that a graceful shutdown fails no call. Sidecars stop one after another, and then zone ingresses. Real Envoys carry 200
+//! requests/s per pair, in an open loop.
+//!
+//! No retry can hide a failure: the client does not retry, and the mesh has no MeshRetry, because it is created without its
+//! initial policies. Needs Envoy and the built programs.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -264,7 +266,7 @@ impl World {
         })
     }
 
-    /// Half of the traffic with kept connections, half with new ones.
+    /// Starts two loads: one reuses its connections, and the other opens a new connection for each call.
     fn traffic(&self, port: u16) -> [Load; 2] {
         [self.load(port, Mode::KeptAlive), self.load(port, Mode::NewConnection)]
     }
@@ -336,7 +338,8 @@ async fn who_is_told_to_stop_fails_no_call() {
     let (Some(bin), Some(envoy)) = (bin, ursa_test_kit::envoy::find()) else {
         return;
     };
-    // The path must be short, because it holds Envoy's admin sockets. It is in memory, because other tests can block the disk for seconds.
+    // The folder's path must be short, because it holds Envoy's admin sockets. The folder is in memory, because other tests can
+    // block the disk for seconds.
     let dir = tempfile::Builder::new().prefix("ursa-stop-").tempdir_in("/dev/shm").unwrap().keep();
     println!("If this test fails, its logs stay in {}", dir.join("logs").display());
     let world = World {
@@ -347,7 +350,7 @@ async fn who_is_told_to_stop_fails_no_call() {
     };
     scenario(&world).await.unwrap();
     drop(world);
-    // A killed process may still write a file, and a folder that stays is no failure.
+    // Ignore errors: a killed process may still write a file, and a leftover folder does not fail the test.
     let _ = std::fs::remove_dir_all(dir);
 }
 

@@ -13,7 +13,7 @@ use ursa_test_kit::{network, patience};
 /// Kinds that are derived from what is connected at the moment.
 const OBSERVED: [&str; 2] = ["ZoneInsight", "DataplaneInsight"];
 
-/// Starts `<name>-cp` on its old folder, which the archive holds beside a configuration of the same name.
+/// Starts `<name>-cp` on the old data folder from the test's archive, and checks that it still has all resources.
 async fn opens(name: &str, config: &str) {
     network::isolate();
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released");
@@ -30,7 +30,7 @@ async fn opens(name: &str, config: &str) {
     let settings: Value = serde_json::from_str(&std::fs::read_to_string(&config_file).unwrap()).unwrap();
     let address = |of: &str| settings[of]["address"].as_str().unwrap().parse().unwrap();
 
-    // Its processes run in that folder, from where the configuration names its files.
+    // The fleet's processes run in the unpacked folder, because the paths in the configuration are relative to it.
     let fleet = Fleet::new(dir.path()).unwrap();
     let program = Path::new(env!("CARGO_BIN_EXE_chaos")).with_file_name(format!("{name}-cp"));
     let spec = Spec::new(name, program)

@@ -71,14 +71,14 @@ async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
             "{plan}"
         );
     }
-    // The caller's name hashes to 41, so it is in 99 % and not in 1 %.
+    // The caller's name hashes to 41, so it is in a wave of 99 % but not in a wave of 1 %.
     let request =
         json!({"name": "r", "waves": "east,west 1%; east 99%; west", "bake": "1h", "put": [version("new")], "plan": plan["hash"]});
     api.post(&format!("{ROLLOUTS}?wait=55s"), &request).await?.success()?;
     let steer = async |action: &str| anyhow::Ok(api.post(&format!("{ROLLOUTS}/r/{action}"), &Value::Null).await?.success()?);
     zones_have(mesh, ["old", "old", "old"]).await?;
     steer("_promote").await?;
-    // By now west has had both forms for a while.
+    // West must still send the old version, although it has had both versions of the policy for a while.
     zones_have(mesh, ["new", "old", "old"]).await?;
     steer("_promote").await?;
     zones_have(mesh, ["new", "new", "old"]).await?;
@@ -88,7 +88,7 @@ async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
 
 async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
     let (api, _loads) = (mesh.global(), mesh.load(patience::scaled(SOON)));
-    // A denial and a refusal of Envoy: one gate of the calls, and one of the proxies.
+    // Test one gate of each kind: a denial trips a gate on calls, and a configuration that Envoy rejects trips a gate on proxies.
     for (number, reason) in [
         (2, "in west were refused"),
         (7, "Envoy refused the configuration of svc-0-0 in west"),

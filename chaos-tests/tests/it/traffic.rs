@@ -1,5 +1,5 @@
-//! The calls of a real sidecar at real control planes: in their history, after a restart, and at a collector of OpenTelemetry.
-//! Needs the built programs and Envoy.
+//! Tests the call statistics of a real sidecar at real control planes: in their history, after a restart, and at an OpenTelemetry
+//! collector. Needs the built programs and Envoy.
 
 use std::path::Path;
 use std::time::Duration;
@@ -49,7 +49,7 @@ fn attribute<'a>(attributes: &'a [KeyValue], key: &str) -> Option<&'a str> {
     }
 }
 
-/// The requests from workload `svc-2` to `svc-1` in a message of OTLP.
+/// Returns the number of requests from workload `svc-2` to `svc-1` in an OTLP message.
 fn exported(request: &ExportMetricsServiceRequest) -> Option<u64> {
     let of_caller = request.resource_metrics.first()?;
     attribute(&of_caller.resource.as_ref()?.attributes, "service.name").filter(|name| *name == "svc-2")?;

@@ -1,5 +1,6 @@
-//! Three nodes share a zone's store. One is active, and the others forward requests to it. When it is killed, another one takes over with all data.
-//! Real processes, without proxies: `make chaos SCENARIO=zone-nodes` has those.
+//! Tests three nodes that share a zone's store. One is active, and the others forward requests to it. When the active node is
+//! killed, another takes over with all data. The test runs real processes but no proxies; `make chaos SCENARIO=zone-nodes` adds
+//! proxies.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::net::Ipv4Addr;
@@ -72,7 +73,7 @@ async fn active(nodes: &[u8]) -> u8 {
     u8::try_from(active).unwrap()
 }
 
-/// Writes a mesh at this node, whichever is active, and reads what the zone has.
+/// Writes a mesh through this node, which may be on standby. Returns the names of the zone's meshes.
 async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
     let token = NODES
         .iter()
@@ -91,7 +92,7 @@ async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
         POLL,
         async || {
             let wanted = json!({"type": "Mesh", "name": mesh});
-            // While nobody is active the connection is closed.
+            // Retry on errors, because a node closes the connection while no node is active.
             let written = api
                 .put(&format!("/meshes/{mesh}"), &wanted)
                 .await
@@ -127,7 +128,7 @@ async fn another_node_takes_over_with_all_data() {
     for node in NODES {
         let (id, out) = (node.to_string(), dir.join(format!("pki-{node}")).display().to_string());
         let mut arguments = vec!["node", "--ca", &ca, "--id", &id, "--out", &out];
-        // Clients may call any node, and see the certificate of the active one.
+        // Each certificate covers all nodes' addresses, because a client may call any node and gets the active node's certificate.
         let addresses = NODES.map(|node| ip(node).to_string());
         addresses.iter().for_each(|address| arguments.extend(["--address", address]));
         pki(&global_cp, &arguments);

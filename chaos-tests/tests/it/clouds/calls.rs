@@ -145,7 +145,7 @@ async fn an_ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     clouds.start_ingress(1, 11_001).await.unwrap();
     clouds.start_ingress(2, 11_002).await.unwrap();
     let _backend = clouds.start_backend(1).await.unwrap();
-    // No retry can repeat a call whose answer has begun.
+    // Use slow downloads, because a retry cannot hide a failure once the answer has begun.
     let slow = Call::post(Body::bytes(100)).download(Body::chunks(4, 100, Duration::from_millis(100)));
     let mut load = Vec::new();
     for to in DESTINATIONS {
@@ -156,7 +156,7 @@ async fn an_ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     }
 
     let mut stopping = clouds.signal("ingress-1", Signal::SIGTERM).unwrap();
-    // The load balancer is late: it still sends new connections to the old ingress when the callers' zone has heard of the drain.
+    // Simulate a slow load balancer: it keeps sending new connections to the old ingress after the callers' zone has learned of the drain.
     let east = clouds.zone("east").unwrap();
     let heard = until("zone east hears of the drain", async || {
         let addresses = east.get("/meshes/default/meshzoneaddresses").await?.to_string();

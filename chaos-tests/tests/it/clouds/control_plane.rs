@@ -1,4 +1,4 @@
-//! The control planes on far and slow links, and behind a company's HTTP proxy.
+//! Tests the control planes over links with long round trips or low rates, and behind a company's HTTP proxy.
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ async fn a_large_write_passes_a_slow_link_and_reaches_a_zone() {
     clouds.start_zone("east", port::KDS, &[]).await.unwrap();
     // The write takes two seconds on each link: four times the leader's lease.
     clouds.link_nodes(link(20).megabits(4));
-    // On its way to the zone it takes seven seconds, longer than the timeout of the zone's health checks.
+    // The write takes seven seconds to reach the zone, which is longer than the timeout of the zone's health checks.
     let slow = link(150).megabits(1);
     clouds
         .nodes
@@ -139,7 +139,7 @@ async fn zone_sync_and_ursactl_leave_a_company_through_its_proxy() {
     let Some(mut clouds) = clouds(&data, 1) else { return };
     clouds.start_global(443).await.unwrap();
     let (global, tunnels) = (clouds.nodes[0].clone(), Arc::<Mutex<Vec<String>>>::default());
-    // The proxy is on west's host. Only that host reaches the global.
+    // The HTTP proxy runs on west's host, and only that host can reach the global control plane.
     clouds.network.cut(&clouds.east, &global);
     let (address, record) = (clouds.west.socket(3128), tunnels.clone());
     let listen = async move { drop(tokio::spawn(serve_tunnels(TcpListener::bind(address).await.unwrap(), record))) };

@@ -1,4 +1,4 @@
-//! Ursa with default settings over links as they are between clouds. The tests judge results; `make bench-clouds` measures times.
+//! Tests Ursa with default settings over links like those between clouds. The tests check results only; `make bench-clouds` measures times.
 mod calls;
 mod control_plane;
 

@@ -1,4 +1,4 @@
-//! Tests the page Map: with the demo's shop and real Envoys, and with 300 services.
+//! Tests the GUI's Map page, with the demo's shop and real Envoys, and with 300 services.
 //!
 //! With `GUI_PICTURE=FILE`, the test of the shop also saves the picture of the README.
 
@@ -14,7 +14,7 @@ use ursa_harness::processes::Fleet;
 
 /// The maximum numbers of services and arrows on the map.
 const LIMITS: (usize, usize) = (20, 28);
-/// Returns the positions of the nodes.
+/// A script that returns the positions of the map's nodes.
 const POSITIONS: &str = "return [...document.querySelectorAll('.node')].map((node) => node.getAttribute('transform'))";
 
 /// Returns a script that lists the sorted texts of the elements that match a CSS selector.
@@ -95,7 +95,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     }
     tab.look(&pictures, "map-outage").await?;
 
-    // The keyboard opens the neighbourhood of the root, which has the whole chain.
+    // Pressing Enter on the root cause opens its neighbourhood, which shows the whole call chain.
     tab.run("document.querySelector('.node.bad.root').focus()").await?;
     tab.press(ENTER).await?;
     has(&tab, ".node .name", &["checkout", "pay", "web"]).await?;

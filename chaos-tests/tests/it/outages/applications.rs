@@ -46,10 +46,11 @@ async fn an_application_that_fails_hangs_or_dies_is_named() {
         // In TCP, an answer that ends early looks like a complete one.
         Expected::new("breaks", "application", ["broke off", "broke off", "", ""]),
         Expected::new("one-errs", "instance", [&errs; 4].map(String::as_str)),
-        // Retries hide this from HTTP and gRPC. A TCP caller in another zone knows only the ingress, and not the instance behind it.
+        // Retries hide this outage from HTTP and gRPC callers. A TCP caller in another zone knows only the ingress, not the
+        // instance behind it.
         Expected::new("one-dies", "application", ["", "", CLOSED, CLOSED]),
         Expected::new("last", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
-        // With a greeting, the server has answered before it closes the connection.
+        // No alarm is expected for server-first TCP: the greeting counts as an answer, and it arrives before the connection is closed.
         Expected::new("middle", "dependency", ["last in west", "last in west", "last in west", ""]),
     ];
     expect_alarms(&mesh, &expected).await;

@@ -11,14 +11,14 @@ use ursa_test_kit::workloads::{Caller, Fault, Protocol, Server};
 use super::mesh::{COLUMNS, Cell, Column, Mesh, instance, service_ref};
 use super::verdicts::{Expected, expect_alarms, expect_figures, expect_reports, items, until_right};
 
-/// The name that Traffic has for all addresses outside of the mesh.
+/// The name that the traffic statistics use for all addresses outside the mesh.
 const OUTSIDE: &str = "passthrough";
 
 fn workload(name: &str) -> Value {
     json!({"kind": "Dataplane", "labels": {"kuma.io/workload": name}})
 }
 
-/// Builds the change that breaks the calls to `service`: those of one column, or those of all.
+/// Builds the change that breaks the calls to `service`. It affects the protocol `column`, or all protocols if that is `None`.
 fn change(service: &str, column: Option<Column>) -> Vec<Value> {
     let name = format!("{service}-{}", column.map_or("all", |column| column.name));
     let inbound = |kind: &str, default: Value| {
@@ -84,8 +84,8 @@ async fn start(services: &[&'static str]) -> Option<(Mesh, Server)> {
     Some((mesh, outside))
 }
 
-/// Starts the workload `exporter`, which calls a server outside of the mesh. The application runs on the global's host, so that only its
-/// connections are redirected to the sidecar.
+/// Starts the workload `exporter`, which calls a server outside of the mesh. The application runs on the host of the global
+/// control plane, so that only its connections are redirected to the sidecar.
 async fn call_outside(mesh: &mut Mesh) -> Server {
     let (east, column) = (mesh.clouds.east.clone(), COLUMNS[2]);
     let server = east.run(Server::start("outside", column.protocol, east.socket(7000))).await;
@@ -125,7 +125,8 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
     let mut expected = vec![
         Expected::new("denied", "change", ["MeshTrafficPermission denied-all"; 4]),
         Expected::new("limited", "change", ["MeshRateLimit limited-all"; 4]),
-        // The greeting is an answer, so the timeout looks like the end of an idle connection.
+        // No alarm is expected for server-first TCP: the greeting counts as an answer, so the timeout looks like the end of an
+        // idle connection.
         Expected::new("timed-out", "change", ["MeshTimeout timed-out-all", "400ms", "timed out", ""]),
         Expected::new("cut", "change", ["MeshTimeout cut-all", "450ms", "", ""]),
         Expected::new("rerouted", "change", ["Route rerouted-all"; 4]),
@@ -145,7 +146,7 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
         .lines()
         .find_map(|line| line.strip_prefix("self_inbound_dp_greeting.rbac.denied: "));
     assert!(denials.is_some_and(|count| count != "0"), "{denials:?}");
-    // `ursactl why` takes services only.
+    // Skip the passthrough case, because `ursactl why` accepts only services.
     expected.pop();
     expect_reports(&mesh, &expected).await;
     expect_figures(&mut mesh, |cell| {
@@ -157,7 +158,7 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
 /// Starts the rollout of a change. The first wave is 10 % of the proxies. Returns its name.
 async fn roll_out(mesh: &Mesh, service: &str, column: Column) -> String {
     let name = format!("{service}-{}", column.name);
-    // Other tests keep the machine busy, which makes calls slower without any change.
+    // Ignore the latency gate unless the change is a delay. Other tests keep the machine busy, which slows calls down without any change.
     let ignore: &[&str] = if service == "delayed" { &[] } else { &["slow"] };
     let body = json!({"name": name, "waves": "rest 10%; west; east", "bake": "10s", "minCalls": 5, "ignore": ignore, "put": change(service, Some(column))});
     mesh.global()
@@ -167,14 +168,15 @@ async fn roll_out(mesh: &Mesh, service: &str, column: Column) -> String {
     name
 }
 
-/// Waits until each rollout has this phase, and a message with this text. A paused one is then aborted.
+/// Waits until each rollout has its expected phase and message text. Paused rollouts are then aborted.
 async fn expect_ends(mesh: &Mesh, expected: &[(String, &str, String)]) {
     let global = mesh.global();
     until_right("the rollouts end as they should", async || {
         let rollouts = global.get("/meshes/default/rollouts").await.unwrap();
         let problem = |(name, phase, words): &(String, &str, String)| {
             let status = &items(&rollouts, "items").iter().find(|rollout| rollout["name"] == **name).unwrap()["status"];
-            // On a busy machine, a short timeout also ends connections before their first byte, and Ursa sees that.
+            // Also accept a rollback instead of a pause. On a busy machine, a short timeout ends some connections before their
+            // first byte, which Ursa detects as a failure.
             let is_seen = *phase == "Paused" && status["phase"] == "TakenBack";
             let is_right = is_seen || status["phase"] == *phase && status["message"].as_str().unwrap().contains(words);
             (!is_right).then(|| format!("{name} is not {phase} with {words:?}: {status}"))
@@ -202,7 +204,8 @@ async fn bad_rollouts_are_rolled_back_in_each_protocol_and_harmless_ones_succeed
             let (phase, words) = match (service, column.protocol) {
                 ("healthy", _) => ("Succeeded", String::new()),
                 (OUTSIDE, Protocol::Tcp) => ("TakenBack", "from exporter".to_owned()),
-                // Ursa sees that a timeout ends these connections, and cannot know whether the answer was complete.
+                // The rollout pauses here: Ursa sees that a timeout ends these connections, but cannot know whether the answer
+                // was complete.
                 ("cut", Protocol::Tcp) | ("timed-out", Protocol::TcpServerFirst) => ("Paused", "cannot see".to_owned()),
                 (OUTSIDE, _) | ("delayed", Protocol::Tcp) | ("cut" | "delayed", Protocol::TcpServerFirst) => continue,
                 _ => ("TakenBack", format!("to {service}")),

@@ -1,4 +1,4 @@
-//! Events that break no call. Nothing may be red.
+//! Tests events that break no call. None of them may raise an alarm or show a failure.
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -41,7 +41,7 @@ async fn restarts_stalls_and_a_stopped_control_plane_are_no_outage() {
         stop_in_order(&mut mesh, &instance("cart", index)).await;
     }
     mesh.clouds.signal_all(Signal::SIGSTOP).unwrap();
-    // The stall is the event under test, and not a wait for a condition.
+    // This sleep is the stall under test. It does not wait for a condition.
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.clouds.signal_all(Signal::SIGCONT).unwrap();
     mesh.wait_for_good_calls(50).await;

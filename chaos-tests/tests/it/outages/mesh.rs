@@ -29,13 +29,14 @@ pub const COLUMNS: [Column; 4] = [
     column("tcp", Protocol::Tcp, 82),
     column("greeting", Protocol::TcpServerFirst, 83),
 ];
-/// Added to a port of a service, this gives the port of the application.
+/// Offset from a service's port to the port on which its application listens.
 const APPLICATION: u16 = 9000;
 /// The time between two calls of one caller.
 const PERIOD: Duration = Duration::from_millis(500);
 
 impl Column {
-    /// The calls that its callers make: a quick one, and in HTTP also a POST. A download or stream takes 500 ms.
+    /// Returns the calls that this protocol's callers make. All make a quick call, and HTTP adds a POST. All except server-first
+    /// TCP also make a download or stream that takes 500 ms.
     pub fn calls(self) -> Vec<Call> {
         let download = Call::default().download(Body::chunks(2, 1024, Duration::from_millis(250)));
         let calls = match self.protocol {
@@ -52,7 +53,7 @@ impl Column {
     }
 }
 
-/// The calls of one column to one service.
+/// One cell of the outage matrix: the calls in one protocol to one service.
 pub struct Cell {
     pub service: &'static str,
     pub column: Column,
@@ -73,7 +74,8 @@ impl Cell {
         }
     }
 
-    /// The results of its calls. A refused connection has not reached the sidecar, which had no listener yet.
+    /// Returns the results of this cell's calls. Refused connections are left out, because they were made before the sidecar had
+    /// its listener.
     pub fn outcomes(&self) -> Vec<Outcome> {
         let all = self.callers.iter().flat_map(Caller::outcomes);
         all.filter(|outcome| outcome.failure != Some(Failure::Refused)).collect()
@@ -104,12 +106,12 @@ pub struct Mesh {
     /// For each service and instance, the servers in the order of [`COLUMNS`].
     pub servers: BTreeMap<&'static str, Vec<Vec<Server>>>,
     pub clouds: Clouds,
-    /// The number of sidecars that have been started. It gives each its address.
+    /// Number of sidecars started so far, from which each new sidecar gets its address.
     sidecars: u8,
     _data: tempfile::TempDir,
 }
 
-/// Returns the name of a workload's instance. The first instance is in a wave of 10 %, and the others are not.
+/// Returns the name of a workload's instance. Names are chosen so that a rollout wave of 10 % contains the first instance and no other.
 pub fn instance(workload: &str, index: usize) -> String {
     let is_in_share = |name: &String| {
         let key = ResourceKey::new(Kind::Dataplane, "default", name).unwrap();
@@ -212,7 +214,8 @@ impl Mesh {
         }
     }
 
-    /// Starts a workload for each column in zone east, named `prefix` and the column. Returns the indexes of the new cells, which make no calls yet.
+    /// Starts a calling workload in zone east for each protocol, named `prefix` plus the column's name. Returns the indexes of
+    /// the new cells, which make no calls yet.
     pub async fn add_callers(&mut self, prefix: &str, services: &[&'static str], instances: usize) -> std::ops::Range<usize> {
         self.wait_for_services(services).await;
         let first = self.cells.len();

@@ -1,4 +1,4 @@
-//! Outages on the way between healthy applications: the link, the ingress, certificates and clocks.
+//! Outages between healthy applications, caused by the link, the ingress, certificates or clocks.
 use nix::sys::signal::Signal;
 use serde_json::json;
 use ursa_harness::clouds::proxies::identity;
@@ -63,7 +63,7 @@ async fn an_expired_certificate_and_a_wrong_clock_are_named() {
     mesh.clouds.proxy_environment = shim.environment("late").unwrap().into();
     mesh.add_callers("late-", &["cart"], 1).await;
 
-    // Open connections and resumed TLS sessions would go on working, so the calls begin afterwards.
+    // Start the calls only after the certificate has expired, because open connections and resumed TLS sessions would keep working.
     shim.set("late", Effect::ClockOffset, -3_600_000).unwrap();
     mesh.clouds.signal("west", Signal::SIGKILL).unwrap();
     let end = Timestamp(Timestamp::now().0 + 12_000);

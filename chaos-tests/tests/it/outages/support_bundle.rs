@@ -1,4 +1,4 @@
-//! `ursactl support-bundle` in a mesh with real Envoys: it has what explains a fault, and no secret.
+//! Tests `ursactl support-bundle` in a mesh with real Envoys. The bundle must contain the proxy's configuration, and no secret.
 use serde_json::{Value, json};
 use ursa_harness::clouds::proxies::resource;
 

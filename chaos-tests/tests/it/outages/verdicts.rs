@@ -11,7 +11,8 @@ pub struct Expected {
     pub service: &'static str,
     /// The field `blame` of the alarm.
     pub blame: &'static str,
-    /// For each column, a text that `ursactl why` must print. `None`: Ursa cannot see this outage, or it does not affect the column.
+    /// For each column, a text that `ursactl why` must print. It is `None` if Ursa cannot see this outage, or the outage does not
+    /// affect the column.
     pub words: [Option<String>; 4],
 }
 
@@ -31,13 +32,13 @@ pub fn items<'a>(value: &'a Value, field: &str) -> &'a [Value] {
     value[field].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Waits until `problems` finds none.
+/// Waits until `problems` returns an empty list.
 pub async fn until_right(what: &str, problems: impl AsyncFnMut() -> Vec<String>) {
     let wait = Wait::new(what).deadline(Duration::from_secs(100));
     wait.for_state(problems, Vec::is_empty).await;
 }
 
-/// Returns the alarms of the global, without notices.
+/// Returns the alarms of the global control plane. Uncertain ones (notices) are left out.
 pub async fn alarms(mesh: &Mesh) -> Vec<Value> {
     let answer = mesh.global().get("/traffic/alarms").await.unwrap();
     let certain = items(&answer, "alarms").iter().filter(|alarm| alarm["certain"] == true);
@@ -104,8 +105,8 @@ pub async fn expect_reports(mesh: &Mesh, expected: &[Expected]) {
     .await;
 }
 
-/// Ends all calls. Then checks that the global's calls and share of bad calls agree with the callers' within 2 points. `unseen` selects the
-/// cells in which Ursa cannot see the failures.
+/// Stops all calls, and compares the global control plane's figures with the callers' results. The number of calls and the share
+/// of bad calls must agree within 2 percentage points. `unseen` selects the cells in which Ursa cannot see the failures.
 pub async fn expect_figures(mesh: &mut Mesh, unseen: impl Fn(&Cell) -> bool) {
     futures::future::join_all(mesh.cells.iter_mut().map(Cell::stop)).await;
     until_right("the figures agree with the callers' results", async || {
@@ -119,7 +120,7 @@ pub async fn expect_figures(mesh: &mut Mesh, unseen: impl Fn(&Cell) -> bool) {
             let calls = outcomes.len() as f64;
             let share = outcomes.iter().filter(|outcome| !outcome.is_ok()).count() as f64 / calls;
             let counted = (figure("calls"), figure("failedShare") + figure("refusedShare"));
-            // Two points, and one call for a cell with few calls.
+            // Allow 2 percentage points plus one call, which matters for a cell with few calls.
             let tolerance = 0.02 + 1.0 / calls;
             let agrees = (counted.0 / calls - 1.0).abs() <= tolerance && (unseen(cell) || (counted.1 - share).abs() <= tolerance);
             (!agrees).then(|| format!("{cell}: the callers have {:.2?}, Ursa has {counted:.2?}", (calls, share)))

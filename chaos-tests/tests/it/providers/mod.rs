@@ -19,7 +19,7 @@ mod vault;
 const SOON: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Runs a scenario in a new folder, which stays if it fails.
+/// Runs a scenario in a new folder. The folder is kept if the scenario fails.
 async fn in_folder(scenario: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) {
     network::isolate();
     let dir = tempfile::tempdir().unwrap();
@@ -34,7 +34,7 @@ async fn start(dir: &Path, extras: Extras) -> anyhow::Result<Mesh> {
     Box::pin(Mesh::start_with(bin, dir, &envoy, crate::address(), 1, extras)).await
 }
 
-/// Runs a command of words without spaces in `dir`, and returns its output.
+/// Runs a command in `dir`, and returns its output. The command is split at spaces, so no argument may contain one.
 fn run(dir: &Path, command: &str) -> anyhow::Result<Vec<u8>> {
     let (program, arguments) = command.split_once(' ').unwrap();
     let output = Command::new(program).args(arguments.split(' ')).current_dir(dir).output();

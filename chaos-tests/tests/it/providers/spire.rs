@@ -29,7 +29,7 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
     .await?;
     let spire = json!({"spiffeID": {"trustDomain": "example.org"}, "provider": {"type": "Spire", "spire": {}}});
     put_identity(&mesh, spire).await?;
-    // The mesh's permission names only the trust domains of the zones.
+    // Calls are denied at first, because the mesh's permission allows only the zones' trust domains, and not SPIRE's.
     calls_get(&mesh, 403).await?;
     let rules = json!([{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": CALLER}}]}}]);
     let permission = json!({"type": "MeshTrafficPermission", "mesh": "default", "name": "all", "spec": {"rules": rules}});

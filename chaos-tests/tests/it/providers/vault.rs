@@ -1,4 +1,4 @@
-//! Vault signs the CAs of three zones: one has a token, two log in.
+//! Tests Vault as the signer of three zones' CAs. One zone has a Vault token, and the other two log in.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use ursa_harness::client::{Target, Trust};
@@ -57,7 +57,7 @@ async fn call(vault: &Api, path: &str, body: Value) -> anyhow::Result<Value> {
     Ok(answer.json().unwrap_or_default())
 }
 
-/// A Vault with a root CA, and the settings of the zones. Their policy does not exist yet.
+/// Starts a Vault with a root CA. Returns its client and the zones' settings. The Vault policy that the zones need does not exist yet.
 async fn start_vault(fleet: &Fleet, dir: &Path) -> anyhow::Result<(Api, Extras)> {
     run(dir, "vault version")?;
     let (ip, ca_file) = (crate::address(), dir.join("vault-ca.pem"));
@@ -129,7 +129,8 @@ async fn status_says(mesh: &Mesh, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until both proxies of each zone have accepted a certificate of the identity's CA, which is none of `earlier`. Returns the CAs.
+/// Waits until both proxies of each zone have accepted a certificate from a new CA, which is one that is not in `earlier`.
+/// Returns the new CAs.
 async fn all_issue(mesh: &Mesh, earlier: &[Value]) -> anyhow::Result<Vec<Value>> {
     let look = async || {
         let survey = mesh.global().get_json("/meshes/default/_authorities").await?;
