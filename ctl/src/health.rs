@@ -1,4 +1,5 @@
-//! Reads and shows the health that the control plane gives. For Kuma and earlier releases, which give none, it applies the same rules itself.
+//! Reads and formats the health that the control plane reports. Kuma and earlier releases report none, so for them this module
+//! computes the health with the same rules.
 use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_ctl_client::client::{Client, typed};
@@ -15,7 +16,7 @@ use crate::resource::{items, text};
 use crate::table::Cell;
 use crate::terminal::Colour;
 
-/// The parts of an overview, or of a service, that tell its health. [`judge`] adds `health` and `proxies` to a service.
+/// The fields of an overview or a service that determine its health. [`judge`] adds `health` and `proxies` to a service.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Overview {
@@ -39,20 +40,20 @@ struct ServiceSpec {
     state: ursa_model::kind::mesh_service::ServiceState,
 }
 
-/// What a proxy's or zone's newest connection says. The texts are empty if it does not say.
+/// Details of the newest connection of a proxy or zone. Unknown values are empty.
 #[derive(Debug, Default)]
 pub(crate) struct Connection {
-    /// When it began, if it is open.
+    /// The start time of the connection, if it is still open.
     pub open_since: Option<String>,
     /// The version of the sidecar, or of the zone's control plane.
     pub version: String,
     pub envoy_version: String,
-    /// The configurations that were refused on it.
+    /// Number of configurations that were rejected on this connection.
     pub refused: u64,
 }
 
 impl Overview {
-    /// Reads an overview. One in an unknown form has the state `unknown`, with that reason.
+    /// Parses an overview. If its format is unknown, the state is `unknown` and the reason says so.
     pub(crate) fn of(resource: &Value) -> Self {
         typed(resource).unwrap_or_else(|error| Self {
             health: Some(Health::new(State::Unknown, error.to_string())),
@@ -98,7 +99,7 @@ impl Overview {
         of_proxy.or(of_zone).unwrap_or_default()
     }
 
-    /// Like [`Overview::connection`], and empty unless the connection is open.
+    /// Like [`Overview::connection`], but returns empty values if the connection is closed.
     pub(crate) fn open_connection(&self) -> Connection {
         Some(self.connection())
             .filter(|connection| connection.open_since.is_some())
@@ -120,7 +121,7 @@ pub(crate) fn cell(state: State) -> Cell {
     Cell::from(state.name()).colour(colour(state))
 }
 
-/// The reason of a state, with the time since it came about.
+/// Formats the reason for a state, and how long ago it arose.
 pub(crate) fn reason(health: &Health) -> String {
     match &health.since {
         Some(since) => format!("{} {} ago", health.reason, age(since)),
@@ -128,7 +129,8 @@ pub(crate) fn reason(health: &Health) -> String {
     }
 }
 
-/// Adds to zones or MeshServices the health that takes their calls into account. Other kinds, and other control planes, change nothing.
+/// Adds the control plane's health verdict, which includes call statistics, to each zone or MeshService. Does nothing for other
+/// types, or if the control plane does not report health.
 pub(crate) fn judge(client: &mut Client, kind: &str, mesh: &str, resources: &mut [Value]) -> Result<()> {
     let path = match kind {
         "Zone" => "/_health".to_owned(),

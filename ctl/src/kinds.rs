@@ -1,4 +1,4 @@
-//! The types of resources that a control plane has, found by the words that people use for them: `MeshTimeout`, `meshtimeouts`, `mt`.
+//! The resource types of a control plane, and their lookup by name, plural or short name: `MeshTimeout`, `meshtimeouts`, `mt`.
 use serde::Deserialize;
 pub(crate) use ursa_client::part;
 use ursa_ctl_client::client::Client;
@@ -31,7 +31,7 @@ pub(crate) struct Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     pub kind: Kind,
-    /// Empty for types that are in no mesh.
+    /// The mesh. Empty if the type does not belong to a mesh.
     pub mesh: String,
     pub name: Option<String>,
 }
@@ -91,7 +91,7 @@ impl Kind {
         self.scope.eq_ignore_ascii_case("mesh")
     }
 
-    /// Path of the list in a mesh; without a mesh, of all.
+    /// Returns the path of the list in one mesh, or in all meshes if `mesh` is empty.
     pub(crate) fn list(&self, mesh: &str) -> String {
         match self.is_in_mesh() && !mesh.is_empty() {
             true => format!("/meshes/{}/{}", part(mesh), self.path),
@@ -158,7 +158,7 @@ impl Kinds {
         &self.0
     }
 
-    /// The type that a word means.
+    /// Finds the type that a word on the command line refers to.
     pub(crate) fn find(&self, word: &str) -> Result<&Kind> {
         let wanted = plain(word);
         // Accept the common names of types.
@@ -175,7 +175,7 @@ impl Kinds {
                 .find(|kind| kind.words().iter().any(is_called))
                 .filter(|_| !wanted.is_empty())
         };
-        // `services` are MeshServices, `timeouts` MeshTimeouts.
+        // The prefix `mesh` is optional: `services` means MeshServices, and `timeouts` means MeshTimeouts.
         let of_mesh = || called(&format!("mesh{wanted}")).filter(|_| !wanted.is_empty());
         if let Some(kind) = called(&wanted).or_else(of_mesh) {
             return Ok(kind);
@@ -194,7 +194,7 @@ impl Kinds {
         Err(Error::usage(format!("there is no type {word:?}; {hint}")))
     }
 
-    /// Understands `TYPE NAME…`, `TYPE,TYPE`, `TYPE/NAME…` and `TYPE/MESH/NAME…`.
+    /// Parses command line words of the forms `TYPE NAME…`, `TYPE,TYPE`, `TYPE/NAME…` and `TYPE/MESH/NAME…`.
     pub(crate) fn targets(&self, words: &[String], mesh: &str) -> Result<Vec<Target>> {
         let Some((first, names)) = words.split_first() else {
             return Err(Error::usage("the type is missing; `ursactl types` lists all"));

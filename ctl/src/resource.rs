@@ -1,4 +1,4 @@
-//! Resources as the API shows them, and as people write them: YAML with the identity first, without what the control plane adds.
+//! Converts resources from the API's form to the form that users write: YAML with type and name first, without the fields that the control plane adds.
 use serde::{Serialize, Serializer, ser::SerializeMap};
 use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, Result};
@@ -18,12 +18,12 @@ const LAST: [&str; 2] = ["spec", "status"];
 /// A line width that prevents YAML's line folding, because folded text is hard to edit.
 const NEVER_FOLDED: usize = 1_000_000;
 
-/// The text at a path such as `/labels/team`; empty if there is none.
+/// Returns the string at a JSON pointer such as `/labels/team`, or an empty string if there is none.
 pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The items at a path; none if there is no list.
+/// Returns the array at a JSON pointer, or an empty slice if there is none.
 pub(crate) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     value.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
@@ -36,7 +36,7 @@ pub(crate) fn label<'a>(resource: &'a Value, name: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// The resource without what the control plane adds. Labels that it computes stay only if `beside` has them too.
+/// Returns the resource without the fields that the control plane adds. A computed label is kept only if `beside` has it too.
 pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
     let mut resource = resource.clone();
     let Some(map) = resource.as_object_mut() else { return resource };

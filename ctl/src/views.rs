@@ -1,4 +1,4 @@
-//! Tables of resources: which columns each type has. Pure.
+//! Defines the table columns of each resource type, and computes their cells. Does no I/O.
 use serde_json::Value;
 
 use crate::health::{self, Overview, of_conditions};
@@ -24,7 +24,7 @@ pub(crate) fn table(kind: &Kind, resources: &[Value], meshes: bool, wide: bool) 
     table.without_empty()
 }
 
-/// The fields of a resource below the headings that [`head`] gives.
+/// Builds the row of a resource, with one cell for each column of [`head`].
 pub(crate) fn row<'a>(kind: &'a Kind, resource: &'a Value, head: &'a [&'static str]) -> impl Iterator<Item = Cell> + 'a {
     let has_health = matches!(kind.name.as_str(), "Dataplane" | "Zone" | "MeshService");
     let overview = has_health.then(|| Overview::of(resource));
@@ -67,7 +67,7 @@ fn has_display_name(kind: &Kind) -> bool {
     matches!(kind.name.as_str(), "Dataplane" | "MeshService" | "Workload")
 }
 
-/// Computes a cell that comes from the health of a proxy, a zone or a service. `None` for other columns.
+/// Computes a cell from the health of a proxy, a zone or a service. Returns `None` if the column is not about health.
 fn health_field(overview: &Overview, column: &str) -> Option<Cell> {
     let networking = || overview.dataplane.as_ref().map(|dataplane| &dataplane.networking);
     Some(match column {
@@ -89,7 +89,7 @@ fn health_field(overview: &Overview, column: &str) -> Option<Cell> {
     })
 }
 
-/// Computes one cell. A type-specific column is requested only for its type.
+/// Computes one cell. A type-specific column must be requested only for resources of that type.
 fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
     match (kind.name.as_str(), column) {
         (_, "NAME") if has_display_name(kind) && !label(resource, DISPLAY_NAME).is_empty() => label(resource, DISPLAY_NAME).into(),
@@ -151,7 +151,7 @@ fn ready(resource: &Value) -> Cell {
     }
 }
 
-/// What a policy is for: `Dataplane app=web`.
+/// Formats a policy's target, such as `Dataplane app=web`.
 pub(crate) fn target(target: Option<&Value>) -> String {
     let Some(target) = target.filter(|target| target.is_object()) else {
         return "Mesh".to_owned();

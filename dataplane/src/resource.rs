@@ -20,7 +20,7 @@ const TYPE: &str = "Dataplane";
 /// Standard input, as a file name.
 const STDIN: &str = "-";
 
-/// The Dataplane that a proxy brings along.
+/// The Dataplane that a proxy sends to its control plane.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dataplane {
     /// Mesh of the Dataplane.
@@ -37,7 +37,7 @@ pub enum Error {
     /// The file cannot be read.
     #[error("cannot read the Dataplane from {from}")]
     Read { from: String, source: std::io::Error },
-    /// A variable has no value, or the template contains something else than variables.
+    /// A variable has no value, or the template uses a feature other than variables.
     #[error(
         "the Dataplane's template cannot be filled in: {reason} (only {{{{ variables }}}} are known; give their values with --dataplane-var)"
     )]
@@ -45,7 +45,7 @@ pub enum Error {
     /// The value of a variable about this machine cannot be found.
     #[error("the value of {name} cannot be found; give it with --dataplane-var {name}=VALUE")]
     OwnVariable { name: &'static str, source: std::io::Error },
-    /// Neither YAML nor JSON.
+    /// The text is neither YAML nor JSON.
     #[error("the Dataplane cannot be read: {reason}")]
     Document { reason: String },
     /// The document is not a Dataplane.
@@ -53,10 +53,10 @@ pub enum Error {
     Other { reason: String },
 }
 
-/// The Dataplane that `config` names; `None` if it names none.
+/// Loads the Dataplane that `config` gives as a file or as text. Returns `None` if it gives neither.
 ///
 /// # Errors
-/// It cannot be read, or is not a Dataplane.
+/// The input cannot be read, or is not a Dataplane.
 pub(crate) fn read(config: &Config) -> Result<Option<Dataplane>, Error> {
     let template = match (&config.dataplane_file, &config.dataplane) {
         (Some(path), _) => read_file(path)?,

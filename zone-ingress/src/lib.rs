@@ -63,10 +63,10 @@ pub enum Error {
     Proxy(#[from] program::Error),
 }
 
-/// `zone-ingress run`.
+/// Runs `zone-ingress run`.
 ///
 /// # Errors
-/// The program cannot start. What fails later is in the exit status.
+/// The program cannot start. Later failures are reported by the exit status.
 pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
     let config = args.load()?;
     warn_of_unknown_kuma_variables(&Cli::command());

@@ -1,4 +1,4 @@
-//! Makes the Dataplane of a zone ingress from its settings. The address to advertise is in the metadata of the proxy's node.
+//! Makes the Dataplane of a zone ingress from its settings. The advertised address is sent in the metadata of the Envoy node.
 //!
 //! As in Kuma 3, a zone proxy is a Dataplane with `networking.listeners`. Without a workload label it gets no identity.
 use std::net::IpAddr;

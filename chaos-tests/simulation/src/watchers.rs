@@ -58,7 +58,7 @@ impl Mirror {
                     return Err(format!("told to begin at {}, the floor is {}", compacted.oldest, view.floor()));
                 }
                 self.resources = view.iter().map(|resource| (resource.key.clone(), resource.clone())).collect();
-                // This consumer has them already, but other consumers of this node may not have seen them.
+                // Report the retained changes too, because the oracle may not have received them from any other consumer of this node.
                 for changes in view.changes_since(view.floor()).into_iter().flatten() {
                     told(changes);
                 }
@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(copy.at, 9);
     }
 
-    /// A state whose history lacks what `lose` removes from its snapshot.
+    /// Returns a state whose history is damaged: `lose` removes parts from its snapshot.
     fn damaged(state: &State, lose: impl Fn(&mut Vec<serde_json::Value>)) -> State {
         edited(state, |document| lose(document["changes"].as_array_mut().unwrap())).unwrap()
     }

@@ -1,5 +1,6 @@
-//! Three nodes share a zone's store. One is active, and the others forward requests to it. When it is killed, another one takes over with all data.
-//! Real processes, without proxies: `make chaos SCENARIO=zone-nodes` has those.
+//! Tests three nodes that share a zone's store. One is active, and the others forward requests to it. When the active node is
+//! killed, another takes over with all data. The test runs real processes but no proxies; `make chaos SCENARIO=zone-nodes` adds
+//! proxies.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::net::Ipv4Addr;
@@ -27,7 +28,7 @@ fn name(node: u8) -> String {
     format!("zone-{node}")
 }
 
-/// As an operator does.
+/// Runs a `global-cp pki` command, as an operator does.
 fn pki(global_cp: &Path, arguments: &[&str]) {
     let done = Command::new(global_cp).arg("pki").args(arguments).output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
@@ -53,7 +54,7 @@ fn spec(dir: &Path, zone_cp: &Path, node: u8) -> Spec {
         .ready_at((ip(node), DIAGNOSTICS).into(), "/ready")
 }
 
-/// The node that leads, once all of `nodes` say the same.
+/// Waits until all of `nodes` name the same leader, and returns it.
 async fn active(nodes: &[u8]) -> u8 {
     let (active, _) = wait_through("the nodes agree on the active one", patience::scaled(START), POLL, async || {
         let mut leaders = Vec::new();
@@ -72,7 +73,7 @@ async fn active(nodes: &[u8]) -> u8 {
     u8::try_from(active).unwrap()
 }
 
-/// Writes a mesh at this node, whichever is active, and reads what the zone has.
+/// Writes a mesh through this node, which may be on standby. Returns the names of the zone's meshes.
 async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
     let token = NODES
         .iter()
@@ -91,7 +92,7 @@ async fn write(dir: &Path, node: u8, mesh: &str) -> Vec<String> {
         POLL,
         async || {
             let wanted = json!({"type": "Mesh", "name": mesh});
-            // While nobody is active the connection is closed.
+            // Retry on errors, because a node closes the connection while no node is active.
             let written = api
                 .put(&format!("/meshes/{mesh}"), &wanted)
                 .await
@@ -127,7 +128,7 @@ async fn another_node_takes_over_with_all_data() {
     for node in NODES {
         let (id, out) = (node.to_string(), dir.join(format!("pki-{node}")).display().to_string());
         let mut arguments = vec!["node", "--ca", &ca, "--id", &id, "--out", &out];
-        // Clients may call any node, and see the certificate of the active one.
+        // Each certificate covers all nodes' addresses, because a client may call any node and gets the active node's certificate.
         let addresses = NODES.map(|node| ip(node).to_string());
         addresses.iter().for_each(|address| arguments.extend(["--address", address]));
         pki(&global_cp, &arguments);
@@ -154,7 +155,7 @@ async fn another_node_takes_over_with_all_data() {
         assert!(write(dir, *node, mesh).await.contains(&"one".to_owned()));
     }
 
-    // It comes back, and stands by.
+    // The killed node restarts, and goes on standby.
     fleet.restart(&name(first)).unwrap();
     fleet.wait_ready(&name(first), patience::scaled(START)).await.unwrap();
     assert_ne!(active(&NODES).await, first);

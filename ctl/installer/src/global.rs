@@ -1,4 +1,4 @@
-//! Makes this machine a global control plane, to which zones connect: alone, or as a further node of one that is on other machines.
+//! Installs a global control plane on this machine: as a single node, or as a further node of an existing control plane.
 use std::net::IpAddr;
 
 use crate::configuration::{self};
@@ -65,7 +65,7 @@ fn take_name(arguments: &Install, record: &mut Record) {
     }
 }
 
-/// All names of this machine, for the certificate.
+/// Returns all host names and addresses of this machine, which its certificate must cover.
 fn names(record: &Record, address: IpAddr) -> Vec<String> {
     let mut names = vec![record.advertised.clone(), address.to_string()];
     names.retain(|name| !name.is_empty());

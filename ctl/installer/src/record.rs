@@ -17,9 +17,9 @@ const MAX_BYTES: u64 = 4 * 1024 * 1024;
 pub(crate) struct Workload {
     pub name: String,
     pub mesh: String,
-    /// Where the service listens.
+    /// The ports on which the service listens.
     pub ports: Vec<u16>,
-    /// The protocol of these ports.
+    /// The protocol that the service uses on its ports.
     pub protocol: String,
     /// The sidecar's index on this machine, which determines its ports.
     pub slot: u16,
@@ -66,9 +66,9 @@ pub(crate) struct Record {
     pub entrance: Vec<String>,
     /// The name of this machine's zone. Empty if the machine is not a zone.
     pub zone: String,
-    /// It is a global control plane, or a node of one.
+    /// Whether this machine is a node of a global control plane.
     pub is_global: bool,
-    /// The address by which other machines reach it.
+    /// The address at which other machines reach this one.
     pub address: String,
     /// The public host name of a global control plane, if it has one.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -76,11 +76,11 @@ pub(crate) struct Record {
     /// The relay of a hidden zone. Empty if other zones connect directly.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub relay: String,
-    /// Where a zone connects to its global control plane.
+    /// The addresses at which this zone connects to its global control plane.
     pub global: Vec<String>,
-    /// URLs of the zone control plane that the proxies ask.
+    /// URLs of the zone control plane that this machine's proxies connect to.
     pub control_planes: Vec<String>,
-    /// This machine's number among the nodes of the zone; 0 while it is the only one.
+    /// This machine's node id in its control plane, or 0 if the control plane is a single standalone node.
     pub node: u64,
     /// The known addresses of the nodes, by node id.
     pub members: BTreeMap<u64, String>,
@@ -146,7 +146,7 @@ impl Record {
         self.workloads.iter().find(|workload| workload.name == name)
     }
 
-    /// The first slot that no sidecar has.
+    /// Returns the lowest slot that no sidecar uses.
     pub(crate) fn free_slot(&self) -> Option<u16> {
         (0..MAX_WORKLOADS).find(|slot| self.workloads.iter().all(|workload| workload.slot != *slot))
     }

@@ -15,15 +15,16 @@ pub const TOKEN: &str = "eyJhbGciOiJFUzI1NiJ9.eyJhIjoxfQ.AAAA";
 pub struct Api {
     pub resources: BTreeMap<String, Value>,
     pub revision: u64,
-    /// It takes several resources at once.
+    /// Whether the mock accepts several resources in one changeset.
     pub has_changesets: bool,
-    /// The rollouts of the mesh `default`, if it knows that type. As in earlier releases, no write is refused because of them.
+    /// The rollouts of the mesh `default`, or `None` if the mock does not know that type. As in earlier releases, a rollout never
+    /// blocks a write.
     pub rollouts: Option<Vec<Value>>,
-    /// A write with `force=true` ends the rollouts.
+    /// Whether a write with `force=true` ends the rollouts.
     pub aborts: bool,
-    /// Answers that are given before anything is looked at.
+    /// Prepared responses for the first requests, whatever they ask for.
     pub first: Vec<(StatusCode, Value)>,
-    /// What those who watch a list are sent, a connection each.
+    /// The stream that each watch connection gets, in order.
     pub streams: Vec<&'static str>,
     /// Method, path and request id of all requests.
     pub seen: Vec<(String, String, String)>,
@@ -39,7 +40,7 @@ pub fn types() -> Value {
     ]})
 }
 
-/// A control plane has words of its own for what people write.
+/// Normalizes a resource, as a real control plane does.
 fn canonical(mut resource: Value) -> Value {
     if resource["spec"]["idle"] == "60s" {
         resource["spec"]["idle"] = json!("1m0s");
@@ -107,7 +108,7 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
                 .filter(|(key, _)| key.starts_with(&prefix))
                 .map(|(_, value)| value)
                 .collect();
-            // Two a page, to see that all pages are read.
+            // Two items per page, to test that the client reads all pages.
             let offset: usize = uri
                 .query()
                 .and_then(|query| query.split("offset=").nth(1))
@@ -143,7 +144,7 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
         ("POST", "/changesets") if api.has_changesets => {
             let asked: Value = serde_json::from_slice(&body).unwrap();
             if asked["delete"].is_array() {
-                // Everything is in the mesh.
+                // Report every resource as deleted, because all of them are in the deleted mesh.
                 let gone = api
                     .resources
                     .values()

@@ -1,7 +1,7 @@
 //! The nodes of a control plane: `GET /cluster` and `GET /encryption`.
 use serde::{Deserialize, Serialize};
 
-/// Indexes of the log, as far as they are known.
+/// A node's Raft log indexes. An unknown index is `None`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Logs {
@@ -10,7 +10,7 @@ pub struct Logs {
     pub snapshot: Option<u64>,
 }
 
-/// The answer of `GET /cluster`: the state of the node that answers, and what it knows of the others.
+/// The answer of `GET /cluster`: the state of the node that answers, and its view of the others.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClusterView {
@@ -19,7 +19,7 @@ pub struct ClusterView {
     pub term: u64,
     pub leader: Option<u64>,
     pub history: String,
-    /// The history that this one continues after a recovery, if it does.
+    /// The earlier history from which this cluster was recovered, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<ursa_state::HistoryOrigin>,
     pub revision: u64,
@@ -28,7 +28,7 @@ pub struct ClusterView {
     pub purged: Option<u64>,
     /// The feature level that all nodes support and use.
     pub feature_level: u32,
-    /// Entries that are stored and not yet applied.
+    /// The number of log entries that are stored but not yet applied.
     pub lag: u64,
     pub quorum: bool,
     pub quorum_age_ms: u64,
@@ -51,7 +51,7 @@ pub struct ClusterView {
     /// When the certificate of this node expires, in seconds since 1970. Only for a node of a cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate_ends: Option<i64>,
-    /// How long the leader has had entries without committing one, as it reports.
+    /// How long the leader has been waiting to commit its pending entries, as reported by the leader.
     pub commit_wait_ms: u64,
     /// This node's clock, in milliseconds since 1970.
     pub clock_ms: u64,
@@ -60,7 +60,7 @@ pub struct ClusterView {
     /// A warning with advice, if the configured timings are too short for the longest round trip.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timings_problem: Option<String>,
-    /// The timings that apply now.
+    /// The heartbeat interval in effect. The next two fields are the election timeouts in effect.
     pub heartbeat_ms: u64,
     pub election_timeout_min_ms: u64,
     pub election_timeout_max_ms: u64,
@@ -78,9 +78,9 @@ pub struct MemberView {
     pub this_node: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub leader: bool,
-    /// It was heard from within the last seconds, or is this node.
+    /// Whether the member has responded in the last few seconds. Always true for this node.
     pub healthy: bool,
-    /// As the node itself reports it, like the next four fields.
+    /// The role that the member reports. The next four fields come from its report too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -91,10 +91,10 @@ pub struct MemberView {
     pub revision: Option<u64>,
     #[serde(flatten)]
     pub logs: Option<Logs>,
-    /// Entries between the newest that any member is known to have and the newest that this one has applied.
+    /// How many log entries the member has yet to apply, compared with the newest entry that any member is known to have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
-    /// The feature levels that its version supports, as it reports them.
+    /// The feature levels that the member's version supports, as the member reports them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub feature_levels: Option<FeatureLevels>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,18 +102,18 @@ pub struct MemberView {
     /// The round trip between this node and the member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub round_trip_ms: Option<u64>,
-    /// How far its clock is ahead of this node's; negative if it is behind.
+    /// How far the member's clock is ahead of this node's; negative if it is behind.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clock_ahead_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreachable: Option<String>,
-    /// The error of the connection to it, or how its configuration differs.
+    /// The error of the connection to the member, or how its configuration differs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Its stream of observed state is open.
+    /// Whether the stream of observed state from the member is open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_connected: Option<bool>,
-    /// The member through which it is heard, if there is no direct stream.
+    /// The node that relays the member's state, if there is no direct stream.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heard_through: Option<u64>,
 }
@@ -131,7 +131,7 @@ pub struct FeatureLevels {
 #[serde(default, rename_all = "camelCase")]
 pub struct EncryptionView {
     pub enabled: bool,
-    /// Everything is encrypted with `key`.
+    /// Whether all data is encrypted with the current `key`.
     pub settled: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
@@ -148,7 +148,7 @@ pub struct EncryptionView {
 }
 
 impl ClusterView {
-    /// Describes a leader that has committed none of its entries for five seconds, if there is one.
+    /// Returns a warning if the leader has had pending entries for five seconds without committing any.
     pub fn stalled_leader(&self) -> Option<String> {
         let (leader, seconds) = (self.leader?, self.commit_wait_ms / 1000);
         (seconds >= 5).then(|| format!("node {leader} leads, but has committed nothing for {seconds} s"))
@@ -165,7 +165,7 @@ impl ClusterView {
 }
 
 impl MemberView {
-    /// What is wrong with the member, if anything is.
+    /// The member's fault, if it has one.
     pub fn fault(&self) -> Option<&str> {
         let known = self.problem.as_deref().or(self.unreachable.as_deref());
         known.or((!self.healthy).then_some("it does not answer"))

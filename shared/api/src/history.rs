@@ -34,7 +34,7 @@ impl fmt::Display for Name {
     }
 }
 
-/// One resource that changed, without values.
+/// A change of one resource, without the resource's content.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Named {
@@ -58,7 +58,7 @@ impl Named {
     }
 }
 
-/// One resource that changed, with its values. A control plane writes them from borrowed resources.
+/// A change of one resource, with its content before and after. `R` lets a control plane serialize borrowed resources.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Valued<R = Value> {
     #[serde(flatten)]
@@ -75,7 +75,7 @@ pub struct Valued<R = Value> {
 pub struct Entry {
     pub revision: u64,
     pub time: String,
-    /// Who made the changes. Only administrators get it.
+    /// Who made the changes. Only administrators see this field.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub actor: String,
     pub changes: Vec<Named>,
@@ -88,7 +88,7 @@ pub struct RolledBack<T> {
     pub history: String,
     /// The revision that was restored.
     pub to: u64,
-    /// The new revision. In a dry run, and if nothing had to be done, the newest one.
+    /// The new revision. After a dry run, or if nothing had to change, it is the newest existing one.
     #[serde(default)]
     pub revision: u64,
     #[serde(default)]
@@ -103,7 +103,7 @@ pub struct RolledBack<T> {
     pub aborts_rollouts: Vec<String>,
 }
 
-/// A resource that differs, and that a rollback has left as it is.
+/// A resource that a rollback skipped, although it differs from the target revision.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Left {

@@ -2,7 +2,7 @@
 
 use ursa_model::{Kind, ZoneName, labels};
 
-/// The kind of a control plane. It decides which resources are read-only, and which labels are computed.
+/// The role of a control plane: global or zone. It decides which resources are read-only, and which labels are computed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Site {
     Global,
@@ -14,7 +14,7 @@ pub enum Site {
 }
 
 impl Site {
-    /// The site as the model knows it, for computed labels.
+    /// Converts the site to the model's type, which is needed to compute labels.
     pub fn labels(&self) -> labels::Site<'_> {
         match self {
             Self::Global => labels::Site::Global,

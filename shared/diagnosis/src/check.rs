@@ -21,11 +21,11 @@ use crate::{
     services::Services,
 };
 
-/// A lost proxy gives a warning for this many milliseconds.
+/// How long a lost proxy causes a warning, in milliseconds.
 const LOST_FOR: u64 = 3600 * 1000;
 /// Maximum number of incidents that get a finding of their own.
 const INCIDENTS: usize = 20;
-/// From this many services on, destinations on demand save a sidecar more than a third of its memory.
+/// Minimum number of services for suggesting destinations on demand. From this size, they save more than a third of a sidecar's memory.
 const MANY_SERVICES: usize = 100;
 
 /// The answer of `GET /_health`.
@@ -34,7 +34,7 @@ pub struct Report {
     /// The worst verdict of the checks.
     pub verdict: Verdict,
     pub checks: Vec<Check>,
-    /// Empty at a zone control plane.
+    /// The health of each zone. Empty at a zone control plane.
     pub zones: Vec<Named>,
 }
 
@@ -47,7 +47,7 @@ pub struct Check {
 }
 
 impl Check {
-    /// Names these findings.
+    /// Attaches the name of a check to its findings.
     pub fn all(name: &str, findings: Vec<Finding>) -> impl Iterator<Item = Self> {
         let check = name.to_owned();
         findings.into_iter().map(move |finding| Self {

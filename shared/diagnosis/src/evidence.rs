@@ -1,4 +1,4 @@
-//! Everything that a verdict rests on.
+//! The input of the diagnosis: resources, traffic and events.
 
 use ursa_model::{Kind, Resource, Timestamp, labels};
 use ursa_state::{Catalog, events::Event};
@@ -10,7 +10,7 @@ pub struct Evidence {
     pub catalog: Catalog,
     /// The zone of this control plane; `None` at a global one.
     pub here: Option<String>,
-    /// The mesh to look at; `None`: all.
+    /// The mesh to check. `None` means all meshes.
     pub mesh: Option<String>,
     pub now: Timestamp,
     /// Each zone's degraded edges and recent changes.
@@ -21,7 +21,7 @@ pub struct Evidence {
     pub missing: Vec<Missing>,
     /// The proxies that died in the last day and have not returned.
     pub lost: Vec<LostProxy>,
-    /// The events `ClockDiffers` of the last minutes, newest first.
+    /// The `ClockDiffers` events of the last few minutes, newest first.
     pub wrong_clocks: Vec<Event>,
 }
 
@@ -42,7 +42,7 @@ impl LostProxy {
         self.message.split_once(" of workload ")?.1.split(' ').next()
     }
 
-    /// Names it for people. Its Dataplane is gone, so only the hashed name and the workload are known.
+    /// The proxy's name for messages. Its Dataplane is gone, so only the hashed name and the workload are known.
     pub(crate) fn title(&self) -> String {
         match self.workload().filter(|_| !self.zone.is_empty()) {
             Some(workload) => format!("one of {workload} in {}", self.zone),
@@ -71,7 +71,7 @@ impl Evidence {
         }
     }
 
-    /// The resources of a kind in the mesh to look at.
+    /// The resources of a kind in the mesh that is checked.
     pub(crate) fn list(&self, kind: Kind) -> Vec<std::sync::Arc<Resource>> {
         match &self.mesh {
             Some(mesh) => self.catalog.list_in(kind, mesh),
@@ -87,7 +87,7 @@ impl Evidence {
     }
 }
 
-/// The name that a proxy's calls have in the traffic.
+/// Returns the name under which a proxy appears as a caller in traffic statistics.
 pub(crate) fn caller(dataplane: &Resource) -> Caller {
     Caller {
         zone: dataplane.zone().unwrap_or_default().to_owned(),
@@ -96,7 +96,7 @@ pub(crate) fn caller(dataplane: &Resource) -> Caller {
     }
 }
 
-/// The name that a port or a service has in the traffic.
+/// Returns the name under which a port or service appears in traffic statistics.
 pub(crate) fn callee(kri: ursa_model::Kri) -> Callee {
     Callee {
         kind: kri.kind().map(Kind::name).unwrap_or_default().to_owned(),

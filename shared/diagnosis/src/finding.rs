@@ -12,17 +12,17 @@ pub enum Verdict {
     Ok,
     /// The result is not known, or the user may not see it.
     Unknown,
-    /// It works, but not always or not as one may expect.
+    /// The checked part works, but unreliably or in an unexpected way.
     Warning,
     Failed,
 }
 
-/// What a check has found, and what to do about it.
+/// The result of a check, with advice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
     pub verdict: Verdict,
     pub message: String,
-    /// Empty if nothing has to be done.
+    /// What to do about the finding. Empty if no action is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
 }

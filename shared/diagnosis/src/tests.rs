@@ -1,4 +1,4 @@
-//! Verdicts at a global control plane, in the mesh of [`crate::why::tests`]: `frontend` of zone east may call `backend` of east and west.
+//! Tests the health verdicts at a global control plane, in the mesh of [`crate::why::tests`]: `frontend` of zone east may call `backend` of east and west.
 
 use std::time::Duration;
 
@@ -126,7 +126,7 @@ fn an_ingress_that_is_replaced_is_no_failure_unless_it_takes_too_long_or_was_the
     }
 }
 
-/// Adds the Pod `NAME` of the workload `kw` in the namespace `shop`, with its service as a headless Service gives it.
+/// Adds a Pod of the workload `kw` in the namespace `shop`, and the service that a headless Service creates for that Pod.
 fn add_pod(mesh: &mut Mesh, zone: &str, name: &str) {
     let own = [
         ("k8s.kuma.io/namespace", "shop"),

@@ -33,7 +33,7 @@ impl LeadersQuotas {
         }
     }
 
-    /// The route for other nodes.
+    /// Builds the gRPC routes on which the leader receives quota requests from the other nodes.
     pub(crate) fn routes(&self, node_of: NodeOf) -> Router {
         let service = QuotasServer::new(ForNodes {
             quotas: self.clone(),
@@ -43,7 +43,7 @@ impl LeadersQuotas {
         tonic::service::Routes::new(service).into_axum_router().reset_fallback()
     }
 
-    /// What is granted, if this node leads.
+    /// Grants quotas, if this node is the leader.
     fn count(&self, request: &QuotaRequest) -> Option<Result<QuotaAnswer, Status>> {
         let status = self.store.status();
         let leads = status.leader == Some(status.node_id);

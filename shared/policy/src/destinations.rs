@@ -1,7 +1,5 @@
-//! Where a proxy's requests can go.
-//! In: the services of a mesh. Out: [`Destination`]s, by KRI, labels or name. Invariant: whoever builds configuration asks a destination for
-//! its ports, identities and members, and never which kind it is.
-//! Source: Kuma, `pkg/xds/context/destination_index.go`.
+//! Indexes the services of a mesh as [`Destination`]s, by KRI, labels and name. Code that builds proxy configuration asks a destination for its ports,
+//! identities and members, and must not depend on its kind. Source: Kuma, `pkg/xds/context/destination_index.go`.
 
 use std::{borrow::Borrow, collections::BTreeSet, hash::Hash, slice, sync::Arc};
 
@@ -25,12 +23,12 @@ use crate::parsed::Parsed;
 
 mod references;
 
-/// Something that requests can go to.
+/// A destination of requests.
 #[derive(Clone, Debug)]
 pub enum Destination {
-    /// A service of one zone. If it is in this zone and has joined the services of other zones, calls to it fail over to these.
+    /// A MeshService of one zone. The second field is set for a local service that is part of a multi-zone service. Calls then fail over to the other zones.
     Service(Arc<Parsed<MeshService>>, Option<MultiZone>),
-    /// Services of several zones as one.
+    /// A MeshMultiZoneService, which combines services of several zones.
     MultiZone(MultiZone),
     /// A server outside of the mesh.
     External(External),
@@ -61,7 +59,7 @@ impl Destination {
         }
     }
 
-    /// Its KRI, without section.
+    /// The destination's KRI, without a section.
     pub fn kri(&self) -> Kri {
         Kri::of(self.resource()).unwrap_or_default()
     }
@@ -74,7 +72,7 @@ impl Destination {
         }
     }
 
-    /// Whether other zones can serve it when the caller's zone cannot.
+    /// Whether other zones can serve the destination when the caller's zone cannot.
     pub fn spans_zones(&self) -> bool {
         matches!(self, Self::MultiZone(_) | Self::Service(_, Some(_)))
     }
@@ -87,18 +85,18 @@ impl Destination {
         }
     }
 
-    /// Whether it is a MeshService whose calls fail over to other zones.
+    /// Whether the destination is a MeshService whose calls fail over to other zones.
     pub fn is_joined(&self) -> bool {
         matches!(self, Self::Service(_, Some(_)))
     }
 
-    /// The labels that say how it wants to be called ([`ursa_model::service_labels`]). A MeshMultiZoneService has those of its oldest service.
+    /// The labels that configure calls to the destination ([`ursa_model::service_labels`]). A MeshMultiZoneService has those of its oldest service.
     pub fn service_labels(&self) -> &Labels {
         let service = self.service().or(self.members().first());
         &service.map_or(self.resource(), |service| &service.resource).labels
     }
 
-    /// The services whose proxies answer. They have the destination's ports by number.
+    /// Returns the MeshServices whose proxies serve the destination. Their ports are matched to the destination's ports by number.
     pub fn members(&self) -> &[Arc<Parsed<MeshService>>] {
         match self {
             Self::Service(service, None) => slice::from_ref(service),
@@ -115,12 +113,12 @@ impl Destination {
         }
     }
 
-    /// Whether a section names this port of it, by name or number. An external service has one port, which every section means, as in Kuma.
+    /// Whether a section names this port of the destination, by name or number. As in Kuma, every section matches the single port of an external service.
     fn is_called(&self, port: &Port, section: &str) -> bool {
         section.is_empty() || self.outside().is_some() || port.name == section || port.port.to_string() == section
     }
 
-    /// The SPIFFE ids of the workloads behind it, sorted, each once.
+    /// The SPIFFE ids of the workloads behind the destination, sorted and without duplicates.
     pub fn spiffe_ids(&self) -> Vec<&str> {
         let all = self.members().iter().flat_map(|service| &service.spec.identities);
         let ids = all.filter(|id| id.kind == IdentityType::SpiffeId && !id.value.is_empty());
@@ -149,7 +147,8 @@ impl SortKey {
     }
 }
 
-/// Destinations by a key, oldest first. It is hashed, because each build of a proxy looks up each of its destinations several times.
+/// An index of destinations by a key. Each key's destinations are sorted oldest first. It is a hash map, because building a proxy's configuration needs
+/// several lookups per destination.
 #[derive(Clone, Debug)]
 struct Index<K: Hash + Eq>(HashTrieMapSync<K, Vec<Destination>>);
 
@@ -181,7 +180,7 @@ impl<K: Hash + Eq> Index<K> {
     }
 }
 
-/// All destinations of one mesh, indexed, and shared by its proxies. A copy is cheap, and so is a change of one of them.
+/// The index of all destinations of one mesh, shared by its proxies. Cloning the index is cheap, and so is changing one destination.
 #[derive(Clone, Debug, Default)]
 pub struct Destinations {
     all: RedBlackTreeMapSync<SortKey, Destination>,
@@ -190,7 +189,7 @@ pub struct Destinations {
     by_display_name: Index<String>,
     /// The MeshMultiZoneServices.
     multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>,
-    /// For each label of [`TOPOLOGY`], the number of services that prefer instances with the caller's value.
+    /// For each label of [`TOPOLOGY`], the number of services that prefer instances with the same label value as the caller.
     preferring: [usize; TOPOLOGY.len()],
 }
 
@@ -202,7 +201,7 @@ pub struct Backend<'a> {
 }
 
 impl Backend<'_> {
-    /// KRI of the port: the name of the cluster, endpoints and listener.
+    /// Returns the port's KRI, which is also the name of its Envoy cluster, endpoints and listener.
     pub fn kri(&self) -> Kri {
         self.destination.kri().with_section(self.port.section())
     }
@@ -212,7 +211,8 @@ impl Backend<'_> {
         sni(self.destination.resource(), &self.port.section())
     }
 
-    /// The SNI that a caller sends. For a joined service it is that of the MeshMultiZoneService, which the ingresses of all zones know.
+    /// Returns the SNI that a caller sends. A service that is part of a multi-zone service uses the SNI of the MeshMultiZoneService, which every zone's
+    /// ingress knows.
     pub fn sent_sni(&self) -> Option<String> {
         let Destination::Service(_, Some(multi)) = self.destination else {
             return self.sni();
@@ -315,7 +315,7 @@ impl Destinations {
         names.flatten().map(str::to_owned).collect()
     }
 
-    /// Finds the services of a MeshMultiZoneService. If it is a generated one, those of this zone then fail over to the others.
+    /// Finds the member services of a MeshMultiZoneService. If the resource is generated, this also makes its local members fail over to the other zones.
     fn join_zones(&mut self, multi: &Parsed<MeshMultiZoneService>) {
         let (wanted, group) = (&multi.spec.selector.mesh_service.match_labels, Group::of_generated(&multi.resource));
         let ports: Vec<Port> = multi.spec.ports.iter().map(Port::from).collect();
@@ -342,14 +342,14 @@ impl Destinations {
         self.add(Destination::MultiZone(all));
     }
 
-    /// The labels of [`TOPOLOGY`] by which some service prefers the instances near a caller.
+    /// Returns the labels of [`TOPOLOGY`] that at least one service uses to prefer nearby instances.
     pub fn preferred_topology(&self) -> impl Iterator<Item = &'static str> {
         let used = TOPOLOGY.into_iter().zip(self.preferring).filter(|(_, count)| *count > 0);
         used.map(|(label, _)| label)
     }
 
-    /// Returns the namespace in which a reference without one looks. A service looks in `home`. Other kinds belong to the whole mesh, so they look
-    /// everywhere, unless `home` has one of that name.
+    /// Returns the namespace to search for a reference that names none. A MeshService is searched in `home`. Other kinds belong to the whole mesh, so all
+    /// namespaces are searched, unless `home` has a resource of that name.
     fn namespace_for<'h>(&self, kind: Kind, name: &str, home: &'h str) -> &'h str {
         let is_at_home =
             |other: &Destination| other.resource().kind() == kind && other.resource().label(labels::K8S_NAMESPACE) == Some(home);
@@ -383,7 +383,7 @@ impl Destinations {
         self.all.values()
     }
 
-    /// The destination with this KRI; its section is not looked at.
+    /// The destination with this KRI. The KRI's section is ignored.
     pub fn get(&self, kri: &Kri) -> Option<&Destination> {
         let all = if kri.section.is_empty() {
             self.by_kri.get(kri)
@@ -398,7 +398,7 @@ impl Destinations {
         self.by_display_name.get(name)
     }
 
-    /// The port with this KRI: by name, by number as text, or the only one if the KRI has no section.
+    /// Looks up a port by its KRI. The section is the port's name or number. A KRI without a section finds the port only if the destination has exactly one.
     pub fn port(&self, kri: &Kri) -> Option<Backend<'_>> {
         let destination = self.get(kri)?;
         Some(Backend {
@@ -407,7 +407,7 @@ impl Destinations {
         })
     }
 
-    /// Destinations of a kind that have all these labels, oldest first. No labels: all of them.
+    /// Destinations of a kind that have all these labels, oldest first. Empty labels match all destinations of the kind.
     pub fn with_labels<'s, 'w>(&'s self, kind: Kind, wanted: &'w Labels) -> impl Iterator<Item = &'s Destination> + use<'s, 'w> {
         let name = wanted.get(labels::DISPLAY_NAME);
         let all = name.is_none().then(|| self.all.values());
@@ -432,7 +432,7 @@ impl Destinations {
     }
 }
 
-/// The port with this name or number, the first that fits; the only one when none is named.
+/// Returns the first port whose name or number is `section`. If `section` is empty, the destination must have exactly one port.
 fn find_port<'a>(destination: &'a Destination, section: &str) -> Option<&'a Port> {
     if section.is_empty() {
         return match destination.ports() {

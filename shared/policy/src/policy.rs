@@ -1,7 +1,7 @@
-//! A policy of any kind: what all of them have in common, read once and shared.
+//! A policy of any kind, with the parts that all kinds have in common. It is parsed once and shared.
 //!
-//! Configurations stay JSON, as they are stored and merged; whoever applies a kind reads the merged one as that kind's type. So nothing in
-//! this crate has to change for a new kind of policy.
+//! Configurations stay JSON, as they are stored and merged. The code that applies a kind parses the merged configuration as that kind's type. So
+//! nothing in this crate has to change for a new kind of policy.
 
 use std::{borrow::Borrow, collections::BTreeMap, sync::Arc};
 
@@ -43,7 +43,7 @@ impl Policy {
     /// Reads a stored policy.
     ///
     /// # Errors
-    /// What is stored is not of the kind's schema.
+    /// The stored spec does not match the kind's schema.
     pub fn parse(resource: Arc<Resource>) -> Result<Self, serde_json::Error> {
         let spec = &*resource.spec.value();
         (resource.kind().descriptor().readable)(spec)?;
@@ -67,7 +67,7 @@ impl Policy {
         self.resource.kind()
     }
 
-    /// Whether its target names this section of a proxy, or none.
+    /// Whether the policy's target names this section of a proxy, or no section.
     pub fn includes(&self, section: &str) -> bool {
         let named = self.target.as_ref().and_then(|target| target.section_name.as_deref());
         named.is_none_or(|named| named.is_empty() || named == section)
@@ -84,7 +84,7 @@ impl ToItem {
         let target = TargetRef::deserialize(item.get("targetRef").unwrap_or(&Value::Null))?;
         let conf = match item.get("default") {
             Some(conf) => conf.clone(),
-            // A list of routes stands beside the target, without a `default` around it.
+            // The rules of a route are next to the target, without a `default` around them.
             None => {
                 let mut conf = item.clone();
                 if let Value::Object(fields) = &mut conf {
@@ -114,7 +114,7 @@ impl RuleItem {
     }
 }
 
-/// All policies of one mesh, by kind; of each kind in the order in which they were given. A copy is cheap.
+/// All policies of one mesh, grouped by kind. Each group keeps its input order. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Policies(BTreeMap<Kind, Arc<Vec<Arc<Policy>>>>);
 
@@ -132,7 +132,7 @@ impl Policies {
         next
     }
 
-    /// The policies of one kind among its resources, as [`Self::next`] gives them.
+    /// Does the work of [`Self::next`] for a single kind.
     pub fn next_of<L>(&self, kind: Kind, list: L, problems: &mut Vec<String>) -> Vec<Arc<Policy>>
     where
         L: IntoIterator<Item: Borrow<Arc<Resource>>>,
@@ -142,7 +142,7 @@ impl Policies {
         for resource in list {
             let resource: &Arc<Resource> = resource.borrow();
             let is_same = |known: &&Arc<Policy>| Arc::ptr_eq(&known.resource, resource);
-            // Both are in key order, and mostly the same.
+            // Walk the old and the new list together. Both are in key order, and most of their items are the same.
             while !old.peek().is_some_and(is_same) && old.next_if(|known| known.resource.key <= resource.key).is_some() {}
             match old.next_if(is_same) {
                 Some(known) => next.push(known.clone()),

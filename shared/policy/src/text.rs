@@ -1,4 +1,4 @@
-//! KRIs as texts in serialised results, which are hashed.
+//! Serializes KRIs as strings, so that the results of policy matching can be hashed.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Sends HTTP/1.1 requests over a connection, one after the other, without a pool and without a task. Dropping the connection, or the future of a
-//! one-time exchange, closes it.
+//! Sends HTTP/1.1 requests over a connection, one after the other, without a pool and without a task. The connection closes when it is dropped, or
+//! when the future of a single request is dropped.
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, StatusCode};
@@ -25,7 +25,7 @@ pub enum Error {
 /// A connection for requests that follow each other. Bytes move only while a request waits for its answer.
 pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
-    /// Never ends, so that it can be polled again for the next request.
+    /// Drives the connection. It never completes, so that it can be polled again for the next request.
     driver: BoxFuture<'static, ()>,
 }
 

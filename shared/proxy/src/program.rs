@@ -1,7 +1,7 @@
 //! The process around a proxy: sockets, working folder, tasks, signals.
 //!
-//! Readiness and diagnostics are served until Envoy has ended, so their tasks do not end with the cancellation that begins the drain. The same holds
-//! for a [`Companion`]. When [`run`] returns, no Envoy is left.
+//! Readiness and diagnostics are served until Envoy has ended, so their tasks do not end with the cancellation that begins the drain. This also
+//! applies to a [`Companion`]. When [`run`] returns, no Envoy is left.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,11 +30,11 @@ use crate::readiness::{self, Phase};
 use crate::supervisor::{ProxySpec, Supervisor};
 use crate::token::Token;
 
-/// A proxy's own process records no stages; the route exists as in every program.
+/// Capacity of the buffer behind `/stages`. A proxy records no stages, but serves the route like every program.
 const STAGES: usize = 1;
-/// Key in the dynamic metadata. Source: Kuma.
+/// Key of the host's IP address in the dynamic metadata. Source: Kuma.
 const HOST_IP: &str = "HOST_IP";
-/// The listeners for probes and diagnostics end at once; no client needs them for long.
+/// Shutdown time of the listeners for probes and diagnostics. It is short, because these requests finish quickly.
 const LATE_GRACE: Duration = Duration::from_secs(1);
 
 /// Why the process cannot start.
@@ -49,7 +49,7 @@ pub enum Error {
     /// The folder is in use or cannot be made.
     #[error(transparent)]
     WorkDir(#[from] lock::Error),
-    /// No temporary folder.
+    /// A temporary folder cannot be created.
     #[error("cannot make a temporary working folder; give one with --work-dir")]
     TempDir(#[source] std::io::Error),
     /// The async runtime cannot start.
@@ -77,7 +77,7 @@ pub struct Host {
     pub host_ip: Option<String>,
 }
 
-/// Starts what a program runs beside its Envoy: before Envoy starts, and until after its end.
+/// Starts the tasks that a program runs beside its Envoy. They begin before Envoy starts, and run until it has ended.
 pub type Companion = Box<dyn FnOnce(Beside) -> BoxFuture<'static, Result<(), Error>> + Send>;
 
 /// The parts of the process that a [`Companion`] may use.
@@ -90,7 +90,7 @@ pub struct Beside {
     pub names: NamesFeed,
     /// The working folder, which holds the sockets that Envoy shares with this process.
     pub work_dir: PathBuf,
-    /// The working folder, if it is kept from one run to the next.
+    /// The working folder, if it persists across runs. `None` for a temporary folder.
     pub kept_dir: Option<PathBuf>,
     /// The supervisor's current phase.
     pub phases: watch::Receiver<Phase>,
@@ -98,13 +98,13 @@ pub struct Beside {
 }
 
 impl Beside {
-    /// The proxy is not ready until the guards are dropped: it waits for `what`.
+    /// Marks the proxy as not ready until the guards are dropped. `what` names what the proxy waits for.
     pub fn not_ready(&self, what: &str) -> [ReadinessGuard; 2] {
         self.readiness.each_ref().map(|readiness| readiness.guard(what))
     }
 }
 
-/// `main` of a program with the `envoy-guard` command: logging, a runtime, and [`run`].
+/// Sets up logging and the async runtime, then calls [`run`]. Call it from the `main` of a program that has the `envoy-guard` command.
 ///
 /// # Errors
 /// The process cannot start.
@@ -112,7 +112,7 @@ pub fn start<C: Serialize>(config: &C, proxy: ProxyConfig, spec: ProxySpec, host
     start_with(config, proxy, spec, host, None)
 }
 
-/// As [`start`], with something that runs beside Envoy.
+/// Like [`start`], but also runs a companion beside Envoy.
 ///
 /// # Errors
 /// The process cannot start.
@@ -139,7 +139,7 @@ pub fn start_with<C: Serialize>(
 /// Runs the proxy until SIGTERM or SIGINT, or until it fails. The config must have been checked.
 ///
 /// # Errors
-/// The process cannot start. A proxy that fails later is an [`ExitStatus`] with a code other than 0.
+/// The process cannot start. If the proxy fails later, the result is an [`ExitStatus`] with a code other than 0.
 pub fn run(
     mut config: ProxyConfig,
     mut spec: ProxySpec,
@@ -156,7 +156,7 @@ pub fn run(
             mut token,
             token_is_bare,
         } = config.load_files()?;
-        // A stock control plane has Envoy read the file, and send all that is in it.
+        // Kuma's control plane makes Envoy read the file and send its whole content, so the file must contain only the token.
         let token_file = config.token_file.clone().filter(|_| config.token.is_none());
         config.token_file = config.token_file.filter(|_| token_is_bare);
         let metrics = Metrics::default();
@@ -224,7 +224,7 @@ pub fn run(
         stop_with(&late, &tasks);
 
         let status = tasks.run(grace).await;
-        switch.kill(); // a second signal, or a task that did not end in time: Envoy must not stay behind
+        switch.kill(); // Envoy may still run after a second signal, or if a task did not end in time
         late.shutdown(LATE_GRACE).await;
         drop(folder);
         Ok(status)
@@ -244,7 +244,7 @@ async fn change_token(client: &Client, spec: &ProxySpec, file: &Path) -> Result<
     given.map_err(Error::Bootstrap)
 }
 
-/// Starts the tasks that export metrics, report traffic and answer the control plane's questions.
+/// Starts the tasks that export metrics, report traffic and answer the control plane's admin queries.
 fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), redirected: bool) {
     let Beside {
         tasks,
@@ -269,7 +269,7 @@ fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), re
     tasks.spawn("traffic", OnExit::Ignore, |cancel| traffic.run(counted, cancel));
 }
 
-/// Makes a panic in a late task stop the process, as a panic in any other task does.
+/// Stops the process if one of the `late` tasks panics, as a panic in any other task does. The `late` tasks are those that outlive Envoy.
 fn stop_with(late: &Tasks, tasks: &Tasks) {
     let (failed, stopped, owner) = (late.cancel_token(), late.clone(), tasks.clone());
     tasks.spawn("late-tasks", OnExit::Ignore, |cancel| async move {
@@ -281,7 +281,7 @@ fn stop_with(late: &Tasks, tasks: &Tasks) {
     });
 }
 
-/// Serves the proxy's readiness, and what is configured of the application's probes and the diagnostics.
+/// Serves the proxy's readiness endpoint. Also serves the application's probes and the diagnostics, if they are configured.
 async fn serve_all(config: &ProxyConfig, late: &Tasks, ready: Router, diagnostics: Router) -> Result<(), Error> {
     let address = SocketAddr::new(config.readiness.address, config.readiness.port);
     let listener = listen(address, "readiness probes", "--readiness-address and --readiness-port").await?;
@@ -331,7 +331,7 @@ fn serve_late(late: &Tasks, name: &'static str, listener: TcpListener, router: R
 /// The proxy's working folder. Dropping it releases the lock, and removes a temporary folder.
 struct Folder {
     path: PathBuf,
-    /// Temporary folders are locked too: by the lock, the next run recognises that this one is still running.
+    /// The folder's lock. Temporary folders are locked too, so that the next run can tell whether this one is still running.
     _lock: DataLock,
     _temporary: Option<tempfile::TempDir>,
 }
@@ -340,7 +340,7 @@ impl Folder {
     fn open(configured: Option<&Path>) -> Result<Self, Error> {
         match configured {
             Some(path) => {
-                // The control plane puts sockets into it, for processes with other working folders.
+                // The path must be absolute: the control plane puts socket paths below it, and they are used by processes with other working folders.
                 let path = std::path::absolute(path).map_err(Error::TempDir)?;
                 let lock = DataLock::acquire(&path)?;
                 Ok(Self {

@@ -1,8 +1,8 @@
 //! Supervises one Envoy from bootstrap to end.
 //!
-//! A second Envoy is never started. An Envoy that ends unexpectedly is an error, which quotes the end of its log. After the cancellation no
-//! connection is cut before the drain time is over or nobody is connected. The steps are those of kuma-dp's shutdown. When the drain ends is decided
-//! in [`crate::drain`].
+//! A second Envoy is never started. An Envoy that ends unexpectedly is an error, which quotes the end of its log. After the cancellation, Envoy keeps
+//! running until it has no connections or the drain time is over. The steps are those of kuma-dp's shutdown. When the drain ends is decided in
+//! [`crate::drain`].
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,14 +30,14 @@ mod spec;
 
 pub use spec::ProxySpec;
 
-/// Interval of checks until Envoy is live. This needs a timer, since Envoy does not report it; no change waits for it.
+/// Interval of checks until Envoy is live. Envoy does not announce that, so it is polled. No configuration change waits for this timer.
 const STARTING_PERIOD: Duration = Duration::from_millis(50);
 /// Interval of checks once Envoy is live. They serve only the log, the metric and log rotation: probes ask Envoy directly.
 const LIVE_PERIOD: Duration = Duration::from_secs(5);
 /// Interval of checks during a drain. Envoy does not report when its last connection closes, so it is polled. No change waits for this timer.
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
-/// Maximum drain time when no other proxy can take this one's calls. New calls keep arriving, and fail from its exit until the next run serves. So
-/// the drain only lets running requests finish.
+/// Maximum drain time when no other proxy can take this proxy's calls. New calls keep arriving, and they fail until the next run is serving. So the
+/// drain only waits for running requests.
 const LAST_PROXY_DRAIN: Duration = Duration::from_secs(5);
 /// Interval at which the withdrawal is repeated during a drain.
 const WITHDRAW_PERIOD: Duration = Duration::from_secs(2);
@@ -49,7 +49,7 @@ const DRAIN_REPORT: Duration = Duration::from_secs(5);
 const SILENT_LEVELS: [&str; 3] = ["error", "critical", "off"];
 /// Envoy's component that warns when the control plane refuses its stream.
 const STREAM_WARNINGS: &str = "config:warning";
-/// Longest path of a unix socket (`sun_path` holds 108 bytes, one of them the end).
+/// Maximum length of a unix socket's path. `sun_path` holds 108 bytes, including the final NUL.
 const MAX_SOCKET_PATH: usize = 107;
 
 /// Why a proxy ended.
@@ -64,7 +64,7 @@ pub enum Error {
     /// The bootstrap cannot be written.
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: std::io::Error },
-    /// Neither Envoy nor we could use the socket.
+    /// The socket's path is too long for Envoy and for this program.
     #[error("the admin socket's path {} is longer than {MAX_SOCKET_PATH} bytes: use a shorter --work-dir", path.display())]
     SocketPath { path: PathBuf },
     /// Envoy cannot be started.
@@ -89,12 +89,12 @@ pub struct Supervisor {
     pub client: bootstrap::Client,
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// Folder for everything that is written; exists.
+    /// The working folder, which receives all files that are written. It must exist.
     pub work_dir: PathBuf,
     /// PEM of the CA that the operator gave; it is sent in the request.
     pub given_ca: Option<String>,
     pub token: Token,
-    /// Owns the thread that watches Envoy. Must outlive the cancellation, because Envoy does.
+    /// Owns the thread that watches Envoy. It must outlive the cancellation, because Envoy keeps running during the drain.
     pub tasks: Tasks,
     /// Receives Envoy's pid, so that the caller can kill it.
     pub switch: KillSwitch,
@@ -143,7 +143,7 @@ impl Supervisor {
             drop(watch);
 
             self.phase.send_replace(Phase::Terminating);
-            // It may have become live, and taken a request, since it was last asked.
+            // Envoy may have become live, and accepted a request, since the last check.
             if was_live || admin.ready().await.is_ok_and(|state| state.live) {
                 Box::pin(self.drain(&mut process, &admin)).await;
             }
@@ -153,7 +153,7 @@ impl Supervisor {
         })
     }
 
-    /// Everything before Envoy starts.
+    /// Does everything that must happen before Envoy starts.
     async fn prepare(&self, cancel: &CancellationToken) -> Result<(Launch, Bootstrap), Error> {
         let version = envoy::version(&self.envoy).await?;
         let cpuset_threads = !envoy::counts_its_cpus(&version);
@@ -183,14 +183,14 @@ impl Supervisor {
             return Err(Error::SocketPath { path: path.clone() });
         }
         let (node, grace) = (format!("{mesh}.{proxy}"), self.config.drain.stop_grace);
-        // Not earlier: an Envoy that was left behind serves until there is a configuration for the next one.
+        // End a leftover Envoy only now, so that it serves until the next one has a configuration.
         leftover::end(&self.work_dir, &node, grace).await;
         let path = self.work_dir.join(leftover::BOOTSTRAP);
         let write = |source| Error::Write {
             path: path.clone(),
             source,
         };
-        // It holds the token: 0600.
+        // The bootstrap contains the token, so its mode is 0600.
         ursa_runtime::fs::write_atomic(&path, bootstrap.yaml.as_bytes(), ursa_runtime::fs::PRIVATE).map_err(write)?;
         self.token.write(&self.work_dir).map_err(write)?;
         let log = LogFile::new(self.work_dir.join("envoy.log"));
@@ -240,7 +240,7 @@ impl Supervisor {
         }
     }
 
-    /// Drains Envoy: no connection is cut before the drain time is over or nobody is connected. If nobody else can take its calls, that time is short.
+    /// Drains Envoy until it has no connections or the drain time is over. The drain time is shortened if no other proxy can take the calls.
     async fn drain(&self, process: &mut Process, admin: &Admin) {
         let (mut limit, mut quiet) = (self.config.drain.time, self.config.drain.quiet);
         let began = Instant::now();
@@ -253,7 +253,7 @@ impl Supervisor {
             }
         }
         info!(?limit, ?quiet, "draining: waiting for connections to end");
-        // If Envoy cannot be told, it still serves, so its requests get the drain time anyway.
+        // Continue if these calls fail. Envoy still serves, so its requests get the drain time anyway.
         if let Err(error) = admin.fail_health_checks().await {
             warn!(error = %Chain(&error), "Envoy was not told to drain");
         }
@@ -292,9 +292,9 @@ impl Supervisor {
         }
     }
 
-    /// Has the control plane remove this proxy from all others before Envoy begins to refuse clients.
+    /// Asks the control plane to remove this proxy from the configuration of all others, before Envoy begins to refuse clients.
     async fn withdraw(&self, limit: Duration) -> Withdrawn {
-        // The other half of the time is for open connections.
+        // Use at most half of the drain time, and leave the other half for open connections.
         let limit = self.config.drain.withdraw.min(limit / 2);
         let began = Instant::now();
         let outcome = self.client.withdraw(&self.drain_request(), limit).await;
@@ -351,7 +351,7 @@ struct Watch<'a> {
     admin: &'a Admin,
     log: &'a LogFile,
     began: Instant,
-    /// Whether Envoy was live at the last check; `None`: it has never been live.
+    /// Whether Envoy was live at the last check. `None` until it has been live once.
     live: Option<bool>,
     not_ready: Option<ReadinessGuard>,
     /// When it was last logged that Envoy is not live.
@@ -371,7 +371,7 @@ impl Watch<'_> {
         loop {
             let state = tokio::select! {
                 biased;
-                // First: once Envoy is gone there is nothing to drain.
+                // Check this first: once Envoy has ended, there is nothing to drain.
                 exit = process.ended() => return Err(self.supervisor.died(exit, self.live.is_some(), self.log)),
                 () = cancel.cancelled() => return Ok(self.live.is_some()),
                 state = async { ticker.tick().await; self.admin.ready().await } => state,

@@ -1,8 +1,8 @@
 //! Finds the ports that this machine's firewall blocks. The firewall sees a redirected connection at the sidecar's port, after the redirection.
 //!
-//! Checks the input chains that drop or reject by default. If a rule accepts some callers at every port, such as a private network, that may be
-//! enough, so no port of that firewall counts as closed. firewalld is skipped: it accepts redirected traffic (`ct status dnat accept`), and its own
-//! tool knows more.
+//! Checks the input chains that drop or reject by default. If a rule accepts some callers at every port, such as a private network, no port of that
+//! firewall counts as closed. firewalld is skipped, because it accepts redirected traffic (`ct status dnat accept`) and is better checked with its
+//! own tool.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -23,18 +23,18 @@ pub struct Closed {
     pub port: u16,
     /// The table whose rules block the port.
     pub place: String,
-    /// A command that opens it until the firewall is loaded again.
+    /// A command that opens the port until the firewall's rules are reloaded.
     pub remedy: String,
 }
 
-/// What a rule does with a new TCP connection to this machine.
+/// The effect of a rule on a new TCP connection to this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Effect {
-    /// Accepts it at these ports.
+    /// Accepts the connection at these ports.
     Ports(Vec<Ports>),
-    /// Accepts it if it was redirected.
+    /// Accepts the connection if it was redirected.
     Redirected,
-    /// Accepts it always, or under a condition that is not understood.
+    /// Accepts every connection, or has a condition that this parser does not understand.
     Open,
     /// Jumps to another chain, for all packets or only some. If `ports` is not empty, only for these ports.
     Jump {
@@ -63,7 +63,7 @@ pub(crate) fn closed(tools: &Tools, machine: &Machine, direct: &BTreeSet<u16>, r
     let ruleset = tools.list(&["ruleset"]).ok().flatten().unwrap_or_default();
     let mut all = read_nftables(&ruleset);
     for (family, program) in [("ip", "iptables"), ("ip6", "ip6tables")] {
-        // The newer iptables writes tables of nftables, in which nft does not understand every rule.
+        // iptables-nft stores its rules in nftables, but nft cannot decode all of them. So read them with iptables' own tool.
         let place = format!("table {family} filter");
         let save = |variant: &str| Call::new(format!("{program}-{variant}-save"), &["-t", "filter"]).run();
         if all.contains_key(&place)
@@ -161,7 +161,7 @@ fn has(ports: &[Ports], port: u16) -> bool {
     ports.iter().any(|range| range.contains(port))
 }
 
-/// The firewalls in what `nft -j list ruleset` prints, by their table.
+/// Reads the firewalls, by table, from the output of `nft -j list ruleset`.
 fn read_nftables(ruleset: &[Value]) -> BTreeMap<String, Firewall> {
     let text = |object: &Value, key: &str| object.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
     let place = |object: &Value| format!("table {} {}", text(object, "family"), text(object, "table"));
@@ -199,7 +199,7 @@ fn effect(rule: &[Value]) -> Option<Effect> {
         return rule.iter().all(counts).then_some(Effect::Block);
     }
     if let Some(map) = rule.iter().find_map(|part| part.get("vmap")) {
-        // The usual first rule decides about known connections alone: `ct state vmap { established : accept, invalid : drop }`.
+        // Ignore a verdict map that covers only existing connections, such as the usual `ct state vmap { established : accept, invalid : drop }`.
         let states = map
             .pointer("/data/set")
             .filter(|_| map.pointer("/key/ct/key") == Some(&Value::from("state")));
@@ -242,7 +242,7 @@ pub(crate) fn named_ports(rule: &[Value]) -> Vec<Ports> {
     right.map(ports).unwrap_or_default()
 }
 
-/// A port, a range, or a set of both.
+/// Parses the right side of an nftables match: a port, a range, or a set of ports and ranges.
 fn ports(right: &Value) -> Vec<Ports> {
     let number = |value: &Value| value.as_u64().and_then(|port| u16::try_from(port).ok());
     if let Some(items) = right.as_array().or_else(|| right.get("set")?.as_array()) {
@@ -255,7 +255,7 @@ fn ports(right: &Value) -> Vec<Ports> {
     range.map(|(first, last)| Ports { first, last }).into_iter().collect()
 }
 
-/// The firewall in what `iptables-save -t filter` prints.
+/// Reads the firewall from the output of `iptables-save -t filter`.
 fn read_iptables(text: &str, program: &str) -> Firewall {
     let mut firewall = Firewall {
         command: program.to_owned(),
@@ -283,7 +283,7 @@ fn iptables_effect(rule: &[&str]) -> Option<Effect> {
     let ports: Vec<Ports> = ports.split(',').filter_map(|ports| ports.replace(':', "-").parse().ok()).collect();
     match target {
         "ACCEPT" => {}
-        // With a condition it drops only some.
+        // A rule with a condition drops only some packets.
         "DROP" | "REJECT" => return matches!(rule.first(), Some(&"-j")).then_some(Effect::Block),
         "RETURN" | "LOG" | "NFLOG" | "MARK" => return None,
         chain => {
@@ -318,7 +318,7 @@ mod tests {
         closed.iter().map(|closed| closed.port).collect()
     }
 
-    /// Port 5678 is a program's, 15006 a sidecar's.
+    /// Returns the closed ports for these nftables rules. A program listens on port 5678, and a sidecar on 15006.
     fn of_nftables(policy: &str, rules: &[Value]) -> Vec<Closed> {
         let mut ruleset = vec![
             json!({"chain": {"family": "inet", "table": "filter", "name": "input", "type": "filter", "hook": "input", "policy": policy}}),
@@ -351,14 +351,14 @@ mod tests {
         let states = |known: &str| json!([{"vmap": {"key": {"ct": {"key": "state"}}, "data": {"set": [[known, accept]]}}}]);
         assert_eq!(ports(&of_nftables("drop", &[states("established")])), [5678, 15006]);
         assert_eq!(of_nftables("drop", &[states("new")]), []);
-        // It may end in a rule that refuses, in place of a policy.
+        // A chain may end in a rule that refuses, in place of a policy.
         assert_eq!(of_nftables("accept", &known), []);
         let refuse = json!([{"counter": {"packets": 0}}, {"reject": {"type": "icmpx"}}]);
         assert_eq!(ports(&of_nftables("accept", &[&known[..], &[refuse]].concat())), [5678, 15006]);
         for (rule, left) in [
             (json!([port(json!(15006)), accept]), vec![5678]),
             (json!([about(json!({"ct": {"key": "status"}}), json!("dnat")), accept]), vec![5678]),
-            // A private network may come in everywhere.
+            // A private network is accepted at every port.
             (
                 json!([
                     about(json!({"payload": {"protocol": "ip", "field": "saddr"}}), json!("10.0.0.1")),
@@ -386,7 +386,7 @@ mod tests {
         assert_eq!(closed(&opened), []);
         assert_eq!(closed(&rules.replace("INPUT DROP", "INPUT ACCEPT")), []);
         assert_eq!(closed(&format!("{rules}-A user -s 10.0.0.0/8 -j ACCEPT\n")), []);
-        // As `ufw limit ssh` writes it.
+        // `ufw limit ssh` writes these rules.
         let limit = format!("{rules}-A user -p tcp -m tcp --dport 22 -j limit\n-A limit -j ACCEPT\n");
         assert_eq!(ports(&closed(&limit)), [15006]);
         assert_eq!(closed(&limit.replace("--dport 22", "--dport 15006")), []);

@@ -11,7 +11,7 @@ use crate::tools::Call;
 
 const UNIT: &str = "ursa-redirect.service";
 const UNITS: &str = "etc/systemd/system";
-/// What `systemctl enable` would make of the unit's `WantedBy=`.
+/// The folder in which `systemctl enable` would link the unit, because of its `WantedBy=`.
 const WANTS: &str = "sysinit.target.wants";
 const SETTINGS: &str = "etc/ursa/redirect.yaml";
 
@@ -41,7 +41,7 @@ impl Files {
         self.root.join(UNITS).join(WANTS).join(UNIT)
     }
 
-    /// Will there be a redirection after a reboot?
+    /// Whether the files exist, so that the redirection returns after a reboot.
     pub fn exist(&self) -> bool {
         self.unit().exists() && self.wanted().symlink_metadata().is_ok()
     }
@@ -112,7 +112,7 @@ fn settings(config: &Config) -> String {
 
 /// Returns the unit's text. It runs after `nftables.service`, which flushes all rules on Debian. `keep` restores rules that are removed later.
 fn unit(program: &Path) -> String {
-    // A percent sign begins a specifier.
+    // Escape percent signs, because they begin a specifier in a systemd unit.
     let program = program.display().to_string().replace('%', "%%");
     let install = format!("\"{program}\" transparent-proxy install --config /{SETTINGS}");
     format!(

@@ -9,7 +9,7 @@ use crate::ruleset::TABLE;
 
 /// Folders to search if a program is not on PATH. The PATH of an ordinary user or of a bare `env` lacks them.
 const SYSTEM_FOLDERS: [&str; 2] = ["/usr/sbin", "/sbin"];
-/// What the rules need of the kernel, beyond nf_tables itself.
+/// The kernel modules that the rules need, besides nf_tables.
 const MODULES: &str = "nft_chain_nat nft_redir nft_fib_inet nft_ct";
 
 /// Why an external program failed.
@@ -43,9 +43,9 @@ pub enum Error {
 /// The programs that change the network.
 #[derive(Clone, Debug)]
 pub struct Tools {
-    /// nftables.
+    /// The `nft` program of nftables.
     pub nft: PathBuf,
-    /// iproute2.
+    /// The `ip` program of iproute2.
     pub ip: PathBuf,
 }
 
@@ -137,7 +137,7 @@ impl Call {
     fn spawn(&self, program: &Path) -> std::io::Result<Output> {
         let mut child = Command::new(program)
             .args(&self.arguments)
-            // Error messages are matched against English text.
+            // Use the C locale, because error messages are matched against English text.
             .env("LC_ALL", "C")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -145,7 +145,7 @@ impl Call {
             .spawn()?;
         if let Some(mut input) = child.stdin.take() {
             match input.write_all(self.input.as_bytes()) {
-                // It ended before it read everything, and says why on its standard error.
+                // The program ended before it had read all input. Its standard error says why.
                 Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
                 written => written?,
             }
@@ -174,7 +174,7 @@ impl Tools {
     /// Converts a failure of nft to a more specific error.
     pub(crate) fn explain(&self, error: Error) -> Error {
         let Error::Failed { command, stderr } = error else { return error };
-        // One line of many is enough: they repeat for each rule.
+        // Quote only the first line, because nft repeats the error for each rule.
         let first = stderr.lines().next().unwrap_or_default().to_owned();
         let is = |texts: &[&str]| texts.iter().any(|text| stderr.contains(text));
         if is(&["syntax error", "unexpected", "unknown datatype", "Could not parse"]) {
@@ -193,10 +193,10 @@ impl Tools {
         Error::Failed { command, stderr }
     }
 
-    /// What `nft -j list ...` prints, as a list of objects. `None`: there is no such table.
+    /// Runs `nft -j list ...` and returns its objects, or `None` if there is no such table.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// nft fails, or its output cannot be parsed.
     pub(crate) fn list(&self, what: &[&str]) -> Result<Option<Vec<Value>>, Error> {
         let listed = Call::new(&self.nft, &[&["-j", "list"], what].concat()).run();
         let text = match listed {
@@ -210,10 +210,10 @@ impl Tools {
         }
     }
 
-    /// Our table. `None`: there is none.
+    /// Lists Ursa's table. Returns `None` if it is missing.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// nft fails, or its output cannot be parsed.
     pub(crate) fn table(&self) -> Result<Option<Vec<Value>>, Error> {
         self.list(&["table", "inet", TABLE])
     }

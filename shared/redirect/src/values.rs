@@ -1,6 +1,6 @@
-//! What users write in flags and settings files: ranges of ports, networks, and ports that are free for some users.
+//! The values of flags and settings files: ranges of ports, networks, and ports that are not redirected for some users.
 //!
-//! Each is checked when it is read, so whatever has one of these types may be written into a ruleset.
+//! Each value is validated when it is parsed, so it is safe to write into a ruleset.
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -28,9 +28,9 @@ pub enum Invalid {
 /// An inclusive range of numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Span<T> {
-    /// The lowest.
+    /// The lowest number in the range.
     pub first: T,
-    /// The highest, not below the first.
+    /// The highest number in the range. It is not below `first`.
     pub last: T,
 }
 
@@ -48,7 +48,7 @@ impl<T: Copy + PartialOrd> Span<T> {
         }
     }
 
-    /// Whether the number is among them.
+    /// Whether the range contains the number.
     pub fn contains(&self, number: T) -> bool {
         self.first <= number && number <= self.last
     }
@@ -67,7 +67,7 @@ impl<T: Copy + Into<u128>> Span<T> {
 impl<T: FromStr + PartialOrd + Copy> Span<T> {
     fn parse(text: &str) -> Option<Self> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        // `parse` would take a sign too.
+        // Reject a plus sign, which `parse` would accept.
         let number = |text: &str| text.trim().parse().ok().filter(|_| !text.contains('+'));
         let (first, last) = (number(first)?, number(last)?);
         (first <= last).then_some(Self { first, last })
@@ -100,7 +100,7 @@ impl<T: fmt::Display + PartialEq> fmt::Display for Span<T> {
     }
 }
 
-/// What is left of `whole` without `without`, in order.
+/// Returns the parts of `whole` that `without` does not cover, in order.
 pub fn subtract(whole: Span<u128>, without: impl IntoIterator<Item = Span<u128>>) -> Vec<Span<u128>> {
     let mut without: Vec<_> = without.into_iter().collect();
     without.sort_unstable();
@@ -156,7 +156,7 @@ impl Network {
         self.first.is_ipv4()
     }
 
-    /// Its addresses as numbers.
+    /// The network's addresses, as numbers.
     pub fn span(&self) -> Span<u128> {
         let (first, bits) = match self.first {
             IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
@@ -235,7 +235,7 @@ impl From<Network> for Addresses {
 impl FromStr for Addresses {
     type Err = Invalid;
 
-    /// A network, or the first and the last address.
+    /// Parses a network, or a range written as `first-last`.
     fn from_str(text: &str) -> Result<Self, Invalid> {
         let Some((first, last)) = text.split_once('-') else {
             return Ok(text.parse::<Network>()?.into());
@@ -288,7 +288,7 @@ impl fmt::Display for Interface {
 pub struct User(String);
 
 impl User {
-    /// The id, if it is one.
+    /// The id, if the user is given as a number.
     pub fn id(&self) -> Option<u32> {
         self.0.parse().ok()
     }

@@ -8,11 +8,11 @@ use ursa_traffic::{Counts, Edge, Query, Window, ledger::RECENT, picture::Missing
 
 use crate::{Active, Scope};
 
-/// Length of the baseline before a wave in seconds, while the zones still have it in memory.
+/// Length of the baseline before a wave, in seconds, if the zones still have that period in memory.
 const BASELINE: u64 = 90;
 /// The shortest baseline from the zones' memory, in seconds.
 const SHORTEST_BASELINE: u64 = 30;
-/// A caller without calls in this many seconds before a wave had ended its work.
+/// A caller that made no calls in this many seconds before a wave is assumed to have finished its work.
 const LAST_SECONDS: u64 = 12;
 /// Length of the baseline in seconds when it comes from the zones' history, which has whole minutes.
 const SAVED_BASELINE: u64 = 300;
@@ -21,14 +21,14 @@ const SAVED_BASELINE: u64 = 300;
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     pub(crate) edges: BTreeMap<Edge, Counts>,
-    /// The time that the numbers of each zone cover. A zone counts the calls that its proxies make.
+    /// The seconds that each zone's counts cover. A zone counts the calls that its own proxies make.
     pub(crate) seconds: BTreeMap<String, u64>,
     pub(crate) missing: Vec<Missing>,
     /// The edges that have open connections.
     pub(crate) open: BTreeSet<Edge>,
 }
 
-/// The calls with which those of a wave are compared.
+/// The earlier calls with which a wave's calls are compared.
 #[derive(Clone, Debug, Default)]
 pub struct Baseline {
     /// The calls before the wave.
@@ -50,7 +50,7 @@ impl Baseline {
         }
     }
 
-    /// Asks the zones whose numbers are missing so far.
+    /// Queries the zones, and adds the counts that the baseline still lacks.
     pub(crate) async fn complete(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) {
         let began = rollout.status.wave_started();
         self.wave.add(zones.traffic(before(rollout, began, now)).await);
@@ -67,7 +67,7 @@ impl Baseline {
         }
     }
 
-    /// The calls of an edge before any of its proxies had the changes. Otherwise harm that an earlier wave has done would count as usual.
+    /// Returns the calls of an edge from before any of its proxies had the changes. A later baseline would make the harm of an earlier wave look normal.
     pub(crate) fn of(&self, edge: &Edge) -> Option<&Counts> {
         let at_start = self.start.edges.get(edge).filter(|_| self.earlier.has_changes(edge));
         at_start.or_else(|| self.wave.edges.get(edge))
@@ -84,7 +84,7 @@ fn before(rollout: &Active, time: Timestamp, now: Timestamp) -> Query {
 
 /// The query for the calls of all meshes before a time.
 pub(crate) fn period_before(time: Timestamp, now: Timestamp) -> Query {
-    // One more second, so that rounding lets no later call in.
+    // Add one second, so that rounding cannot include a later call.
     let ago = seconds(time, now) + 1;
     let window = match RECENT.saturating_sub(ago) {
         ..SHORTEST_BASELINE => SAVED_BASELINE,
@@ -103,7 +103,7 @@ pub(crate) fn seconds(from: Timestamp, to: Timestamp) -> u64 {
 }
 
 impl Sample {
-    /// Adds the answers of zones that are not in it yet.
+    /// Adds the responses of the zones that the sample does not have yet.
     pub fn add(&mut self, answers: Vec<Result<Window, Missing>>) {
         self.missing.clear();
         for answer in answers {
@@ -132,7 +132,7 @@ impl Sample {
         Self::last(seconds(rollout.status.wave_started(), now).min(RECENT), rollout, zones).await
     }
 
-    /// The sum of some edges.
+    /// Sums the counts of the edges that `is_wanted` accepts.
     pub(crate) fn sum(&self, is_wanted: impl Fn(&Edge) -> bool) -> Counts {
         let mut sum = Counts::default();
         self.edges

@@ -1,7 +1,7 @@
-//! A rollout that has not ended, and the ops of each step that it can take.
+//! An active rollout, and the store operations for each step that it can take.
 //!
-//! Invariant: every step is one atomic changeset, which fails if the Rollout has changed since it was read. So the leader and a person never both
-//! decide, and the last step writes all resources or none.
+//! Invariant: every step is one atomic changeset, which fails if the Rollout has changed since it was read. So the leader and a user cannot take
+//! conflicting steps, and the last step writes all resources or none.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub enum Step {
     Pause(String),
     /// The bake time of the wave begins again.
     Resume(String),
-    /// The next wave begins. After the last one, as [`Step::Commit`].
+    /// The next wave begins. After the last wave, this has the effect of [`Step::Commit`].
     Advance(String),
     /// The changes are stored, and all zones get them.
     Commit(String),
@@ -56,7 +56,7 @@ impl Active {
         view.list(Kind::Rollout).filter_map(Self::of)
     }
 
-    /// The resources that it changes.
+    /// The keys of the resources that the rollout changes.
     pub fn keys(&self) -> impl Iterator<Item = ResourceKey> {
         self.spec.changes.iter().filter_map(|change| change.key(self.resource.mesh()))
     }
@@ -110,7 +110,7 @@ impl Active {
             let insight: ZoneInsight = key.and_then(|key| catalog.get(&key)?.spec().ok()).unwrap_or_default();
             match &insight.ursa_progress {
                 _ if !insight.is_online() => !named.is_empty(),
-                // A zone of Kuma does not say what it has stored.
+                // A Kuma zone does not report which revision it has stored.
                 None => false,
                 Some(progress) => {
                     let stored = progress.stored.as_ref().and_then(|stored| stored.parse::<u64>().ok());
@@ -161,7 +161,7 @@ impl Active {
         ops
     }
 
-    /// The next wave that reaches a zone. `rest` reaches none if the waves before it have named all.
+    /// Returns the next wave that reaches a zone. The wave `rest` reaches no zone if earlier waves have named all of them.
     fn next_wave(&self, view: &View) -> Option<usize> {
         (self.status.wave + 1..=self.spec.waves.len()).find(|wave| view.list(Kind::Zone).any(|zone| self.reaches(*wave, zone.name())))
     }
@@ -205,7 +205,7 @@ impl Active {
     }
 }
 
-/// The put of a resource that is deleted with its mesh.
+/// Returns the op that stores a resource as owned by its mesh, so that it is deleted with the mesh.
 fn owned(resource: &Resource, expect: Expect) -> Put {
     Put {
         key: resource.key.clone(),

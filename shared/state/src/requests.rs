@@ -1,7 +1,7 @@
-//! Remembers which requests were answered, and how, so that a repeated request changes nothing and gets the first answer.
+//! Remembers the results of recent requests, so that a retry changes nothing and gets the first result.
 //!
-//! The content is the same on every replica, since times come from the log entries. It is bounded. An id is kept for as long as anybody may repeat
-//! it, unless more requests than can be kept were answered in the meantime.
+//! The content is the same on every replica, because times come from the log entries. An id is kept for as long as a client may retry it. The
+//! number of ids is limited, so a very high request rate can evict an id earlier.
 
 use std::sync::Arc;
 
@@ -28,12 +28,12 @@ pub(crate) struct Requests {
     newest: Timestamp,
 }
 
-/// One request.
+/// One remembered request and its result.
 #[derive(Clone, Debug)]
 struct Answered {
     id: RequestId,
     at: Timestamp,
-    /// Also stored here, so that writing a snapshot needs no lookup for each of 100,000 requests.
+    /// The result. It is also stored here, so that writing a snapshot does not need a lookup for each of 100,000 requests.
     answer: Arc<Applied>,
 }
 
@@ -88,12 +88,12 @@ mod tests {
 
     #[test]
     fn a_busy_store_remembers_by_time_and_a_quiet_one_by_number() {
-        // 1,000 in a second.
+        // 1,000 requests per second.
         let busy = of(70_000, 1);
         assert!(busy.get(&RequestId(10_001)).is_some_and(|answer| answer.revision == 10_001));
         assert!(busy.get(&RequestId(9_000)).is_none(), "older than a minute");
         assert_eq!(busy.iter().count() as u64, REQUEST_MILLIS + 1);
-        // One in a minute.
+        // One request per minute.
         let quiet = of(10_000, 60_000);
         assert_eq!(quiet.iter().count(), MIN_REQUESTS);
         assert_eq!(busy.answers.size(), busy.order.size());

@@ -1,6 +1,7 @@
-//! Authenticates a zone egress to cloud functions: it signs requests for AWS, and adds a token for Google and Azure.
-//! Invariant: a changed key changes no listener, because calls would go by the old filter until their connections end.
-//! Source: Envoy, `extensions/filters/http/{aws_request_signing,credential_injector}/v3`.
+//! Authenticates a zone egress to cloud functions: it signs requests for AWS, and adds a token for
+//! Google and Azure. Invariant: changing a key never changes a listener. Otherwise open connections
+//! would keep using the old key. Source: Envoy,
+//! `extensions/filters/http/{aws_request_signing,credential_injector}/v3`.
 
 use envoy_types::{
     pb::{
@@ -40,7 +41,7 @@ use super::{
 
 const SIGNING: &str = "envoy.filters.http.aws_request_signing";
 const INJECTOR: &str = "envoy.filters.http.credential_injector";
-/// The signature covers the body, so Envoy holds all of it. API Gateway takes 10 MB, and Lambda 6.
+/// Maximum body size of a signed request. The signature covers the body, so Envoy buffers all of it. API Gateway accepts 10 MB, and Lambda 6 MB.
 const MAX_SIGNED_BODY: u64 = 10 * 1024 * 1024;
 
 /// Adds credentials to the requests that an egress forwards, if the external service is a function.
@@ -70,7 +71,8 @@ pub(super) fn authenticate(
                 host: function.url.authority(),
                 key,
             };
-            // A filter without a key would ask the metadata address for one, even while it is switched off.
+            // Give the listener's filter a dummy key. Without a key, it would request one from the
+            // instance metadata service even while it is disabled.
             http.filters
                 .push(Extension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
             let key = match function.secret {
@@ -82,7 +84,7 @@ pub(super) fn authenticate(
         (_, Err(why)) => return Err(why),
         (Cloud::Google { .. }, Ok(_)) => {
             builder.reads.add(&Topic::IdTokens);
-            // Just after a start of the control plane there is none yet. Envoy then keeps the token that it has.
+            // Just after the control plane has started, there is no token yet. Envoy then keeps the token that it has.
             if let Some(token) = builder.mesh.id_tokens.get(&service.resource.key).cloned().transpose()? {
                 builder.plan.secrets.insert(secret.clone(), Secret::Text(token));
             }
@@ -156,7 +158,8 @@ struct Signer {
     region: String,
     service: String,
     host: String,
-    /// Absent: Envoy looks for one as the tools of AWS do, last at the metadata address.
+    /// The AWS key. If absent, Envoy uses the AWS default credential chain, which ends with the
+    /// instance metadata service.
     key: Option<Key>,
 }
 
@@ -193,7 +196,8 @@ impl Signer {
     }
 }
 
-/// Replaces the header `authorization`. Without a credential, Envoy answers 401 and sends nothing.
+/// Builds the filter that replaces the `authorization` header. If the credential is missing, Envoy
+/// answers 401 and does not forward the request.
 fn injector(name: &str, credential: Any) -> Any {
     pack_any(CredentialInjector {
         overwrite: true,
@@ -214,13 +218,13 @@ fn bearer(secret: &str) -> Any {
     injector("envoy.http.injected_credentials.generic", pack_any(token))
 }
 
-/// A client that gets and renews its tokens itself.
+/// An OAuth2 client in Envoy that fetches and renews its own tokens.
 #[derive(Debug, Serialize)]
 struct Client {
     server: TokenServer,
     scope: String,
     id: String,
-    /// The name of a secret.
+    /// Name of the SDS secret that holds the client secret.
     secret: String,
 }
 

@@ -1,5 +1,7 @@
-//! Listeners of a gateway, which take connections from outside of the mesh. A MeshGateway's listeners with one port become one listener of Envoy.
-//! Each listener with TLS is a filter chain of its own, so a new host name closes no connection of another.
+//! Builds the listeners of a gateway, which accept connections from outside of the mesh. All
+//! MeshGateway listeners on one port become one Envoy listener. Each TLS listener has its own
+//! filter chain, so adding a host name does not close the connections of other hosts.
+//!
 //! Invariant: private keys and client secrets go only to a proxy whose token is bound to the gateway's workload.
 
 use std::{
@@ -58,7 +60,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         builder.plan.warn(format!("its gateway does not listen: {why}"));
         return;
     };
-    // A listener for each family: Envoy cannot add an address to a running listener.
+    // Use one listener per IP family, because Envoy cannot add an address to a running listener.
     let (ipv4, ipv6) = (Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into());
     let addresses = match own {
         _ if !gateway.spec.all_addresses => vec![("", own)],
@@ -115,7 +117,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
                 of_quic.extend(made.iter().filter(|_| listener.http3).cloned().map(for_http3));
                 chains.extend(made);
             }
-            // Envoy would hold up the whole port while it waits for a certificate.
+            // Leave the listener out. Envoy would block the whole port while it waits for a certificate.
             Err(why) => builder.plan.warn(format!("listener {} is left out: {why}", listener.name)),
         }
     }
@@ -159,7 +161,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
     }
 }
 
-/// The chains of a listener of protocol HTTPS or TLS.
+/// Builds the filter chains of an HTTPS or TLS listener.
 fn encrypted(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
@@ -183,7 +185,7 @@ fn encrypted(
     Ok(chains)
 }
 
-/// The chain for connections that ask for a host.
+/// Restricts a chain to the connections that ask for a host.
 fn for_host(chain: FilterChain, name: &str, host: &str) -> FilterChain {
     FilterChain {
         name: Some(name.to_owned()),
@@ -193,7 +195,7 @@ fn for_host(chain: FilterChain, name: &str, host: &str) -> FilterChain {
 }
 
 fn for_http3(mut chain: FilterChain) -> FilterChain {
-    // Envoy takes no other network filter in front of HTTP/3.
+    // Envoy allows no other network filter in front of HTTP/3.
     chain.filters.clear();
     chain.public_tls.iter_mut().for_each(|tls| tls.carries = Carried::Http3);
     if let Handler::Http(http) = &mut chain.handler {
@@ -202,7 +204,8 @@ fn for_http3(mut chain: FilterChain) -> FilterChain {
     chain
 }
 
-/// Puts a listener's certificates into the plan, and returns their names there. One that cannot be used is left out if there are others.
+/// Adds a listener's certificates to the plan, and returns their secret names. An unusable
+/// certificate is skipped with a warning, unless no usable one is left.
 fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &ModelListener) -> Result<Vec<String>, String> {
     let (mut names, mut problems) = (Vec::new(), Vec::new());
     for secret in listener.secrets() {
@@ -233,7 +236,7 @@ fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listen
     Ok(names)
 }
 
-/// A proxy brings its own labels, so only its token shows that it may have the gateway's secrets.
+/// Checks that the proxy's token allows it to have the gateway's secrets. Labels prove nothing, because a proxy sets its own.
 fn check_token(builder: &Builder<'_>, gateway: &Parsed<MeshGateway>) -> Result<(), String> {
     let workload = gateway.spec.workload().unwrap_or_default();
     match builder.token_workload == Some(workload) {

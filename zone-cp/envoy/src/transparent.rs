@@ -1,7 +1,11 @@
-//! Transparent proxying: the machine redirects connections to the proxy, and applications know nothing of it. There is a listener for what is
-//! redirected on its way out, and one for what comes in. The listeners at virtual IPs are in [`crate::outbound`].
-//! The redirection itself is `dataplane transparent-proxy` (`shared/redirect`); names and addresses are in [`ursa_zone_world::directory`].
-//! Source: Kuma, `pkg/xds/generator/transparent_proxy_generator.go`; Envoy, "Original destination".
+//! Transparent proxying: the kernel redirects connections to the proxy, and applications need no
+//! change. This module builds one listener for redirected outgoing connections, and one for
+//! incoming connections.
+//!
+//! The listeners at virtual IPs are in [`crate::outbound`], and names and addresses are in
+//! [`ursa_zone_world::directory`]. `dataplane transparent-proxy` (`shared/redirect`) sets up the
+//! redirection. Source: Kuma, `pkg/xds/generator/transparent_proxy_generator.go`; Envoy, "Original
+//! destination".
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -37,12 +41,12 @@ const TO_APPLICATION: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6)),
 ];
 
-/// The ports that a machine redirects to a proxy.
+/// The proxy's ports to which the machine redirects connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Redirected {
     pub(super) inbound: Option<u16>,
     pub(super) outbound: Option<u16>,
-    /// Connections over IPv6 too.
+    /// Whether IPv6 connections are redirected too.
     ipv6: bool,
 }
 
@@ -67,7 +71,7 @@ impl Redirected {
         }
     }
 
-    /// The proxy's own address for calls to an application at `application`.
+    /// Returns the source address for the proxy's calls to an application at `application`.
     pub(super) fn to_application(self, application: IpAddr) -> Option<IpAddr> {
         let source = TO_APPLICATION.into_iter().find(|ip| ip.is_ipv4() == application.is_ipv4());
         source.filter(|_| self.inbound.is_some() && !application.is_loopback())
@@ -110,11 +114,15 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
     }
 }
 
-/// Whether incoming connections without an inbound are refused. They could bypass TLS and permissions through another address or port.
+/// Whether incoming connections that match no inbound are refused. Such connections could bypass
+/// TLS and permissions through another address or port.
 ///
-/// They are allowed if the inbounds accept plaintext: refusing would protect nothing, and would lock out SSH, which is redirected too. They are also
-/// allowed if there are no inbounds: a gateway decides itself who may call it, and a pure client has nothing to protect.
-/// Source: Kuma, `useStrictInboundPorts` in `pkg/plugins/policies/meshtls/plugin`.
+/// They are allowed if the inbounds accept plaintext. Refusing would then protect nothing, and
+/// would lock out SSH, which is redirected too.
+///
+/// They are also allowed if the proxy has no inbounds. A gateway does its own access control, and a
+/// pure client has nothing to protect. Source: Kuma, `useStrictInboundPorts` in
+/// `pkg/plugins/policies/meshtls/plugin`.
 fn is_closed(builder: &Builder<'_>) -> bool {
     let takes_all = match &builder.security {
         Security::None => true,
@@ -134,7 +142,7 @@ fn families(ipv6: bool) -> impl Iterator<Item = Family> {
     [Family::V4].into_iter().chain(ipv6.then_some(Family::V6))
 }
 
-/// What a listener does with connections that no other listener takes.
+/// The filter chains for connections that no other listener takes.
 struct Chains {
     chains: Vec<FilterChain>,
     first_bytes: Option<Ports>,
@@ -184,8 +192,8 @@ fn redirected(
     }
 }
 
-/// Ends connections that are made to the listener's own port instead of being redirected to it. Passed on to where they were meant to, they would
-/// come back to the same listener, again and again until Envoy has no connections left. `by_traffic`: the listener chooses by [`Traffic`].
+/// Builds a chain that closes connections which were made directly to the listener's own port. If they were forwarded to their original
+/// destination, they would loop until Envoy has no connections left. `by_traffic` says that the listener chooses chains by [`Traffic`].
 fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
     FilterChain {
         name: Some("own-port".into()),
@@ -200,7 +208,7 @@ fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
 
 /// Builds the chains for connections to addresses outside of the mesh.
 fn way_out(plan: &mut Plan, said: &Conf, family: Family, name: &str) -> Chains {
-    // A virtual IP without a listener, of a service that is new or gone, is closed at once. Passed on, it would hang.
+    // Close connections to a virtual IP without a listener at once: its service is new or gone. If they were forwarded, they would hang.
     let virtual_ips = VIRTUAL.map(|ip| Prefix {
         ip: ip.into(),
         bits: VIRTUAL_BITS,

@@ -35,7 +35,8 @@ pub struct XdsMetrics {
 }
 
 impl XdsMetrics {
-    /// Registers all metrics. Counters start at zero, because a missing series looks like one that is not counted.
+    /// Registers all metrics. Counters are created at zero, because a missing series would look
+    /// like a metric that is not collected.
     pub fn register(&self, registry: &mut Registry) {
         for kind in XdsType::ALL {
             let label = TypeLabel { type_url: kind.type_url() };
@@ -99,7 +100,7 @@ impl XdsMetrics {
 mod tests {
     use super::*;
 
-    /// What a zone control plane registers beside what every control plane does.
+    /// Checks the metrics that a zone control plane registers in addition to the common ones.
     #[test]
     fn scrapers_may_take_what_is_counted() {
         let registry = ursa_runtime::diagnostics::new_registry_of(Some("east"));

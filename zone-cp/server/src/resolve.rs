@@ -1,8 +1,11 @@
-//! Resolves the DNS names of Dataplanes and zone ingresses, as Kuma does, because Envoy is given only IP addresses.
-//! In: the names in a world, and a resolver. Out: an IP address for each name, one of the other family if it has both, and a wake-up on a change. A
-//! zone egress resolves external servers itself, so for those the only result is whether they resolve.
+//! Resolves the DNS names of Dataplanes and zone ingresses, because Envoy is given only IP
+//! addresses. A name gets addresses of both IP families if it has both. The names of external
+//! servers are only checked, because a zone egress resolves them itself.
+//!
 //! Invariant: a name that stops resolving keeps its last address, so a DNS outage removes no endpoint.
-//! Kuma takes the smallest address as text, keeps it for 10 s, and does not tell the families apart (`pkg/xds/topology/dataplanes.go`).
+//!
+//! Kuma also resolves such names. It takes the address that sorts first as text, caches it for 10
+//! s, and ignores the IP family (`pkg/xds/topology/dataplanes.go`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -109,7 +112,8 @@ impl Resolver {
             .map(|(name, why)| format!("the name {name} does not resolve: {why}"))
     }
 
-    /// Returns when [`Resolver::names`] or [`Resolver::problems`] changed; never when no name is wanted. Cancel-safe.
+    /// Waits until [`Resolver::names`] or [`Resolver::problems`] changes. Never completes if there
+    /// is no name to resolve. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
             let running = match &mut self.running {
@@ -177,7 +181,7 @@ async fn resolve(lookup: Lookup, name: &str) -> Result<Addresses, String> {
     }
 }
 
-/// Every address of a world that is no IP address.
+/// Returns the addresses of proxies and ingresses that are DNS names instead of IP addresses.
 fn names_in(world: &World) -> BTreeSet<String> {
     let of_mesh = |mesh: &Arc<ursa_zone_world::world::MeshWorld>| {
         let proxies = mesh.hostnames.values().map(String::as_str);
@@ -205,7 +209,7 @@ mod tests {
 
     use super::*;
 
-    /// `good.test` moves at the second look; `gone.test` is there only at the first; `slow.test` never answers.
+    /// A fake resolver. `good.test` changes its address at the second lookup, `gone.test` resolves only at the first, and `slow.test` never answers.
     fn lookup(name: String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>> {
         static GOOD: AtomicU32 = AtomicU32::new(0);
         static GONE: AtomicU32 = AtomicU32::new(0);
@@ -225,7 +229,7 @@ mod tests {
     async fn names_follow_the_dns_and_outlive_its_faults() {
         let mut resolver = Resolver::new(lookup);
         resolver.wanted = ["good.test", "gone.test", "slow.test"].map(str::to_owned).into();
-        // Given up half-way and taken up again, as the reconciler does.
+        // Cancel the wait and start it again, as the reconciler does.
         assert!(within(Duration::from_secs(1), resolver.changed()).await.is_err());
         resolver.changed().await;
         let text = |r: &Resolver| -> Vec<String> {
@@ -237,14 +241,14 @@ mod tests {
         resolver.changed().await;
         assert_eq!(text(&resolver), ["gone.test=10.0.0.2", "good.test=10.0.0.11"]);
         assert_eq!(resolver.problems().count(), 2);
-        // Of servers outside only what is missing is kept: their addresses change all the time, and are nobody's business here.
+        // For external servers, only failed lookups are kept. Their addresses change often and are not needed here.
         resolver.outside = ["good.test", "gone.test"].map(str::to_owned).into();
         resolver.names = Arc::default();
         resolver.changed().await;
         assert_eq!(text(&resolver), Vec::<String>::new());
         assert!(resolver.names().is_missing("gone.test") && !resolver.names().is_missing("good.test"));
         resolver.outside.clear();
-        // What nobody wants is forgotten, and then nothing wakes anybody.
+        // Names that are no longer wanted are forgotten, and cause no wake-up.
         resolver.wanted.clear();
         resolver.changed().await;
         assert_eq!(*resolver.names(), Names::new());

@@ -1,6 +1,10 @@
-//! What a change of one endpoint costs with 1,000 proxies: all of them built, as without notes of what was read, against those that
-//! read the endpoint. What the next world alone costs, as zones grow; and what one proxy costs that calls every service by name. Run with `--ignored --nocapture`; what is compared is measured
-//! in one run.
+//! Measures the cost of three things:
+//!
+//! - Changing one endpoint with 1,000 proxies, when all proxies are rebuilt and when only the affected ones are.
+//! - Building the next world, as the zone grows.
+//! - Building one proxy that calls every service by name.
+//!
+//! Run with `--ignored --nocapture`. Compare only figures from the same run.
 
 #![allow(clippy::unwrap_used)]
 
@@ -144,7 +148,7 @@ fn the_next_world_of_a_larger_zone() {
     }
 }
 
-/// Who calls by name has a listener for every service, and is built again for each change of them.
+/// A proxy that calls by name has a listener for every service, and is rebuilt whenever one changes.
 #[test]
 #[ignore = "a measurement"]
 fn a_proxy_that_calls_every_service_by_name() {

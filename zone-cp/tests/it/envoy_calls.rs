@@ -1,4 +1,4 @@
-//! Whose calls are counted: those that the Envoy of a stock kuma-dp reports, and only those to services that a proxy was given. Needs Envoy.
+//! Tests which calls are counted: those that the Envoy of a stock kuma-dp reports, and only calls to services that the proxy was given. Needs Envoy.
 
 use std::net::SocketAddr;
 
@@ -32,7 +32,7 @@ async fn the_calls_of_a_stock_sidecar_are_counted() {
     let life = Life::start(envoy, "24h").await;
     let at = |host, port| SocketAddr::new(life.ip(host).parse().unwrap(), port);
     let _backend = life.workload("backend-1", "backend", 10, None).await;
-    // It has no application, so each call fails.
+    // This proxy has no application, so each call fails.
     let _broken = life.proxy("broken-1", "broken", 11, None).await;
     application("db", at(12, APPLICATION)).await;
     let inbound = json!({"port": INBOUND, "servicePort": APPLICATION, "serviceAddress": life.ip(12), "name": "tcp", "protocol": "tcp"});
@@ -42,7 +42,7 @@ async fn the_calls_of_a_stock_sidecar_are_counted() {
     dataplane["networking"]["outbound"] = [(9001, "backend"), (9002, "broken"), (9003, "db")].map(outbound).into();
     let _stock = life.stock_of("old-1", "old", dataplane).await;
     until_answered_by(at(20, 9001), "backend-1").await;
-    // Envoy leaves out the first period of a cluster, so calls go on until they are seen.
+    // Envoy does not report the first interval of a new cluster, so keep calling until the calls are counted.
     wait::until("a call to each service is counted", async || {
         for port in [9001, 9002, 9003] {
             let _answer = ask(at(20, port)).await;

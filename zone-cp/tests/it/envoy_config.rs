@@ -24,7 +24,8 @@ use ursa_zone_envoy::Encoder;
 /// How long the application takes for `/slow`.
 const SLOW: Duration = Duration::from_millis(1500);
 
-/// An application that answers with its name and the headers it got. Over a WebSocket it answers in capitals, without frames.
+/// Starts an application that answers with its name and the request headers. On a WebSocket, it
+/// echoes the data in upper case, without frames.
 pub(crate) async fn echo(instance: &'static str, address: String) {
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     let answer = move |request: Request| async move {
@@ -124,7 +125,7 @@ async fn traffic_between_zones_follows_the_policies() {
     let ingress = Envoy::start(&binary, "default.zone-ingress", demo.ads_west.address);
     let outbound = format!("{}:{}", a.frontend, a.frontend_outbound);
 
-    // Nobody is let in without a permission: the destination's Envoy says so, so the whole way works.
+    // Without a permission, the call is denied. The denial comes from the destination's Envoy, so the whole path works.
     let denied = wait_answer("denied by default", &outbound, "/", &[], |r| r.status == 403).await;
     assert_eq!(denied.body, "RBAC: access denied");
 
@@ -155,10 +156,10 @@ async fn traffic_between_zones_follows_the_policies() {
         listeners.contains("self_zoneingress_dp_ingress") && !listeners.contains("transport_socket"),
         "{listeners}"
     );
-    // A caller without a certificate gets nowhere.
+    // A caller without a certificate is refused.
     assert!(get(&format!("{}:{}", a.backend_west, a.backend_inbound), "/", &[]).await.is_err());
 
-    // A canary by header, then everything to east, then a split; headers change on the way.
+    // Test a canary by header, then all traffic to east, then a weighted split. The routes also modify headers.
     let by_header = json!([
         {"matches": [{"path": {"type": "PathPrefix", "value": "/"}, "headers": [{"type": "Exact", "name": "x-canary", "value": "yes"}]}],
          "default": {"backendRefs": [demo.backend("east", 1)]}},
@@ -282,7 +283,7 @@ impl OneZone {
         out
     }
 
-    /// A second backend, which calls itself so.
+    /// Starts a second backend, which answers with its own name.
     pub(crate) async fn add_backend(&mut self, binary: &std::path::Path) -> Envoy {
         let (address, a) = (self.a.backend_west.clone(), &self.a);
         echo("second", format!("{address}:{}", a.app_port)).await;
@@ -297,12 +298,12 @@ impl OneZone {
         envoy
     }
 
-    /// Where the backend's proxy takes HTTP.
+    /// Returns the address of the backend's HTTP inbound.
     pub(crate) fn backend_inbound(&self) -> String {
         format!("{}:{}", self.a.backend_east, self.a.backend_inbound)
     }
 
-    /// Serves what the zone says now and waits until all proxies have taken it.
+    /// Serves the zone's current configuration, and waits until all proxies have accepted it.
     pub(crate) async fn push(&mut self) {
         assert_eq!(self.push_with_warnings().await, Vec::<String>::new());
     }
@@ -326,13 +327,13 @@ impl OneZone {
         self.push().await;
     }
 
-    /// What a TCP connection to the second port answers; empty when it is closed.
+    /// Sends a text to the second port over TCP. Returns the answer, which is empty if the connection is closed.
     pub(crate) async fn say(&self, text: &str) -> String {
         say(&self.tcp, text).await
     }
 }
 
-/// What a new TCP connection answers; empty when it is closed.
+/// Sends a text over a new TCP connection. Returns the answer, which is empty if the connection is closed.
 pub(crate) async fn say(address: &str, text: &str) -> String {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let _ = stream.write_all(text.as_bytes()).await;
@@ -343,7 +344,7 @@ pub(crate) async fn say(address: &str, text: &str) -> String {
     }
 }
 
-/// A TCP application that answers in capitals.
+/// Starts a TCP application that echoes its input in upper case.
 pub(crate) async fn shout(address: String) {
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {
@@ -427,7 +428,7 @@ async fn callers_are_told_apart_on_open_connections() {
     let Some(binary) = binary() else { return };
     let mut it = OneZone::start(&binary).await;
     it.zone.allow_frontend();
-    // No retries, so that a timeout is seen as one.
+    // Turn retries off, so that the test sees the timeout itself.
     it.zone.put_policy(
         Kind::MeshRetry,
         "none",
@@ -444,7 +445,7 @@ async fn callers_are_told_apart_on_open_connections() {
             "matches": [{"spiffeID": {"type": "Exact", "value": caller}, "sni": {"type": "Exact", "value": "sni.msvc.default.east.backend.http"}}],
             "default": {"http": {"requestTimeout": "200ms"}}}]})
     };
-    // The first rule with an SNI has the listener read it: that is the one change that needs a new connection.
+    // The first rule with an SNI makes the listener inspect TLS. Only this change needs a new connection.
     it.zone
         .put_policy(Kind::MeshTimeout, "short", timeout_for(&spiffe_id("east", "somebody-else")));
     it.push().await;
@@ -455,7 +456,7 @@ async fn callers_are_told_apart_on_open_connections() {
     wait_answer("timed out", &it.http, "/slow", &[], |r| r.status == 504).await;
     it.zone.delete_policy(Kind::MeshTimeout, "short");
 
-    // A deny beats every allow; by prefix and at once.
+    // A denial overrides every permission, also by prefix, and applies at once.
     it.zone.put_policy(
         Kind::MeshTrafficPermission,
         "no-workloads",
@@ -562,7 +563,7 @@ async fn every_setting_is_accepted() {
             {"type": "RequestMirror", "requestMirror": {"percentage": "0.5", "backendRef": backend}}]}
     }]))
     .await;
-    // Protocols of an application beside HTTP/1.1, and an identity's certificate renewed under way.
+    // Test application protocols other than HTTP/1.1, and a certificate renewal under traffic.
     for protocol in ["http2", "grpc", "tcp"] {
         let address = it.a.backend_east.clone();
         let inbound = json!({"port": it.a.backend_inbound, "servicePort": it.a.app_port, "serviceAddress": address, "name": "http", "protocol": protocol});

@@ -92,7 +92,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
         Envoy::start(&binary, "default.backend-1", ads_west.address),
         Envoy::start(&binary, "default.zone-ingress", ads_west.address),
     ];
-    // The caller comes last: a host that does not answer it at first is left out for ten seconds.
+    // Configure the caller last, because it would eject a host that does not answer at first for ten seconds.
     for (ads, proxy) in [(&ads_east, "backend-1"), (&ads_west, "backend-1"), (&ads_west, "zone-ingress")] {
         assert_eq!(ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
     }
@@ -104,7 +104,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
         assert_eq!(instance(&kept.get("/", &[]).await.unwrap().body), "east", "its own zone goes first");
     }
 
-    // The backend of its own zone is not ready any more: the other zone's answers, through its ingress.
+    // The local backend is no longer ready, so the other zone's backend answers through its ingress.
     let gone: Value = json!({"address": a.backend_east, "inbound": [{"port": a.backend_inbound, "servicePort": a.app_port,
         "serviceAddress": a.backend_east, "name": "http", "protocol": "http", "state": "NotReady"}]});
     east.put_dataplane("backend-1", "backend", gone);
@@ -117,7 +117,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
     }
 }
 
-/// Both endpoints of the own zone are dead, and the caller's Envoy does not know it yet: it is told of them anew each time.
+/// Both endpoints in the caller's zone are dead. Each round uses new endpoints, so Envoy has not ejected them yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_connection_finds_the_other_zone_when_all_of_the_own_are_dead() {
     let Some(binary) = binary() else { return };
@@ -157,7 +157,7 @@ async fn a_new_connection_finds_the_other_zone_when_all_of_the_own_are_dead() {
     let address = format!("{}:{}", a.frontend, a.frontend_outbound);
     let (mut lost, mut all) = (0, 0);
     for round in 0..10 {
-        // Nobody listens there.
+        // Nothing listens at these addresses.
         for nth in 1..=2 {
             east.put_dataplane(
                 &format!("backend-{nth}"),

@@ -7,7 +7,7 @@ use std::{
 
 use crate::snapshot::{ProxySnapshot, Resources, XdsResource, XdsType};
 
-/// The versions that the client rejected in a response of their own, by type and name.
+/// The resource versions that the client rejected when they were sent alone, with their type and name.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(BTreeSet<(XdsType, String, Arc<str>)>);
 
@@ -32,7 +32,7 @@ impl Refusals {
             if !first.as_ref().is_some_and(is_refused) {
                 continue;
             }
-            // If all were refused, the client keeps what it has.
+            // If all fallbacks were rejected, the client keeps its current version.
             let other = others.iter().find(|other| !is_refused(other));
             replaced.entry(*kind).or_default().extend(other.map(|other| (name, other)));
         }

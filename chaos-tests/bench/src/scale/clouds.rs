@@ -1,4 +1,5 @@
-//! Measures what distance costs, as ratios to the bare link in the same run: writes, a change's way to a zone, fail-over, and calls between zones.
+//! Measures the cost of distance for writes, the propagation of a change to a zone, failover, and calls between zones. Each
+//! result is relative to the bare link in the same run.
 //!
 //! The global's three nodes and the two zones are all equally far from each other. All settings are defaults. [`hidden`] then repeats the calls
 //! through a relay.
@@ -29,7 +30,7 @@ const KILLS: u32 = 3;
 const DOWNLOADS: u32 = 3;
 /// Interval of the small calls beside downloads.
 const SMALL_CALLS: Duration = Duration::from_millis(100);
-/// Time after which the nodes' timings fit a new distance. They fall 10 s after they were last needed.
+/// Time for the nodes' timeouts to adapt to a new distance. Longer timeouts are kept for 10 s after they were last needed.
 const SETTLE: Duration = Duration::from_secs(12);
 /// Rate in Mbit/s and size in bytes of the download that is timed.
 const DOWNLOAD: (u32, usize) = (100, 60_000_000);
@@ -57,7 +58,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
     };
     let (round_trips, mut lent) = (options.round_trips.clone(), std::mem::replace(report, Report::quiet("")));
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    // The hosts need a thread that can leave the machine's network namespace.
+    // Run on a new thread, because the simulated hosts need a thread that can leave the machine's network namespace.
     std::thread::Builder::new().spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let done = runtime.map(|runtime| runtime.block_on(Box::pin(measure(paths, &round_trips, &mut lent))));
@@ -158,8 +159,8 @@ async fn warm_call(caller: &Caller) -> anyhow::Result<Duration> {
     Ok(times.quantile(0.5))
 }
 
-/// Times small calls, each on a new connection, while two downloads fill the link. A call does not wait for the previous one: otherwise most samples
-/// would be from the moments when calls are quick.
+/// Times small calls, each on a new connection, while two downloads fill the link. A call does not wait for the previous one,
+/// because most samples would then come from the moments when calls are fast.
 async fn beside_downloads(caller: &Caller, times: &mut Times) -> anyhow::Result<()> {
     let small = caller.call_steadily(Call::default(), SMALL_CALLS);
     let downloads = join_all([0, 1].map(|_| caller.call(Call::default().download(Body::bytes(LOAD.1))))).await;
@@ -198,12 +199,12 @@ async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: 
 async fn write(api: &HostApi, seconds: u32) -> anyhow::Result<Duration> {
     let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{seconds}s")}}]});
     let mut policy = resource("MeshTimeout", "changed", spec);
-    // It selects no proxy, so the calls keep their connections.
+    // The policy selects no proxy, so the calls keep their connections.
     policy["spec"]["targetRef"] = json!({"kind": "Dataplane", "labels": {"app": "none"}});
     Ok(api.put(policy).await?.took())
 }
 
-/// Times writes at the leader and at a follower, and the way from the leader to a zone.
+/// Times writes at the leader and at a follower, and their propagation from the leader to a zone.
 async fn changes(clouds: &Clouds, round_trip: Duration, results: &mut Results<'_>) -> anyhow::Result<()> {
     let id = clouds.leader().await?;
     let (leader, follower, zone) = (clouds.node(id)?, clouds.node(id % 3 + 1)?, clouds.zone("west")?);

@@ -19,7 +19,7 @@ use crate::store::usage::Usage;
 
 /// Where the zone control plane listens.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 1);
-/// Proxies that call the service whose endpoints change.
+/// Number of proxies that call the service whose endpoints change.
 const CALLERS: usize = 50;
 /// Number of changes of the mesh-wide policy. Each one updates every proxy.
 const POLICIES: usize = 3;
@@ -29,28 +29,28 @@ const JOIN: Duration = Duration::from_secs(300);
 const CHANGE: Duration = Duration::from_secs(120);
 /// How long the idle control plane is measured.
 const IDLE: Duration = Duration::from_secs(10);
-/// Resources on a page: the most that the API gives.
+/// The maximum page size of the API.
 const PAGE: usize = 1000;
 /// Maximum number of distinct problems in the report.
 const REASONS: usize = 5;
 
-/// What to measure.
+/// Options of the benchmark with many sidecars.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Numbers of proxies, one after another, each with a control plane of its own.
+    /// The numbers of proxies to measure. Each gets a new control plane.
     pub proxies: Vec<usize>,
     /// Numbers of services, each measured with each number of proxies and compared with the first.
     pub services: Vec<usize>,
-    /// Changes of each kind.
+    /// Number of changes of each kind.
     pub rounds: usize,
-    /// Every proxy calls ten services by name, and gets them on demand; otherwise each lists five.
+    /// If set, every proxy calls ten services by name and loads them on demand. Otherwise, each proxy lists five outbounds.
     pub by_name: bool,
 }
 
 /// Starts a zone control plane with a mesh and a mesh-wide policy.
 ///
 /// # Errors
-/// If it does not start.
+/// If the control plane does not start.
 pub async fn start(bin: &Path, data: &Path) -> anyhow::Result<ControlPlane> {
     let settings = json!({"zone": ZONE, "dp_server": {"address": format!("{ADDRESS}:{}", port::DP_SERVER)}});
     let zone_cp = ControlPlane::start(bin, "zone-cp", data, ADDRESS, port::DP_SERVER, settings).await?;
@@ -221,7 +221,7 @@ impl<'a> Run<'a> {
             leaves.push(self.effect(endpoint_leaves(&self.zone_cp)).await?);
             if round < POLICIES {
                 let policy = async {
-                    // Another value each time: an unchanged policy is no change.
+                    // Use a new value each time, because an unchanged policy causes no update.
                     put_timeout(self.zone_cp.api(), "all", None, 6 + round).await?;
                     anyhow::Ok(())
                 };

@@ -28,19 +28,19 @@ const CHANGE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(1);
 /// The wait before the idle control plane is measured.
 const SETTLE: Duration = Duration::from_secs(3);
-/// How long it is measured. This may miss the time of the last health check, which it writes every five minutes.
+/// Duration of the idle measurement. It may miss the periodic write of the zones' health check times, which happens every five minutes.
 const IDLE: Duration = Duration::from_secs(60);
-/// Name of the figures of the first connection.
+/// The report's name for the figures of the initial sync.
 const FIRST_SETS: &str = "first sets";
 
-/// What to measure.
+/// Options of the benchmark with many zones.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Numbers of zones, one after another, each with a control plane of its own.
+    /// The numbers of zones to measure. Each gets a new control plane.
     pub zones: Vec<usize>,
-    /// Policies that every zone gets.
+    /// Number of policies that every zone gets.
     pub policies: usize,
-    /// Changes of one policy.
+    /// Number of times that one policy is changed.
     pub rounds: usize,
 }
 
@@ -110,7 +110,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// All connect for the first time. Returns whether they all have everything.
+    /// Connects all zones for the first time. Returns whether all of them completed their sync.
     async fn connect(&mut self) -> anyhow::Result<bool> {
         self.report.step(&format!("{}: first sets", self.title));
         pause_until(Instant::now() + SETTLE).await;
@@ -174,7 +174,7 @@ impl<'a> Run<'a> {
         Ok(all)
     }
 
-    /// When each zone had everything up to this revision, from `began` on.
+    /// Waits until every zone has everything up to `revision`, or until `limit`. Returns how long each zone took since `began`.
     async fn wait(&self, began: Instant, revision: u64, limit: Duration) -> Times {
         loop {
             if self.zones.iter().all(|zone| zone.complete_at(revision).is_some()) || began.elapsed() >= limit {

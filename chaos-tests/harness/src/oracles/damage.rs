@@ -1,22 +1,23 @@
 //! Judges what a node does with damaged files.
 //!
-//! Data that can be rebuilt must be rebuilt. A node that lacks entries that it had confirmed, or that cannot know whether it does, must
-//! refuse to take part, and must name the damaged file. It is an error if it starts nevertheless, even if the other nodes prevent any harm.
-//! See "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
+//! A node must rebuild damaged data if it can. If it has lost entries that it acknowledged, or cannot tell whether it has, it
+//! must refuse to start and name the damaged file. Starting anyway is an error, even if the other nodes prevent any harm. See
+//! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018).
 use crate::faults::damage::Expected;
 
-/// How a start with a damaged folder went.
+/// The outcome of starting a node on a damaged folder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is ready.
+    /// The node became ready.
     Started,
-    /// It exited in order, with this message.
+    /// The node exited cleanly, with this message.
     Refused(String),
     /// Anything else: a panic, an exit without the message, or no exit at all.
     Neither(String),
 }
 
-/// The message of a refusal in a node's output, if it contains `says`. `folder` is the node's own folder, whose path does not count.
+/// Returns the line of a node's error message that contains `says`. A match inside the path `folder`, the node's own folder, does
+/// not count.
 #[must_use]
 pub fn refusal(told: &str, folder: &str, says: &str) -> Option<String> {
     let last = told.lines().skip_while(|line| !line.starts_with("Error:"));
@@ -26,10 +27,10 @@ pub fn refusal(told: &str, folder: &str, says: &str) -> Option<String> {
     Some(line.trim().to_owned())
 }
 
-/// Describes an outcome that is as expected.
+/// Describes the outcome, if it is the expected one.
 ///
 /// # Errors
-/// Why it is not.
+/// If the outcome is not the expected one. The error describes the difference.
 pub fn judged(expected: Expected, outcome: &Outcome) -> Result<String, String> {
     match (expected, outcome) {
         (Expected::Repaired | Expected::Either(_), Outcome::Started) => Ok("it repaired it".to_owned()),

@@ -6,27 +6,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// A report of a node about itself and its group.
+/// A node's report about itself and its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sighting {
-    /// Its id.
+    /// The node's id.
     pub node: u64,
-    /// Its term.
+    /// The node's term.
     pub term: u64,
-    /// It reports itself as the leader.
+    /// Whether the node reports itself as the leader.
     pub leads: bool,
-    /// The leader that it knows.
+    /// The leader that the node knows.
     pub leader: Option<u64>,
-    /// It is in contact with a majority.
+    /// Whether the node is in contact with a majority.
     pub quorum: bool,
-    /// The id of its history.
+    /// The id of the node's history.
     pub history: String,
-    /// Its newest revision.
+    /// The node's newest revision.
     pub revision: u64,
 }
 
 impl Sighting {
-    /// Reads it from the answer of `GET /cluster`. `None` if a field is missing, or if the node has not taken its place in the group.
+    /// Parses the answer of `GET /cluster`. Returns `None` if a field is missing, or if the node has not been admitted to the group yet.
     #[must_use]
     pub fn of(cluster: &Value) -> Option<Self> {
         (cluster["admitted"] == true).then_some(())?;
@@ -78,7 +78,8 @@ pub fn reigns(seen: &[Sighting]) -> usize {
         .len()
 }
 
-/// Why the nodes do not agree on a leader, from the last report of each node that answers.
+/// Describes how the nodes disagree about the leader, or returns `None` if they agree. `last` has the latest report of each
+/// responding node.
 #[must_use]
 pub fn disagreement(last: &[Sighting]) -> Option<String> {
     let Some(first) = last.first() else {

@@ -7,7 +7,7 @@ use super::load::{Load, Outcome, Plan};
 /// Requests per second of each pair.
 pub const RATE: u32 = 200;
 
-/// Running traffic. Dropping it stops it and loses the numbers.
+/// The running traffic of all pairs. Dropping it stops the traffic and discards the statistics.
 #[derive(Debug)]
 pub struct Pairs(Vec<(String, Load)>);
 
@@ -18,7 +18,7 @@ impl Pairs {
         Self(plans.into_iter().map(|plan| (plan.name.clone(), Load::start(plan))).collect())
     }
 
-    /// Stops all loads and returns the numbers by pair.
+    /// Stops all loads and returns the outcome of each pair.
     pub async fn stop(self) -> Vec<(String, Outcome)> {
         join_all(self.0.into_iter().map(async |(name, load)| (name, load.stop().await))).await
     }

@@ -32,11 +32,11 @@ struct VoteRecords {
     votes: BTreeMap<(u64, u64), u64>,
     /// Leader of each term.
     leaders: BTreeMap<u64, u64>,
-    /// Nodes that lost their data folder and their votes with it. They must never vote again.
+    /// The nodes that lost their data folder, and with it their record of votes. They must never vote again.
     lost: BTreeSet<u64>,
 }
 
-/// The part of these messages that is needed here. `net/wire.rs` of the store has the full format.
+/// The fields of a vote response that this oracle needs. `net/wire.rs` of the store has the full format.
 #[derive(Deserialize)]
 struct Voted {
     vote: Vote,
@@ -67,7 +67,7 @@ impl Votes {
         }
     }
 
-    /// `node` sends a request.
+    /// Checks a request that `node` sends.
     pub fn asked(&self, node: u64, method: &str, message: &[u8]) {
         let Ok(call) = Call::decode(message) else { return };
         match method {
@@ -85,7 +85,7 @@ impl Votes {
         }
     }
 
-    /// `node` sends an answer.
+    /// Checks an answer that `node` sends.
     pub fn answered(&self, node: u64, method: &str, message: &[u8]) {
         if method != "Vote" {
             return;
@@ -127,7 +127,7 @@ impl Votes {
         }
     }
 
-    /// The node lost its data folder.
+    /// Records that the node lost its data folder.
     pub fn lost(&self, node: u64) {
         self.records.lock().lost.insert(node);
     }

@@ -1,5 +1,5 @@
-//! The course of one process: its store is opened, runs and ends. A store that does not open or that stops is a finding, unless the
-//! simulation knows the reason. A node that lost its data folder must not take part.
+//! The life cycle of one process: its store is opened, runs and ends. A store that does not open or that stops is a finding, unless the simulation
+//! knows the reason. A node that lost its data folder must not take part.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -139,7 +139,7 @@ impl World {
     /// Handles a store that stopped by itself.
     async fn stopped(&self, process: &Process, tasks: &Tasks) {
         if process.is_over() {
-            // The machine is off. The process will be ended by the fault that did it.
+            // The machine is off. The fault that cut the power will end the process.
             process.ended.cancelled().await;
             return;
         }

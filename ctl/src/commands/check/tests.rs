@@ -1,4 +1,4 @@
-//! Each check with what a control plane answers when something is wrong, and when nothing is.
+//! Tests each check with the responses of a healthy and of a faulty control plane.
 use super::*;
 
 fn facts(answers: &[(&'static str, Value)]) -> Facts {
@@ -8,7 +8,7 @@ fn facts(answers: &[(&'static str, Value)]) -> Facts {
     }
 }
 
-/// The worst verdict of a check, and its sentences.
+/// Runs the check `name` on the given responses. Returns its worst verdict and its messages.
 fn judged(name: &str, answers: &[(&'static str, Value)]) -> (Option<Verdict>, String) {
     let (_, check) = CHECKS.iter().find(|(known, _)| *known == name).unwrap();
     let found = check(&facts(answers));

@@ -1,4 +1,4 @@
-//! Real `global-cp` processes on addresses of their own, and what a client and a zone need to talk to them.
+//! Starts real `global-cp` processes, each on its own address, and provides clients for their API and zone sync.
 #![allow(dead_code, reason = "each test uses a part of it")]
 
 pub mod zone;
@@ -30,7 +30,7 @@ pub struct Cluster {
     nodes: Vec<Option<Child>>,
 }
 
-/// A program run to its end.
+/// Runs the program and waits for it to exit.
 pub fn run(args: &[&str]) -> std::process::Output {
     Command::new(env!("CARGO_BIN_EXE_global-cp"))
         .args(args)
@@ -53,7 +53,7 @@ pub fn foreign_token() -> String {
 }
 
 impl Cluster {
-    /// Certificates and configuration, on a network of its own.
+    /// Creates the certificates and configuration files of a cluster, on its own network.
     pub fn prepare(size: u8) -> Self {
         let cluster = Self {
             network: network::next_subnet(),
@@ -97,8 +97,7 @@ impl Cluster {
         self.spawn(n, program);
     }
 
-    /// Starts a node whose data folder is a file system of its own, of so many MiB, that no other process sees. `false`: this user may not
-    /// mount any.
+    /// Starts a node whose data folder is a private file system of the given size in MiB. Returns `false` if this user may not mount one.
     pub fn start_on_small_disk(&mut self, n: u8, mebibytes: u32) -> bool {
         let data = self.path(&format!("data{n}"));
         std::fs::create_dir_all(&data).unwrap();
@@ -108,7 +107,7 @@ impl Cluster {
             command.args(as_whom).args(["--mount", "sh", "-c", script, "sh"]);
             command
         };
-        // As root, or as root of a name space of one's own.
+        // Try as root, then as root of a new user namespace.
         let ways: [&[&str]; 2] = [&[], &["--user", "--map-root-user"]];
         let may = |way: &&&[&str]| unshare(way, &mount).output().is_ok_and(|done| done.status.success());
         let Some(way) = ways.iter().find(may) else { return false };
@@ -142,7 +141,7 @@ impl Cluster {
         self.nodes[usize::from(n) - 1] = Some(child);
     }
 
-    /// Kills the node with SIGKILL, as a loss of power would end it.
+    /// Kills the node with SIGKILL, which is similar to a power loss.
     pub fn kill(&mut self, n: u8) {
         let mut child = self.nodes[usize::from(n) - 1].take().unwrap();
         child.kill().unwrap();
@@ -189,7 +188,7 @@ impl Cluster {
         std::fs::read_to_string(self.inside(n, &format!("data{n}/admin-user-token"))).unwrap()
     }
 
-    /// A request to the REST API of node `n`, over TLS with the cluster's CA. `None`: there is no answer.
+    /// Sends a request to the REST API of node `n`, over TLS with the cluster's CA. Returns `None` if there is no answer.
     pub async fn call(&self, n: u8, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
         let stream = TcpStream::connect((self.ip(n), 5682)).await.ok()?;
         let config = tls::client_config(self.ca_pem().as_bytes(), &["http/1.1"]).unwrap();
@@ -208,7 +207,7 @@ impl Cluster {
         body
     }
 
-    /// The diagnostics port.
+    /// Sends a `GET` to the diagnostics port of node `n`.
     pub async fn get_plain(&self, n: u8, path: &str) -> Option<(u16, String)> {
         let stream = TcpStream::connect((self.ip(n), 5680)).await.ok()?;
         exchange(stream, "GET", path, "", "").await
@@ -258,7 +257,7 @@ where
     let mut answer = Vec::new();
     let talk = async {
         stream.write_all(request.as_bytes()).await.ok()?;
-        // A connection that ends without close_notify, because the process was killed, counts as ended too.
+        // Ignore a read error: if the process was killed, the connection ends without a TLS close_notify.
         let _ = stream.read_to_end(&mut answer).await;
         Some(())
     };

@@ -1,4 +1,4 @@
-//! The last steps: the rollouts that change a call, how such calls ended in the last minute, and their alarm.
+//! The last steps of the diagnosis: rollouts that affect the call, the results of such calls in the last minute, and their alarms.
 
 use ursa_model::{Kind, Kri};
 use ursa_policy::Matched;
@@ -9,7 +9,7 @@ use ursa_traffic::{Edge, Reason, picture::Figures};
 use super::{Ends, Finding, Step};
 use crate::{Evidence, check, hidden_zones, incident, listed};
 
-/// One finding for each rollout whose changes these calls already pass. The other steps judge by those changes.
+/// Returns a finding for each rollout whose changes already apply to these calls. The other steps evaluate the changed policies.
 pub(super) fn rollouts(catalog: &Catalog, edge: &Edge) -> Vec<Finding> {
     let of_mesh = Active::all(&catalog.durable).filter(|rollout| rollout.resource.mesh() == edge.mesh);
     let reaching = of_mesh.filter(|rollout| Scope::of(rollout, catalog).has_changes(edge));
@@ -81,7 +81,7 @@ pub fn findings(ends: &Ends, evidence: &Evidence) -> Vec<Finding> {
     let incidents = incident::of(evidence).alarms.into_iter();
     let own = incidents.filter(|incident| incident.alarm.edges.contains(&ends.edge));
     let alarms = own.map(|mut incident| {
-        // The reader has just run that command.
+        // Do not advise the command that the user has just run.
         if let Some(rest) = incident.advice.strip_suffix(&incident.why_command()) {
             incident.advice = rest.trim_end_matches(['.', ' ']).to_owned();
         }

@@ -1,8 +1,8 @@
-//! Explains a call from a proxy to a service: whether it should work, else where it ends and what to do.
+//! Diagnoses a call from a proxy to a service. It says whether the call should work and, if not, at which step it fails and what to do.
 //!
-//! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`Explanation`]
-//! with one [`Finding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics. Policies are matched by the code that also configures the
-//! proxies ([`ursa_policy`]), as in [`crate::inspect`].
+//! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`Explanation`] with one
+//! [`Finding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics. Policies are matched by the code that also
+//! configures the proxies ([`ursa_policy`]), as in [`crate::inspect`].
 
 use std::sync::Arc;
 
@@ -37,17 +37,17 @@ pub use way::add_loading;
 pub enum Step {
     /// The caller has a proxy that is connected.
     Caller,
-    /// The name means a service, and the service has the port.
+    /// The name resolves to a service, and the service has the port.
     Name,
     /// The caller's proxy has an outbound for the service.
     Outbound,
-    /// The caller can prove who it is, if it has to.
+    /// The caller has an identity, if it needs one.
     Identity,
-    /// There is a way into another zone, or out of the mesh.
+    /// An ingress is available for a call to another zone, and an egress for a call that leaves the mesh.
     Gateway,
     /// The service has proxies that are connected.
     Proxies,
-    /// The application behind them takes calls at the port.
+    /// The application behind the proxies accepts calls at the port.
     Port,
     /// The service lets the caller in.
     Permission,
@@ -64,7 +64,7 @@ pub enum Step {
     Other,
 }
 
-/// What is known about one step.
+/// The result of one step.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Finding {
     pub step: Step,
@@ -106,15 +106,15 @@ impl Finding {
     }
 }
 
-/// The two proxies of a call, and how their Envoys name it in their statistics.
+/// The two proxies of a call, and the names under which the call appears in their statistics.
 #[derive(Clone, Debug)]
 pub struct Ends {
     pub caller: Arc<Resource>,
     /// Cluster of the service at the caller.
     pub cluster: String,
-    /// `None`: this control plane cannot ask the other side.
+    /// The called side. `None` if this control plane cannot query it.
     pub called: Option<CalledEnd>,
-    /// The name that these calls have in the traffic.
+    /// The key of these calls in traffic statistics.
     pub edge: Edge,
     /// The caller's timeouts for these calls, in words. Empty if no MeshTimeout applies.
     pub timeouts: String,
@@ -123,7 +123,7 @@ pub struct Ends {
 #[derive(Clone, Debug)]
 pub struct CalledEnd {
     pub proxy: Arc<Resource>,
-    /// Name of the inbound in its statistics.
+    /// The name of the inbound in Envoy's statistics.
     pub inbound: String,
 }
 
@@ -131,7 +131,7 @@ pub struct CalledEnd {
 #[derive(Clone, Debug, Default)]
 pub struct Explanation {
     pub steps: Vec<Finding>,
-    /// `None` if the diagnosis stopped before it found an Envoy to query.
+    /// The proxies to query for statistics. `None` if the diagnosis stopped before it found them.
     pub ends: Option<Ends>,
 }
 
@@ -165,9 +165,9 @@ pub struct Asked<'a> {
     pub mesh: &'a str,
     /// The zone of this control plane; `None` at a global one.
     pub here: Option<&'a str>,
-    /// A Dataplane, a workload or a service.
+    /// The name of the calling Dataplane, workload or service.
     pub caller: &'a str,
-    /// A service as people call it: `backend`, `backend:8080`, `http://backend.svc.mesh.local/`, `127.0.0.1:10001`; or its KRI.
+    /// The called service: its KRI, or an address such as `backend`, `backend:8080`, `http://backend.svc.mesh.local/` or `127.0.0.1:10001`.
     pub service: &'a str,
     pub now: Timestamp,
 }

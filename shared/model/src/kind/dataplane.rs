@@ -1,5 +1,5 @@
-//! Dataplane: one proxy and the services beside it. Source: Kuma, `api/mesh/v1alpha1/dataplane.proto`. Validation: `dataplane/validate.rs`.
-//! JSON is protobuf's mapping: default values are left out, so the typed spec leaves them out too.
+//! Dataplane: one proxy and the services beside it. Source: Kuma, `api/mesh/v1alpha1/dataplane.proto`. Validation: `dataplane/validate.rs`. The JSON form
+//! follows protobuf's JSON mapping, so fields with default values are not serialized.
 
 use std::fmt;
 
@@ -97,7 +97,7 @@ pub struct TcpProbe {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outbound {
-    /// Default 127.0.0.1.
+    /// The address to listen on. Default 127.0.0.1.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
     #[serde(default)]
@@ -106,8 +106,8 @@ pub struct Outbound {
     pub backend_ref: Option<OutboundRef>,
 }
 
-/// A destination of an outbound. Labels win over the name, which means label `kuma.io/display-name`
-/// (Kuma, `pkg/xds/context/backendref_normalization.go`).
+/// The destination of an outbound. If `labels` is set, `name` is ignored. Otherwise `name` is matched against the label `kuma.io/display-name` (Kuma,
+/// `pkg/xds/context/backendref_normalization.go`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutboundRef {
     #[serde(default)]
@@ -230,7 +230,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl Inbound {
-    /// Section name of the inbound: its name, else its port as text.
+    /// Returns the inbound's section name: its name or, if it has none, its port number.
     pub fn section(&self) -> String {
         if self.name.is_empty() {
             self.port.to_string()
@@ -261,13 +261,13 @@ impl Listener {
 }
 
 impl Dataplane {
-    /// Whether it has an ingress listener, and whether it has an egress listener.
+    /// Whether the Dataplane has an ingress listener, and whether it has an egress listener.
     pub fn zone_listeners(&self) -> (bool, bool) {
         let has = |kind| self.networking.listeners.iter().any(|l| l.kind == kind);
         (has(ListenerType::ZoneIngress), has(ListenerType::ZoneEgress))
     }
 
-    /// Whether it is a zone ingress or egress rather than a workload's proxy.
+    /// Whether the Dataplane is a zone ingress or egress, rather than a workload's proxy.
     pub fn is_zone_proxy(&self) -> bool {
         !self.networking.listeners.is_empty()
     }

@@ -1,6 +1,7 @@
 //! MeshGateway: the ports at which proxies take requests from outside of the mesh. MeshHTTPRoutes and MeshTCPRoutes say where the requests go.
 //!
-//! A kind of our own: Kuma 3 has none, and that of Kuma 2 selects by tags. Listeners follow the Gateway API (`apis/v1/gateway_types.go`).
+//! The kind is specific to Ursa: Kuma 3 has no MeshGateway, and Kuma 2's selects proxies by tags. Listeners follow the Gateway API
+//! (`apis/v1/gateway_types.go`).
 
 use std::{collections::BTreeSet, net::IpAddr};
 
@@ -17,11 +18,11 @@ use crate::{
     validate::Violations,
 };
 
-/// Twice the Gateway API's limit.
+/// Maximum number of listeners: twice the Gateway API's limit.
 pub const MAX_LISTENERS: usize = 128;
 /// Maximum number of certificates of a listener; the Gateway API's limit.
 const MAX_CERTIFICATES: usize = 64;
-/// Maximum number of backends, and most endpoints of one.
+/// Maximum number of backends, and of endpoints of one backend.
 const MAX_BACKENDS: usize = 4096;
 const MAX_TRUSTED_HOPS: u32 = 16;
 const MAX_UPGRADES: usize = 32;
@@ -33,7 +34,7 @@ pub const ROUTE_ORDER: &str = "ursa.io/route-order";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshGateway {
-    /// The proxies of one workload. Their Dataplanes have `networking.gateway`.
+    /// Selects the proxies of one workload. Their Dataplanes have `networking.gateway`.
     pub target_ref: TargetRef,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_address: Option<ClientAddress>,
@@ -67,7 +68,7 @@ pub struct HttpOptions {
 pub enum PathHandling {
     /// `//` becomes `/`, and a path with `%2F` is redirected to the one with `/`.
     Normalized,
-    /// The backend gets both as they were sent, unless a rule that protects paths applies.
+    /// The backend gets `//` and `%2F` as they were sent, unless a rule that protects paths applies.
     Unchanged,
 }
 
@@ -76,7 +77,7 @@ impl HttpOptions {
         validate_len(&format!("{at}.upgrades"), &self.upgrades, MAX_UPGRADES, out);
         for (i, name) in self.upgrades.iter().enumerate() {
             let is_protocol = (1..=64).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_./+".contains(&c));
-            // A tunnel of HTTP would carry requests past routes and policies.
+            // An upgrade to HTTP would tunnel requests past routes and policies.
             if !is_protocol
                 || ["connect", "connect-udp", "h2", "h2c"]
                     .iter()
@@ -115,12 +116,12 @@ pub struct Listener {
     pub name: String,
     pub port: u32,
     pub protocol: Protocol,
-    /// A host name, or `*.` and a domain. Absent: every host that no other listener of the port has.
+    /// The listener's host name, or a wildcard such as `*.example.com`. If absent, the listener serves all hosts that no other listener on the port serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostname: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Also take HTTP/3, at the same port of UDP.
+    /// Also accept HTTP/3, at the UDP port of the same number.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub http3: bool,
 }
@@ -136,12 +137,12 @@ pub enum Protocol {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tls {
-    /// Each Secret has a certificate, the chain above it and its key, in PEM.
+    /// The listener's certificates. Each Secret contains a certificate, its chain and its private key, in PEM.
     #[serde(default)]
     pub certificates: Vec<SecureDataSource>,
 }
 
-/// Servers that are no service of the mesh. The gateway calls them directly. A route names one by `kind: GatewayBackend` and `sectionName`.
+/// A group of servers outside the mesh's services, which the gateway calls directly. A route refers to the group by `kind: GatewayBackend` and `sectionName`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayBackend {
     pub name: String,
@@ -192,12 +193,12 @@ impl ClientAddress {
 }
 
 impl Listener {
-    /// Its host name as a pattern of [`hostname`].
+    /// The listener's host name, as a pattern of [`hostname`].
     pub fn host(&self) -> &str {
         self.hostname.as_deref().unwrap_or(hostname::ANY)
     }
 
-    /// Names of the Secrets with its certificates.
+    /// Names of the Secrets with the listener's certificates.
     pub fn secrets(&self) -> impl Iterator<Item = &str> {
         let sources = self.tls.iter().flat_map(|tls| &tls.certificates);
         sources.filter_map(SecureDataSource::secret_name)
@@ -242,7 +243,7 @@ impl Listener {
     }
 }
 
-/// Why a connection to a port could be for either of two listeners.
+/// Why two listeners cannot share a port. In each case the gateway could not tell which listener a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {
     /// One listener expects TLS, and the other does not.
@@ -252,7 +253,7 @@ pub enum Conflict {
 
 impl GatewayBackend {
     fn validate(&self, at: &str, out: &mut Violations) {
-        // A dot would end the name in the proxy's statistics.
+        // Dots are not allowed, because they separate the parts of a name in the proxy's statistics.
         if !is_dns1123_subdomain(&self.name) || self.name.contains('.') {
             out.add(format!("{at}.name"), "must be lower case letters, digits and '-'");
         }

@@ -14,10 +14,10 @@ use super::{
 };
 use crate::validate::Violations;
 
-/// With a shorter interval, the exchange between zones would arrive too late.
+/// Minimum interval of a limit. With a shorter one, the counts of other zones would arrive too late.
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(31 * 24 * 3600);
-/// What Envoy answers to a request above the limit.
+/// The status with which Envoy answers a request above the limit.
 const STATUS: u32 = 429;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub struct Http {
     pub on_rate_limit: Option<OnRateLimit>,
 }
 
-/// The answer to a request above the rate.
+/// The response to a request that exceeds the limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OnRateLimit {
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -8,7 +8,7 @@ use crate::validate::Violations;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshTrust {
-    /// 1..=253 bytes.
+    /// The name of the trust domain, 1..=253 bytes.
     pub trust_domain: String,
     #[serde(default)]
     pub ca_bundles: Vec<CaBundle>,
@@ -41,7 +41,7 @@ pub struct MeshTrustStatus {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustOrigin {
-    /// KRI of the MeshIdentity that made it.
+    /// KRI of the MeshIdentity for which this MeshTrust was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kri: Option<String>,
 }

@@ -12,11 +12,11 @@ const DISCRIMINATORS: [&str; 7] = ["type", "kind", "operation", "op", "protocol"
 /// A step down in a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step<'de> {
-    /// To a field that a type names.
+    /// A step to a named field of a struct.
     Field(&'de str),
-    /// To a member of a map, whose keys are free.
+    /// A step to an entry of a map, which may have any key.
     Key(&'de str),
-    /// To an item of a list.
+    /// A step to an item of a list.
     Item(usize),
 }
 
@@ -133,7 +133,7 @@ impl<'de> Fault<'de> {
         self
     }
 
-    /// Where the value is, or would be.
+    /// Returns the path of the invalid or missing value.
     pub(super) fn place(&self) -> &[Step<'de>] {
         self.place.as_deref().unwrap_or_default()
     }

@@ -22,7 +22,7 @@ use super::{
 use crate::{duration, schema::Shape};
 
 pub(super) struct Reader<'a, 'de> {
-    /// `None`: a blank.
+    /// The value, or `None` for a blank.
     pub(super) value: Option<&'de Value>,
     pub(super) place: &'a FieldPath<'a, 'de>,
     pub(super) notes: &'a Notes<'de>,
@@ -84,7 +84,7 @@ impl<'a, 'de> Reader<'a, 'de> {
         })
     }
 
-    /// The members of an object: those of a type, or of a map. A blank has all that its type names.
+    /// Returns the members of a struct or map. A blank struct has all fields of its type.
     fn members(&self, of: Option<Type>) -> Result<Members<'a, 'de>, Fault<'de>> {
         let (entries, missing) = match (self.value, of) {
             (Some(Value::Object(map)), Some(of)) => (Some(map.iter()), self.notes.missing(self.place, map, of)),
@@ -145,7 +145,7 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
         match self.value {
             None => {
                 self.wants(Shape::Any)?;
-                // Types that take a number or a text take this as well.
+                // Types that accept a number or a text accept this blank too.
                 visitor.visit_u64(0)
             }
             Some(Value::Null) => visitor.visit_unit(),
@@ -312,9 +312,9 @@ struct Members<'a, 'de> {
     place: &'a FieldPath<'a, 'de>,
     notes: &'a Notes<'de>,
     of: Option<Type>,
-    /// `None`: the object is a blank.
+    /// The remaining members, or `None` if the object is a blank.
     entries: Option<map::Iter<'de>>,
-    /// Required fields that are not there; they come last, as blanks.
+    /// The required fields that are missing. They are returned last, as blanks.
     missing: Vec<&'de str>,
     /// The member whose key was returned last, with its value. A blank has no value.
     current: Option<(&'de str, Option<&'de Value>)>,

@@ -8,19 +8,19 @@ use crate::spiffe::TrustDomain;
 /// Longest common name. Source: RFC 5280, `ub-common-name`.
 const MAX_COMMON_NAME: usize = 64;
 
-/// The public part of a request.
+/// A certificate signing request, without its private key.
 #[derive(Clone, Debug)]
 pub struct SigningRequest {
-    /// PKCS#10. It has only names: Vault and cert-manager take the constraints and usages of a CA from their own parameters.
+    /// The request in PKCS#10. It contains only names, because Vault and cert-manager take the constraints and usages of a CA from their own parameters.
     pub csr_pem: String,
-    /// The subject in it.
+    /// The subject in the request.
     pub common_name: String,
-    /// The URI in it: the trust domain's SPIFFE ID.
+    /// The URI in the request: the trust domain's SPIFFE ID.
     pub uri: String,
 }
 
 impl SigningRequest {
-    /// A request for a CA of this trust domain, and its new P-256 key as PKCS#8.
+    /// Creates a signing request for a CA of this trust domain. Also returns the new P-256 key in PKCS#8.
     ///
     /// # Errors
     /// The crypto library fails.

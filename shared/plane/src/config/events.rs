@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::config::Problems;
 use ursa_store::local::events::Keep;
 
-/// Smallest useful limit: some thousand events.
+/// Minimum of `max_bytes`. It is enough for a few thousand events.
 const LEAST: u64 = 1 << 20;
 
 /// The events that this node keeps for `GET /events`.
@@ -37,7 +37,7 @@ impl Events {
         });
     }
 
-    /// `None`: no events are kept.
+    /// The retention of events, or `None` if no events are kept.
     pub(crate) fn keep(&self) -> Option<Keep> {
         (self.max_bytes > 0).then_some(Keep {
             max_age: Some(self.max_age).filter(|age| !age.is_zero()),

@@ -1,4 +1,4 @@
-//! Which items make which rule, and which rule a lookup finds.
+//! Tests which items contribute to which rule, and which rule a lookup finds.
 
 use serde_json::{Value, json};
 
@@ -43,7 +43,7 @@ fn keys(matched: &Matched) -> Vec<String> {
     timeouts(matched).iter().map(|(kri, _)| kri.to_string()).collect()
 }
 
-/// What is said of a destination, or of a route to it.
+/// The merged configuration for a destination, or for a route to it.
 fn said(matched: &Matched, destination: &str, route: Option<&str>) -> Value {
     let rules = timeouts(matched);
     let rule = match route {
@@ -69,7 +69,7 @@ fn items_become_rules_of_the_resources_they_name() {
             backend(&[("kuma.io/zone", "west")], Some("http")),
             vec!["kri_msvc_default_west__backend_http"],
         ),
-        // A number names a port only if it has no name.
+        // A port can be selected by number only if it has no name.
         (backend(&[("kuma.io/zone", "west")], Some("8080")), vec![]),
         (
             backend(&[("kuma.io/zone", "west")], Some("9000")),
@@ -134,7 +134,7 @@ fn the_kind_of_an_item_counts_before_the_name_of_its_policy() {
     let got = of_timeouts(&[("a", to(&[(mesh(), one.clone())])), ("z", to(&[(west_only.clone(), two.clone())]))]);
     assert_eq!(said(&got, WEST, None), two);
 
-    // Of two items of equal kind the smaller display name wins, and within a policy the later item.
+    // If two items have the same target kind, the policy with the smaller display name wins. Within a policy, the later item wins.
     let got = of_timeouts(&[
         ("a", to(&[(west_only.clone(), one.clone())])),
         ("z", to(&[(west_only.clone(), two.clone())])),
@@ -160,7 +160,7 @@ fn routes_have_rules_of_their_own() {
             &[("team", "a")],
             json!({"to": [{"targetRef": backend(&[], None), "rules": rules}]}),
         ),
-        // Not about the proxy, but other policies may name it all the same.
+        // This route does not select the proxy, but other policies may still name it.
         policy(
             Kind::MeshHTTPRoute,
             "s",
@@ -181,12 +181,12 @@ fn routes_have_rules_of_their_own() {
             "kri_msvc_default_west__backend_"
         ]
     );
-    // The mesh is folded into the route's rule, the service is not.
+    // The route's rule includes the mesh-wide configuration, but not the service's.
     let of_route = json!({"idleTimeout": "3s", "connectionTimeout": "1s"});
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___r_")), of_route);
     let of_destination = json!({"idleTimeout": "1s", "connectionTimeout": "7s"});
     assert_eq!(said(&got, WEST, None), of_destination);
-    // A KRI with the section of a rule is the same route; an unknown route has the destination's.
+    // A KRI with a rule's section finds the same route. An unknown route gets the destination's rule.
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___r_rule-0")), of_route);
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___t_")), of_destination);
 }

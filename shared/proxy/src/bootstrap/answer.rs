@@ -16,22 +16,22 @@ use crate::admin::AdminAddress;
 pub struct Bootstrap {
     /// The configuration, as the control plane wrote it.
     pub yaml: String,
-    /// Where it puts Envoy's admin interface.
+    /// The address of Envoy's admin interface in this configuration.
     pub admin: AdminAddress,
-    /// `networking.address` of the Dataplane, when the control plane says it.
+    /// `networking.address` of the Dataplane, if the control plane sent it.
     pub address: Option<String>,
     /// Host and port of each control plane that Envoy connects to: all nodes that share the zone.
     pub control_planes: Vec<(String, u16)>,
-    /// Requested features of the proxy that will not work, each with what to do about it. Empty from a stock control plane.
+    /// One warning for each requested feature that will not work, with advice. Kuma's control plane sends no warnings.
     pub warnings: Vec<String>,
-    /// The proxy serves one application, and is no gateway, ingress or egress. A stock control plane does not say so.
+    /// Whether the proxy is the sidecar of one application, not a gateway, ingress or egress. Kuma's control plane does not report this.
     pub is_sidecar: bool,
 }
 
 /// Why a 200 response of the control plane is not a valid bootstrap.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidAnswer {
-    /// No JSON of the expected shape.
+    /// The body is not JSON of the expected shape.
     #[error("it is not the JSON of a bootstrap answer")]
     Json,
     /// `bootstrap` is not base64, or not UTF-8.
@@ -40,7 +40,7 @@ pub enum InvalidAnswer {
     /// The Envoy configuration is not valid YAML.
     #[error("its Envoy configuration is not valid YAML")]
     Yaml,
-    /// Without the admin interface we can neither ask for readiness nor drain.
+    /// The configuration has no admin interface, which is needed to check readiness and to drain.
     #[error("its Envoy configuration names no admin interface on a unix socket or IP address")]
     NoAdmin,
 }
@@ -72,7 +72,7 @@ struct Networking {
 /// Envoy's cluster of the control planes that it connects to.
 const CONTROL_PLANES: &str = "system_ads";
 
-/// The few fields of Envoy's bootstrap that concern us.
+/// The few fields of Envoy's bootstrap that this program reads.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct EnvoyBootstrap {
@@ -81,7 +81,7 @@ struct EnvoyBootstrap {
 }
 
 impl EnvoyBootstrap {
-    /// Reads the control planes from the cluster that Ursa's bootstrap defines. A stock control plane lists only itself.
+    /// Reads the control planes from the cluster that Ursa's bootstrap defines. Kuma's control plane lists only itself.
     fn control_planes(&self) -> Vec<(String, u16)> {
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let clusters = list(&self.static_resources["clusters"]).into_iter();
@@ -103,7 +103,7 @@ struct EnvoyAdmin {
     address: EnvoyAddress,
 }
 
-/// Envoy reads both spellings of a field, the proto's and JSON's.
+/// An address in Envoy's bootstrap. Like Envoy, it accepts both the protobuf and the JSON spelling of field names.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct EnvoyAddress {
@@ -147,7 +147,7 @@ impl Bootstrap {
     /// # Errors
     /// It is not valid YAML, or has no admin interface.
     pub fn from_yaml(yaml: String, address: Option<String>) -> Result<Self, InvalidAnswer> {
-        // Without a snippet: the text around an error could be the token.
+        // The error must not quote the text around it, which could be the token.
         let options = serde_saphyr::options! { with_snippet: false };
         let parsed: EnvoyBootstrap = serde_saphyr::from_str_with_options(&yaml, options).map_err(|_| InvalidAnswer::Yaml)?;
         let control_planes = parsed.control_planes();

@@ -49,7 +49,7 @@ pub struct ControlPlane(Arc<Address>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Address {
-    /// Without brackets when it is an IPv6 address.
+    /// The host. An IPv6 address has no brackets.
     host: String,
     port: u16,
     server_name: ServerName<'static>,
@@ -61,13 +61,13 @@ pub enum InvalidAddress {
     /// Not a URL.
     #[error("is not a URL such as https://zone-cp:5678")]
     Url,
-    /// The token would travel in the clear.
+    /// The scheme is not `https`, so the token would be sent unencrypted.
     #[error("must begin with https://, because the request carries the token")]
     Scheme,
-    /// The path is fixed.
+    /// The URL has a path. The path is fixed and cannot be configured.
     #[error("must have no path or user")]
     Path,
-    /// Neither DNS name nor IP address.
+    /// The host is neither a DNS name nor an IP address.
     #[error("its host is neither a DNS name nor an IP address")]
     Host,
 }
@@ -98,13 +98,13 @@ impl FromStr for ControlPlane {
 }
 
 impl ControlPlane {
-    /// `host` has no brackets.
+    /// Creates an address. An IPv6 address in `host` must have no brackets.
     fn new(host: String, port: u16) -> Result<Self, InvalidAddress> {
         let server_name = ServerName::try_from(host.clone()).map_err(|_| InvalidAddress::Host)?;
         Ok(Self(Arc::new(Address { host, port, server_name })))
     }
 
-    /// `host:port`, as in the Host header. The control plane tells Envoy to come back to this host.
+    /// Returns `host:port` for the Host header. The control plane writes this host into the bootstrap as the one that Envoy connects to.
     fn authority(&self) -> String {
         let Address { host, port, .. } = &*self.0;
         if host.contains(':') {
@@ -167,7 +167,7 @@ pub enum Error {
     /// The token of the Pod's account cannot be read.
     #[error("cannot read the account's token from {}", file.display())]
     Account { file: PathBuf, source: std::io::Error },
-    /// The process should stop.
+    /// The process was asked to stop.
     #[error("stopped before the control plane gave a bootstrap")]
     Cancelled,
 }
@@ -201,10 +201,10 @@ pub enum Failure {
     /// The attempt timed out.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
-    /// 404 with an empty body.
+    /// The control plane does not know the Dataplane: it returned 404 with an empty body.
     #[error("it does not know this Dataplane yet: create it there, or give one with --dataplane-file")]
     UnknownDataplane,
-    /// 5xx, or asked to come back later.
+    /// The status is 5xx, or asks the client to try again later.
     #[error("it answered {0}: {1}")]
     Status(StatusCode, String),
 }
@@ -255,7 +255,7 @@ impl Servers {
 }
 
 impl Client {
-    /// `ca_pem`: the only CAs that are trusted. `retries` counts failed tries.
+    /// Creates a client that trusts only the CAs in `ca_pem`. `retries` counts failed tries.
     ///
     /// # Errors
     /// [`Error::Ca`].
@@ -298,13 +298,13 @@ impl Client {
         })
     }
 
-    /// Envoy connects to the control plane that gave its bootstrap, and to the other nodes of that zone.
+    /// Records the control planes that Envoy connects to: the one that gave the bootstrap, and the other nodes of its zone.
     fn learn(&self, origin: &ControlPlane, bootstrap: &Bootstrap) {
         let others = bootstrap.control_planes.iter().cloned();
         let others = others.filter_map(|(host, port)| ControlPlane::new(host, port).ok());
         let others = others.filter(|other| other != origin);
         let all = std::iter::once(origin.clone()).chain(others).collect();
-        // The CA has been read before.
+        // This cannot fail, because the same CA was parsed when the client was created.
         if let Ok(servers) = Servers::new(all, &self.ca_pem) {
             self.of_envoy.get_or_init(|| servers);
         }
@@ -353,7 +353,7 @@ impl Client {
             let go_on = tokio::select! {
                 biased;
                 go_on = pause.wait(cancel) => go_on,
-                () = deadline.passed() => true, // the loop's head ends it
+                () = deadline.passed() => true, // the next iteration returns the error
             };
             if !go_on || self.control_planes().is_empty() {
                 return Err(Error::Cancelled);
@@ -382,7 +382,7 @@ impl Client {
         &self.of_envoy.get().unwrap_or(&self.configured).control_planes
     }
 
-    /// One request. Has no deadline of its own.
+    /// Sends one request on a new connection. The caller must set a timeout.
     pub(super) async fn exchange(
         &self,
         control_plane: &ControlPlane,
@@ -392,7 +392,7 @@ impl Client {
         self.connect(control_plane).await?.post(path, body, MAX_ANSWER).await
     }
 
-    /// Connects to a control plane whose certificate is signed by the CA. Has no deadline of its own.
+    /// Connects to a control plane whose certificate is signed by the CA. The caller must set a timeout.
     pub(super) async fn connect(&self, control_plane: &ControlPlane) -> Result<Session, Failure> {
         let Address { host, port, server_name } = &*control_plane.0;
         let stream = TcpStream::connect((host.as_str(), *port)).await.map_err(Failure::Connect)?;
@@ -430,7 +430,7 @@ impl Session {
     }
 }
 
-/// A server that requires a client certificate reports that only after the handshake.
+/// Classifies a failed exchange. A server that requires a client certificate reports that only after the handshake.
 fn exchange_failure(control_plane: &ControlPlane, error: http1::Error) -> Failure {
     match tls::cause(&error) {
         Cause::Protocol => Failure::OtherServer(control_plane.clone()),
@@ -446,7 +446,7 @@ fn handshake_failure(control_plane: &ControlPlane, error: &std::io::Error) -> Fa
     }
 }
 
-/// Decides what an answer means for the next try.
+/// Interprets a bootstrap response as a success, a final error, or a failure to retry.
 fn judge(control_plane: &ControlPlane, status: StatusCode, body: &[u8]) -> Outcome<Bootstrap> {
     let control_plane = || control_plane.clone();
     match status {

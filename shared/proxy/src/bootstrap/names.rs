@@ -162,8 +162,8 @@ impl NamesFeed {
         (&self.mesh, &self.name)
     }
 
-    /// Waits until a control plane next answers a request for names without a new table. A failed connection, a timeout or a temporary
-    /// error such as 503 is no answer.
+    /// Waits until a control plane responds to a request for names without sending a new table. A failed connection, a timeout or a temporary error
+    /// such as 503 does not end the wait.
     pub async fn declined(&self) {
         self.declined.notified().await;
     }
@@ -236,7 +236,7 @@ impl NamesFeed {
                 ANSWER_DEADLINE,
                 session.post(pauses.topic.path, self.request(version.as_deref()), MAX_ANSWER),
             );
-            // A control plane that holds the request is there.
+            // If a control plane holds the request open, the zone is reachable.
             let held = async {
                 hold.passed().await;
                 self.note_away(pauses.topic, false);
@@ -292,7 +292,7 @@ impl NamesFeed {
     }
 }
 
-/// Interprets an answer; `None`: nothing has changed.
+/// Interprets a response. Returns `None` if nothing has changed.
 fn judge<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<Option<Answer<T>>, Interruption> {
     match status {
         StatusCode::OK => serde_json::from_slice(body).map(Some).map_err(|_| Interruption::Answer),

@@ -61,21 +61,21 @@ pub struct Traffic {
 /// The totals that were reported, and the report in flight.
 #[derive(Default)]
 struct State {
-    /// What the reports so far add up to.
+    /// The sum of all reports so far.
     known: Totals,
     since: Option<Instant>,
     /// A report that may or may not have arrived. It is resent unchanged, so that nothing is counted twice.
     unconfirmed: Option<Report>,
     number: u64,
-    /// The new clusters whose first calls have already waited one reading for their latency.
+    /// New clusters that were left out of the last reading because their calls had no latency yet.
     postponed: BTreeSet<String>,
     /// The clusters of MeshServices that fail over to other zones, as the control plane has named them.
     joined: BTreeSet<String>,
 }
 
 impl State {
-    /// Leaves a new cluster out of one reading if its calls succeeded and have no latency yet, so that an edge does not appear without one.
-    /// Envoy merges its histograms only at each `stats_flush_interval`, while counters are current. Failures are never postponed.
+    /// Leaves a new cluster out of one reading if its calls succeeded and have no latency yet, so that the traffic graph does not show an edge
+    /// without latency. Envoy merges its histograms only at each `stats_flush_interval`, while counters are current. Failures are never postponed.
     fn postpone_calls_without_latency(&mut self, now: &mut Totals) {
         let postponed = std::mem::take(&mut self.postponed);
         now.retain(|name, Total { counts, outcomes, .. }| {
@@ -90,7 +90,7 @@ impl State {
         });
     }
 
-    /// Makes the next report, if there is something new. The one before must be confirmed.
+    /// Builds the next report, if there is something new. The previous report must have been confirmed.
     fn next(&mut self, mut now: Totals, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
         // The control plane counts connections as open only while reports confirm them.
@@ -269,7 +269,7 @@ mod tests {
         assert!(next(5, begin).is_none(), "nothing is new");
         let second = next(8, begin + Duration::from_secs(60)).unwrap();
         assert_eq!((second.number, requests(&second), second.seconds), (2, 3, 60));
-        // Envoy began anew.
+        // Envoy has restarted, so its counters begin at zero.
         assert_eq!(requests(&next(1, begin).unwrap()), 1);
     }
 }

@@ -1,7 +1,7 @@
 //! Tells the zone control plane that this proxy is shutting down: `POST /drain`, an extension of Ursa.
 //!
 //! The answer says whether other proxies have stopped sending new requests here. Repeating the request is harmless, so it is sent until it succeeds
-//! or the time is over. A stock control plane answers 404 and is not asked again. The other side is `dp/drain.rs` in the zone control plane.
+//! or the time is over. Kuma's control plane answers 404 and is not asked again. The other side is `dp/drain.rs` in the zone control plane.
 use std::fmt;
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use ursa_runtime::{Backoff, CancellationToken};
 
 use super::client::{Client, reason};
 
-/// Route of the request. The query says that the answer may have `last`; control planes that do not know it ignore it.
+/// Route of the request. The query allows the response to contain `last`. Older control planes ignore the query.
 const PATH: &str = "/drain?keep_last=true";
 /// Minimum and maximum backoff between rounds. It is short, because a control plane restarts quickly.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
@@ -31,7 +31,7 @@ pub struct DrainRequest {
     /// The dataplane token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_token: Option<String>,
-    /// Id of the run that ends.
+    /// The id of the run that is shutting down.
     pub instance: String,
 }
 
@@ -42,15 +42,15 @@ pub enum Withdrawn {
     Applied { proxies: u64 },
     /// The proxy is not withdrawn, because no other proxy can take its calls.
     Last,
-    /// It is withdrawn, but these proxies refused the new configuration or did not acknowledge it in time.
+    /// The proxy is withdrawn, but these proxies refused the new configuration or did not acknowledge it in time.
     Behind { proxies: Vec<String> },
-    /// It is withdrawn in its zone. The other zones did not confirm it in time, for this reason.
+    /// The proxy is withdrawn in its zone. The other zones did not confirm it in time, for this reason.
     Unconfirmed(String),
     /// The control plane does not have this route, or does not know this proxy.
     Unknown,
     /// The control plane refused the request, for this reason.
     Refused(String),
-    /// No control plane answered in time; the last failure.
+    /// No control plane responded in time. Contains the last failure.
     Failed(String),
 }
 

@@ -23,7 +23,7 @@ use ursa_runtime::{OnExit, Tasks};
 use super::guard::GUARD_COMMAND;
 use super::log::LogFile;
 
-/// The running program, even when its file was replaced meanwhile.
+/// Path of the running program. It works even if the program's file has been replaced.
 const SELF: &str = "/proc/self/exe";
 
 /// The command line of an Envoy.
@@ -31,9 +31,9 @@ const SELF: &str = "/proc/self/exe";
 pub struct Launch {
     /// The Envoy binary; a bare name is looked for on PATH.
     pub envoy: PathBuf,
-    /// Path of its bootstrap.
+    /// Path of Envoy's bootstrap.
     pub bootstrap: PathBuf,
-    /// Its log; also takes what it writes to standard output and error.
+    /// Envoy's log, which also receives its standard output and error.
     pub log: LogFile,
     /// Sent on as `--drain-time-s`: how long old listeners drain after an update.
     pub drain_time: Duration,
@@ -41,7 +41,7 @@ pub struct Launch {
     pub log_level: String,
     /// `--component-log-level`.
     pub component_log_level: Option<String>,
-    /// Number of worker threads. `None`: one for each CPU that Envoy may use.
+    /// Number of worker threads. With `None`, Envoy starts one for each CPU that it may use.
     pub concurrency: Option<NonZeroU32>,
     /// Pass the flag that makes Envoy count the CPUs that it may use, for versions that do not do so by default: see
     /// [`super::counts_its_cpus`].
@@ -56,7 +56,7 @@ impl Launch {
         let mut arguments: Vec<OsString> = vec![
             "--config-path".into(),
             self.bootstrap.clone().into(),
-            // Hot restart needs a base id of its own per Envoy of the machine; we replace processes, not binaries in place.
+            // Hot restart would need a unique base id for each Envoy of the machine. Ursa does not use it: an upgrade replaces the process.
             "--disable-hot-restart".into(),
             // The strategy `gradual` closes connections over the whole drain time, so old rules would apply for a second or more after each change.
             "--drain-strategy".into(),
@@ -106,13 +106,13 @@ impl Launch {
 /// Why Envoy does not run.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The system refuses to start it.
+    /// The operating system could not start Envoy.
     #[error("cannot start Envoy at {}", envoy.display())]
     Spawn { envoy: PathBuf, source: std::io::Error },
     /// The system refuses another thread.
     #[error("cannot start the thread that watches Envoy")]
     Thread(#[source] std::io::Error),
-    /// The thread ended without a result: a panic, logged by its owner.
+    /// The thread panicked and returned no result. Its owner has logged the panic.
     #[error("the thread that watches Envoy ended")]
     Lost,
 }
@@ -138,14 +138,14 @@ impl fmt::Display for Exit {
     }
 }
 
-/// Sends signals to one Envoy as long as it lives. Clones are the same switch.
+/// Sends signals to one Envoy as long as it lives. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct KillSwitch {
     pid: Arc<Mutex<Option<Pid>>>,
 }
 
 impl KillSwitch {
-    /// Sends SIGKILL; nothing happens if it has ended.
+    /// Sends SIGKILL. Does nothing if Envoy has ended.
     pub fn kill(&self) {
         self.signal(Signal::SIGKILL);
     }
@@ -187,7 +187,7 @@ impl Process {
     /// Starts Envoy. `tasks` owns the thread that forks and waits. `switch` receives the process id.
     ///
     /// # Errors
-    /// It cannot be started. An Envoy that starts and then refuses its configuration ends instead: see [`Process::ended`].
+    /// Envoy cannot be started. If Envoy starts and then rejects its configuration, it exits: see [`Process::ended`].
     pub async fn start(tasks: &Tasks, launch: Launch, switch: KillSwitch) -> Result<Self, StartError> {
         let (started, start) = oneshot::channel();
         let (end, ended) = watch::channel(None);
@@ -216,7 +216,7 @@ impl Process {
         Ok(Self { pid, switch, ended })
     }
 
-    /// Its process id.
+    /// Envoy's process id.
     pub fn pid(&self) -> i32 {
         self.pid.as_raw()
     }

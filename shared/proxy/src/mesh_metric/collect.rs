@@ -60,7 +60,7 @@ pub struct Collector {
     log_limit: Throttle,
 }
 
-/// What one source answered.
+/// The response of one source.
 struct Answer {
     source: String,
     /// The label of an application.
@@ -102,7 +102,7 @@ impl Collector {
         drop(applications);
         let envoy_began = answers.first().map_or(0, |envoy| self.envoy_began(envoy));
         let mut own = String::new();
-        // Writing to a text cannot fail.
+        // Writing to a `String` cannot fail.
         let _ = prometheus_client::encoding::text::encode(&mut own, &self.registry.lock());
         let (log_limit, began) = (self.log_limit.clone(), self.began);
         let made = tokio::task::spawn_blocking(move || {
@@ -115,7 +115,7 @@ impl Collector {
             });
             make(&parts.into_iter().chain(own).collect::<Vec<_>>())
         });
-        // It fails only if the process is ending.
+        // This fails only if the process is shutting down.
         made.await.ok()
     }
 
@@ -259,7 +259,7 @@ fn parts<'a>(answers: &'a [Answer], settings: &Metrics, log_limit: &Throttle, en
         let _ = writeln!(up, "{UP}{{source=\"{}\"}} {}", exposition::escape(source), u8::from(read.is_ok()));
         match read {
             Ok(mut families) => {
-                // The first is Envoy.
+                // The first answer is Envoy's.
                 let began = if index == 0 { envoy_began } else { began(&families) };
                 if index == 0 {
                     profile.apply(&mut families);

@@ -67,7 +67,7 @@ pub struct Family<'a> {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sample<'a> {
     pub name: &'a str,
-    /// What is between the braces; [`labels`] reads it.
+    /// The text between the braces. [`labels`] parses it.
     labels: &'a str,
     pub value: f64,
     /// Milliseconds since 1970, if the sample has a timestamp.
@@ -103,7 +103,7 @@ const MAX_QUOTED: usize = 80;
 /// Parses a text into metric families.
 ///
 /// # Errors
-/// The first line that is not understood.
+/// Returns the first invalid line.
 pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
     let mut reader = Reader {
         families: Vec::new(),
@@ -142,7 +142,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// `None`: the line is not understood.
+    /// Parses one line. Returns `None` if it is invalid.
     fn read(&mut self, line: &'a str) -> Option<()> {
         // Prometheus treats a NUL byte as the end of the text.
         if line.contains('\0') {
@@ -197,7 +197,7 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    /// The metric of this name, which the next lines are about.
+    /// Returns the metric of this name, and makes it the current one for the next lines.
     fn family(&mut self, name: &'a str) -> Option<&mut Family<'a>> {
         if !is_name(name) {
             return None;
@@ -241,7 +241,7 @@ fn braces(text: &str) -> Option<(&str, &str)> {
     Some((inner, rest.trim_start().strip_prefix('}')?))
 }
 
-/// The first label: its name, its value as it is written, and what follows.
+/// Parses the first label. Returns its name, its value (still escaped), and the rest of the text.
 fn label(text: &str) -> Option<(&str, &str, &str)> {
     let (name, rest) = text.split_once('=')?;
     let name = name.trim();
@@ -345,7 +345,7 @@ pub fn write(parts: &[Part<'_>]) -> String {
 }
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    // Writing to a text cannot fail.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(out, "{text}");
 }
 

@@ -97,7 +97,7 @@ impl Source<'_> {
 #[serde(default, rename_all = "camelCase")]
 pub struct Backend {
     pub name: Option<String>,
-    /// `None` for a Prometheus backend, which scrapes.
+    /// Settings of an OpenTelemetry backend. `None` for a Prometheus backend, which scrapes the proxy.
     pub open_telemetry: Option<OpenTelemetry>,
 }
 
@@ -127,7 +127,7 @@ pub struct Profiles {
     pub include: Option<Vec<Selector>>,
 }
 
-/// A profile.
+/// The name of a profile.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Named {

@@ -13,13 +13,15 @@ pub const BODY: &str = "whole";
 
 /// An HTTP server that answers `/` at once, and `/slow` only after [`App::release`]. Ends with the [`Tasks`] it was started in.
 pub struct App {
-    /// Where it listens.
+    /// The address that the server listens on.
     pub address: SocketAddr,
     waiting: watch::Receiver<usize>,
     release: watch::Sender<bool>,
 }
 
 impl App {
+    /// Starts the server.
+    ///
     /// # Panics
     /// There is no free port.
     pub async fn start(tasks: &Tasks) -> Self {
@@ -43,7 +45,7 @@ impl App {
         Self { address, waiting, release }
     }
 
-    /// Lets the requests for `/slow` go.
+    /// Lets the server answer the requests for `/slow`.
     pub fn release(&self) {
         self.release.send_replace(true);
     }

@@ -29,7 +29,7 @@ impl Fixture {
         }
     }
 
-    /// They all have the same CA.
+    /// Starts a fake control plane. All of them share one CA.
     async fn control_plane(&self, tasks: &Tasks) -> FakeControlPlane {
         FakeControlPlane::start(tasks, self.dir.path(), [Reply::new(503, "")]).await
     }
@@ -197,7 +197,7 @@ async fn the_control_plane_that_gave_the_bootstrap_is_asked() {
     assert!(other.requests_for_names().is_empty());
 }
 
-/// The other nodes of a zone are known from the bootstrap alone.
+/// The proxy learns the other nodes of its zone from the bootstrap.
 #[tokio::test]
 async fn another_node_of_the_zone_is_asked_when_one_is_lost() {
     let fixture = Fixture::new();

@@ -1,7 +1,7 @@
 //! Finds the ports of the SSH server, which are never captured: whoever installs the redirection over SSH must not be locked out.
 //!
-//! Running servers are found by their listening sockets, for which root is needed. At boot none runs yet, and with socket activation systemd listens
-//! for them, so their configuration is read too.
+//! Running servers are found by their listening sockets, which requires root. Their configuration is read too, because no server runs at boot, and
+//! with socket activation systemd holds the socket.
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -60,7 +60,7 @@ fn activated(line: &str) -> Option<u16> {
     (key.trim() == "ListenStream").then(|| value.parse().ok().or_else(|| port_of(value)))?
 }
 
-/// `host:port`; an IPv6 address with a port is in brackets.
+/// Returns the port of `host:port`. An IPv6 address with a port is in brackets.
 fn port_of(address: &str) -> Option<u16> {
     let (host, port) = address.rsplit_once(':')?;
     let is_whole = host.contains(':') && !host.ends_with(']');

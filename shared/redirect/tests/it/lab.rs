@@ -18,7 +18,7 @@ pub const SIDECAR: u32 = 5678;
 /// The user of an application.
 pub const APP: u32 = 1000;
 
-/// Runs a program with another user id and source address: the standard library cannot choose the latter.
+/// A Python script that calls with a given user id and source address. Rust's standard library cannot choose the source address.
 const CALL_FROM: &str = "
 import os, socket, sys
 user, source, host, port = sys.argv[1:]
@@ -28,7 +28,7 @@ os.setuid(int(user))
 print(socket.create_connection((host, int(port)), 5, (source, 0)).makefile().readline())
 ";
 
-/// Names of sidecar and application at the machine, and where they listen.
+/// The test servers, each with its machine, name, user and ports.
 const SERVERS: [(&str, &str, u32, &str); 4] = [
     ("vm", "sidecar", SIDECAR, "15001 15006 15053 16001 16006"),
     ("vm", "app", 0, "22 80 2222 8080 8081 8082"),
@@ -48,7 +48,7 @@ pub struct OpenConnection {
     child: Child,
     input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
-    /// Who answered.
+    /// The server that answered.
     pub at: String,
 }
 
@@ -62,7 +62,7 @@ fn ip(arguments: &str) {
 }
 
 impl Lab {
-    /// `None` (and a line that says so): skip the test.
+    /// Creates the machines. If that is not possible here, prints why and returns `None`, and the test is skipped.
     pub fn new() -> Option<Self> {
         let is_root = std::fs::metadata("/proc/self").unwrap().uid() == 0;
         if !is_root {
@@ -128,10 +128,10 @@ impl Lab {
         self.dir.path()
     }
 
-    /// This program as an [`crate::agent`] with this task, on `machine` as `user`.
+    /// Returns a command that runs this program as an [`crate::agent`] with this task, on `machine` as `user`.
     fn agent(&self, machine: &str, user: u32, task: &[&str]) -> Command {
-        // The program may be in a folder that `user` cannot read; a file that is open can still be started. In the namespace of `ip netns exec`,
-        // resolv.conf can be replaced for this process alone.
+        // Start the program through an open file descriptor, because `user` may not be able to read its folder. `ip netns exec` has its own mount
+        // namespace, so resolv.conf is replaced for this process only.
         const START: &str = "mount --bind \"$0\" /etc/resolv.conf; exec 3<\"$1\"; user=$2; shift 2; \
             exec setpriv --reuid \"$user\" --clear-groups /proc/self/fd/3 \"$@\"";
         let mut command = self.on(machine);
@@ -158,20 +158,20 @@ impl Lab {
         self.on(machine).args(["sh", "-c", command]).output().unwrap()
     }
 
-    /// What a command on the machine with the sidecar prints.
+    /// Runs a command on the machine with the sidecar, and returns its output.
     pub fn vm(&self, command: &str) -> String {
         let output = self.run("vm", command);
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Begins to listen.
+    /// Starts a server on `machine`.
     pub fn serve(&mut self, machine: &str, name: &str, user: u32, ports: &str) {
         let task: Vec<&str> = ["serve", name].into_iter().chain(ports.split_whitespace()).collect();
         self.start(self.agent(machine, user, &task));
     }
 
-    /// Begins to listen on the machine with the sidecar, as a program of this name.
+    /// Starts a server on the machine with the sidecar, as a program of this name.
     pub fn serve_as(&mut self, program: &str, port: &str) {
         let path = self.dir().join(program);
         std::fs::copy(std::env::current_exe().unwrap(), &path).unwrap();
@@ -199,13 +199,13 @@ impl Lab {
         sidecar.wait().unwrap();
     }
 
-    /// Who answers `user` of `machine` at this address, as `name:port`, or what went wrong.
+    /// Calls this address as `user` of `machine`. Returns the server that answered, as `name:port`, or the error.
     pub fn call(&self, machine: &str, user: u32, protocol: &str, to: &str) -> String {
         let output = self.agent(machine, user, &["call", protocol, to]).output().unwrap();
         printed(&output).trim().to_owned()
     }
 
-    /// As [`Self::call`], from another address of the machine.
+    /// Like [`Self::call`], but from the given source address.
     pub fn call_from(&self, machine: &str, user: u32, source: &str, to: (&str, u16)) -> String {
         let mut command = self.on(machine);
         let words = [&user.to_string(), source, to.0, &to.1.to_string()];
@@ -236,7 +236,7 @@ impl Lab {
         held
     }
 
-    /// `dataplane transparent-proxy ARGUMENTS` on the machine with the sidecar: whether it succeeded, and everything that it printed.
+    /// Runs `dataplane transparent-proxy ARGUMENTS` as `user` on the machine with the sidecar. Returns whether it succeeded, and all its output.
     pub fn redirect_as(&self, user: u32, arguments: &str) -> (bool, String) {
         let task: Vec<&str> = ["transparent-proxy"].into_iter().chain(arguments.split_whitespace()).collect();
         let output = self.agent("vm", user, &task).stderr(Stdio::piped()).output().unwrap();
@@ -244,21 +244,21 @@ impl Lab {
         (output.status.success(), text)
     }
 
-    /// As root, and it must succeed.
+    /// Runs `dataplane transparent-proxy ARGUMENTS` as root. The command must succeed.
     pub fn redirect(&self, arguments: &str) -> String {
         let (succeeded, text) = self.redirect_as(0, arguments);
         assert!(succeeded, "{arguments}: {text}");
         text
     }
 
-    /// Begins `dataplane transparent-proxy ARGUMENTS` on the machine with the sidecar, which goes on until the end of the test.
+    /// Starts `dataplane transparent-proxy ARGUMENTS` on the machine with the sidecar. The command runs until the test ends.
     pub fn begin(&mut self, arguments: &str) {
         let task: Vec<&str> = ["transparent-proxy"].into_iter().chain(arguments.split_whitespace()).collect();
         let child = self.agent("vm", 0, &task).stdout(Stdio::null()).spawn().unwrap();
         self.servers.push(child);
     }
 
-    /// A file of this test.
+    /// Writes a file into the test's folder, and returns its path.
     pub fn file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.dir().join(name);
         std::fs::write(&path, text).unwrap();
@@ -266,7 +266,7 @@ impl Lab {
     }
 }
 
-/// What a task printed, without what the test harness says around it.
+/// Returns a task's output, without that of the test harness.
 fn printed(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stdout);
     text.split_once(&format!("{BEGIN}\n"))
@@ -280,7 +280,7 @@ impl Drop for Lab {
             let _ = server.kill();
             let _ = server.wait();
         }
-        // Programs that ours have started.
+        // Also end the processes that the test's programs have started.
         let left = format!("ip netns pids {} | xargs -r kill", self.namespace("vm"));
         let _ = Command::new("sh").args(["-c", &left]).output();
         for machine in ["vm", "peer", "behind"] {
@@ -296,12 +296,12 @@ impl OpenConnection {
         line.trim().to_owned()
     }
 
-    /// Does the connection still carry data both ways?
+    /// Whether the connection still carries data both ways.
     pub fn lives(&mut self) -> bool {
         self.again() == "still there"
     }
 
-    /// Sends once more. What comes back.
+    /// Sends once more, and returns the answer.
     pub fn again(&mut self) -> String {
         self.input.as_ref().unwrap().write_all(b"still there\n").unwrap();
         self.line()

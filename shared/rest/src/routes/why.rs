@@ -37,7 +37,7 @@ pub(super) async fn get(call: Call) -> Answer {
             why::add_loading(&mut explanation.steps, &ends, &loaded);
         }
         let evidence = health::gather(&call, Some(&ends.edge.mesh), Some(calls)).await?;
-        // Envoy's counters are sums since its start. If the last minute was good, they would only show old trouble.
+        // Skip Envoy's counters if the last minute's calls all succeeded. The counters are totals since Envoy started, so they would show only old failures.
         if calls::last_minute(&ends, &evidence).is_none_or(|minute| minute.failed + minute.refused > 0) {
             explanation.steps.extend(counted(&call, &ends).await);
         }
@@ -48,7 +48,7 @@ pub(super) async fn get(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &explanation.answer()))
 }
 
-/// Asks the caller's zone which services it has. `None` if it has all, or the zone does not say.
+/// Asks the caller's zone which services the proxy has loaded. `None` if it has all services, or if the zone does not answer that.
 async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
     proxy.spec.value().pointer("/networking/transparentProxying")?;
     let answer = call.api().backend.respondent()?.ask(proxy, Question::Destinations).await.ok()?;

@@ -1,4 +1,4 @@
-//! Tokens that let one machine in, or a fleet of machines.
+//! Tests tokens that enrol one machine, or a fleet of machines.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use ursa_state::observed::Observation;
 
 use super::*;
 
-/// A machine's token, as it reads it.
+/// Creates an enrolment, and decodes its token as a machine would.
 async fn token(server: &Server, asked: Value) -> Value {
     let made = server.post("/enrolments", asked).await.is(201).json();
     let text = made["token"].as_str().unwrap().strip_prefix("ursa1.").unwrap().to_owned();
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).unwrap()).unwrap()
 }
 
-/// A machine that has no other token.
+/// Redeems an enrolment token, without any other credentials.
 async fn redeem(server: &Server, token: &Value, installation: &str) -> Got {
     let body = json!({"secret": token["secret"], "installation": installation});
     let path = format!("/enrolments/{}/redeem", token["id"].as_str().unwrap());
@@ -35,11 +35,11 @@ async fn one_machine_becomes_a_zone() {
     let got = redeem(&server, &token, "vm-1").await.is(200).json();
     assert_eq!(got["addresses"], json!(["grpcs://a.example.com:5685", "grpcs://[fd00::1]:5685"]));
     assert_eq!(got["token"].as_str().unwrap().split('.').count(), 3);
-    // An answer may get lost.
+    // A machine may repeat its request, because the answer may have been lost.
     redeem(&server, &token, "vm-1").await.is(200);
     let refused = redeem(&server, &token, "vm-2").await.is(403).json();
     assert!(refused["detail"].as_str().unwrap().contains("was used"), "{refused}");
-    // Who has the list does not have the tokens.
+    // The stored Enrolment does not reveal the token.
     let path = format!("/enrolments/{}", token["id"].as_str().unwrap());
     let stored = server.admin_get(&path).await.is(200).text();
     assert!(

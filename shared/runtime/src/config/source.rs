@@ -10,7 +10,7 @@ use crate::document;
 
 /// Separates the levels of a key in a variable's name.
 const LEVEL: &str = "__";
-/// Deeper keys are not part of any configuration.
+/// Maximum nesting depth of a key. No configuration has deeper keys.
 const MAX_DEPTH: usize = 16;
 
 /// Where the values of a layer come from.
@@ -35,7 +35,7 @@ impl Layer {
         Self { source, values }
     }
 
-    /// A layer of what `values` serializes to; `()` gives an empty one.
+    /// Creates a layer by serializing `values`. `()` gives an empty layer.
     pub(super) fn of(source: Source, values: &impl Serialize) -> Result<Self, String> {
         match serde_json::to_value(values) {
             Ok(Value::Object(values)) => Ok(Self::new(source, values)),
@@ -67,7 +67,7 @@ impl Layer {
     }
 }
 
-/// Removes keys that are not given: `None`, and groups that contain nothing else.
+/// Removes the keys whose value is null, and the groups that contain only such keys.
 fn drop_unset(values: &mut Map<String, Value>) {
     values.retain(|_, value| match value {
         Value::Object(inner) if !inner.is_empty() => {
@@ -138,8 +138,8 @@ pub(super) fn of_process(problems: &mut Vec<String>) -> Vec<(String, String)> {
     variables
 }
 
-/// Whether Kubernetes set the variable. It describes every Service to the containers of a Pod in variables that begin with the Service's
-/// name: those of a Service `ursa-global` look like ours.
+/// Whether Kubernetes set the variable. Kubernetes describes every Service in variables that begin with the Service's name, so the variables of a
+/// Service `ursa-global` look like Ursa's settings.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_link = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
     let of_port = name.contains("_PORT_") && ["_TCP", "_UDP", "_SCTP"].iter().any(|protocol| name.contains(protocol));

@@ -62,7 +62,7 @@ pub(super) struct Connection {
     pub(super) _slot: OwnedSemaphorePermit,
 }
 
-/// Keeps the gauge of open connections right, however the connection ends.
+/// Decrements the gauge of open connections when dropped, however the connection ends.
 struct Open(prometheus_client::metrics::gauge::Gauge);
 
 impl Drop for Open {
@@ -72,9 +72,9 @@ impl Drop for Open {
 }
 
 impl Server {
-    /// Waits for a turn, then performs the TLS handshake.
+    /// Waits for a handshake slot, then performs the TLS handshake.
     async fn handshake(&self, acceptor: &TlsAcceptor, stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
-        // A peer gets a turn only after it has sent something.
+        // Give the peer a slot only after it has sent something.
         stream.readable().await?;
         let turn = self.turns.acquire().await;
         let mut accepting = std::pin::pin!(acceptor.accept(stream));
@@ -108,7 +108,7 @@ impl Connection {
             server,
             _slot,
         } = self;
-        // Without it each small frame waits for the peer's delayed ACK: 40 ms per step of an xDS exchange.
+        // Without `TCP_NODELAY`, each small frame waits for the peer's delayed ACK: 40 ms per step of an xDS exchange.
         if let Err(error) = stream.set_nodelay(true) {
             debug!(%addr, %error, "cannot set TCP_NODELAY");
         }
@@ -191,7 +191,7 @@ where
     }
 }
 
-/// hyper's settings, and whether the protocol is known (else the first bytes decide, under a deadline).
+/// Returns hyper's settings, and whether the protocol is known. If it is not, the first bytes decide, within a deadline.
 fn builder(alpn: Option<&str>, server: &Server) -> (auto::Builder<StreamTasks>, bool) {
     let limits = &server.limits;
     let builder = auto::Builder::new(StreamTasks {

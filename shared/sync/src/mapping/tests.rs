@@ -293,7 +293,7 @@ fn a_trust_domain_belongs_to_the_zone_that_published_it_first() {
         "to the others under the hash of its zone"
     );
     assert!(seen(&memory, &TO_V3, "west", Kind::MeshTrust).is_empty());
-    // East claims west's trust domain, written in other case.
+    // East claims west's trust domain, with different capitalisation.
     let thief = from_zone(&memory, "east", Kind::MeshTrust, "thief", &[], trust("West.local", "CA of east"));
     assert_eq!(name(&thief), None);
     let mut distributor = Distributor::new(TO_V3);
@@ -338,7 +338,7 @@ fn a_zone_sends_its_own_resources_under_its_name() {
     labels.insert(ZONE.into(), "somewhere-else".into());
     labels.insert(ursa_model::labels::DELETION_GRACE.into(), "x".into());
     memory.put_with(own, labels, json!({"ports": []}));
-    // F5: a MeshTrust without labels counts as made here, under the hash of its stored name.
+    // A MeshTrust without labels counts as created here, under the hash of its stored name.
     memory.put_with(
         key(Kind::MeshTrust, "default", "identity-fx89fx8cww447z7x"),
         Labels::new(),

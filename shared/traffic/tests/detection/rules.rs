@@ -1,4 +1,4 @@
-//! Four rules side by side on all edges of a mesh: notices and alarms of this crate, fixed limits, and three standard deviations.
+//! Runs four rules on all edges of a mesh, for comparison: this crate's notices, its alarms, fixed limits, and three standard deviations.
 use ursa_traffic::detector::{Kind, Level, Step, Usual, Watch};
 
 use crate::mesh::Counts;
@@ -11,7 +11,7 @@ pub const BEGIN: u64 = 1_800_000_000;
 /// Kinds of trouble, and the share of calls that the fixed limit allows: 5 % failed, 25 % refused, 5 % over 500 ms.
 const KINDS: [(Kind, f64); 3] = [(Kind::Failed, 0.05), (Kind::Refused, 0.25), (Kind::Slow, 0.05)];
 
-/// Which rules say that something is wrong, by kind of trouble.
+/// For each rule and kind of trouble, whether the rule reports it.
 pub type Verdict = [[bool; 3]; 4];
 
 pub struct Rules {
@@ -31,7 +31,7 @@ impl Rules {
         }
     }
 
-    /// Takes the next step of all edges, and tells what each rule says of each edge.
+    /// Adds the next step of all edges, and calls `tell` with the rules' verdicts for each edge.
     pub fn step(&mut self, counts: &[Counts], mut tell: impl FnMut(usize, Verdict)) {
         self.steps += 1;
         if self.steps.is_multiple_of(30) {

@@ -1,5 +1,5 @@
-//! Which filter chain of a listener takes a redirected connection: the first that fits, by address, port and first bytes.
-//! Source: Envoy, "Matching API" and `filter_chain_matcher` in `api/envoy/config/listener/v3/listener.proto`.
+//! Encodes how a listener chooses the filter chain for a redirected connection. The first chain that matches its address, port and first bytes
+//! wins. Source: Envoy, "Matching API" and `filter_chain_matcher` in `api/envoy/config/listener/v3/listener.proto`.
 
 use envoy_types::{
     pb::{
@@ -41,7 +41,7 @@ use crate::plan::listener::{FilterChain, Ports, Prefix, Speaks, Traffic};
 /// The values that Envoy's HTTP inspector reports for plaintext HTTP. The quotes are part of the value.
 const HTTP: [&str; 3] = ["'http/1.0'", "'http/1.1'", "'h2c'"];
 
-/// Builds the `filter_chain_matcher`. With `None`, Envoy uses the `filter_chain_match` of each chain.
+/// Builds the `filter_chain_matcher`. If it returns `None`, Envoy uses the `filter_chain_match` of each chain.
 pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
     let choose = |chain: &FilterChain| {
         let value = chain.name.clone().unwrap_or_default();
@@ -51,14 +51,14 @@ pub(super) fn matcher(chains: &[FilterChain]) -> Option<Matcher> {
         })
     };
     let matchers: Vec<FieldMatcher> = chains.iter().filter_map(choose).collect();
-    // Without `on_no_match` a connection that nothing fits is closed.
+    // Without `on_no_match`, Envoy closes a connection that matches no chain.
     (!matchers.is_empty()).then_some(Matcher {
         matcher_type: Some(MatcherType::MatcherList(MatcherList { matchers })),
         on_no_match: None,
     })
 }
 
-/// The condition that the destination address is in one of these ranges; `None` if there are none.
+/// Builds the condition that the destination address is in one of these ranges. Returns `None` if `ranges` is empty.
 fn is_within(ranges: &[Prefix]) -> Option<Predicate> {
     let networks = Ip {
         cidr_ranges: ranges.iter().map(|prefix| range(&prefix.ip.to_string(), prefix.bits)).collect(),
@@ -104,7 +104,7 @@ fn conditions(traffic: &Traffic) -> Vec<Predicate> {
     all
 }
 
-/// Reads the first bytes of connections to these ports. The original port has to be known before.
+/// Builds the listener filters that inspect the first bytes of connections to these ports. They must run after the original port is known.
 pub(super) fn inspectors(ports: &Ports) -> Vec<ListenerFilter> {
     let filter = |name: &str, config: Any, filter_disabled: Option<PortMatch>| ListenerFilter {
         name: name.into(),
@@ -122,7 +122,7 @@ pub(super) fn inspectors(ports: &Ports) -> Vec<ListenerFilter> {
     ]
 }
 
-/// The ports at which an inspector is off.
+/// Returns the ports at which an inspector is disabled.
 fn but(ports: &Ports) -> Option<PortMatch> {
     let rule = |rule: Rule| PortMatch { rule: Some(rule) };
     let (Ports::Only(listed) | Ports::AllBut(listed)) = ports;
@@ -134,7 +134,7 @@ fn but(ports: &Ports) -> Option<PortMatch> {
         }))
     };
     let mut rules: Vec<PortMatch> = listed.iter().map(one).collect();
-    // Envoy wants at least two members in a set.
+    // Envoy requires at least two members in a set.
     let any = match rules.len() {
         0 | 1 => rules.pop()?,
         _ => rule(Rule::OrMatch(MatchSet { rules })),

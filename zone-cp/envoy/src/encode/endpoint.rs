@@ -1,4 +1,4 @@
-//! Load assignments.
+//! Encodes the endpoints of clusters as load assignments.
 
 use envoy_types::pb::envoy::config::{
     core::v3::Locality,
@@ -17,7 +17,7 @@ use crate::plan::{
     endpoint::{Endpoint, Group},
 };
 
-/// Both namespaces that Envoy looks into when it picks a host: subsets, and transport sockets.
+/// The two metadata namespaces that Envoy reads when it picks a host: one for subsets, and one for transport sockets.
 const NAMESPACES: [&str; 2] = ["envoy.lb", "envoy.transport_socket_match"];
 
 pub(super) fn encode(name: &str, endpoints: &Endpoints) -> ClusterLoadAssignment {
@@ -57,7 +57,7 @@ fn host(endpoint: &Endpoint) -> LbEndpoint {
         address: addresses.next(),
         additional_addresses: addresses.map(|address| AdditionalAddress { address: Some(address) }).collect(),
         hostname: endpoint.lane.clone().unwrap_or_default(),
-        // Health checks use only the first address, unless they have their own.
+        // Give health checks the real address. By default they use only the first address, which for a lane is a dummy.
         health_check_config: lane.as_ref().map(|_| HealthCheckConfig {
             address: Some(address(&endpoint.socket)),
             ..HealthCheckConfig::default()

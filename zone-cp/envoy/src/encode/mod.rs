@@ -1,6 +1,5 @@
-//! Turns a plan into Envoy's messages, and keeps their bytes: proxies with an equal resource share one encoding.
-//! In: a [`Plan`]. Out: its encoded resources. Invariant: versions are hashes of the plan, never of encoded bytes, because the
-//! messages hold hash maps and equal ones encode differently.
+//! Encodes a [`Plan`] as Envoy's messages, and caches the bytes, so that proxies with an equal resource share one encoding. Invariant: versions are
+//! hashes of the plan, never of encoded bytes, because the messages hold hash maps and equal ones encode differently.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -44,12 +43,12 @@ pub(super) use rbac::denials;
 pub(super) use request_patterns::UNCLEAR_PATH;
 pub(super) use route::{header_options, matcher as route_matcher};
 
-/// Part of every version. Raise it when the encoding of an unchanged plan changes, otherwise an Envoy that reconnects after an
-/// upgrade of the control plane would name the version it holds and keep the old encoding.
+/// The encoding's version, which is part of every resource version. Raise it when the encoding of an unchanged plan changes. Otherwise an Envoy
+/// that reconnects after an upgrade of the control plane would keep the old encoding.
 const ENCODING: u32 = 1;
 
-/// Bytes of encoded resources kept in each of the two generations, names and versions included. A zone with 5,000 distinct
-/// resources of 3 KiB fits.
+/// Maximum size of each of the cache's two generations, in bytes, including names and versions. It
+/// fits a zone with 5,000 distinct resources of 3 KiB.
 const GENERATION_BYTES: usize = 16 * 1024 * 1024;
 
 /// Approximate memory of a cache entry without its content (key, version and map slot), in bytes.
@@ -64,13 +63,15 @@ type Key = (XdsType, [u8; 32]);
 /// Encoded resources by type and name.
 pub(super) type ByType = BTreeMap<XdsType, BTreeMap<Name, XdsResource>>;
 
-/// Encodes resources, and keeps their bytes for other proxies. It is bounded: what was not used for a while is encoded again.
+/// Encodes resources, and caches the bytes for other proxies. The cache is bounded, so an entry
+/// that was not used for a while is dropped.
 #[derive(Default)]
 pub(super) struct EncodingCache {
     cache: Mutex<Cache>,
 }
 
-/// A cache with two generations. A full young generation becomes the old one. A hit in the old one moves the entry to the young one.
+/// A cache with two generations. When the young generation is full, it replaces the old generation.
+/// A hit in the old generation moves the entry back to the young generation.
 #[derive(Default)]
 struct Cache {
     young: HashMap<Key, XdsResource>,
@@ -87,7 +88,8 @@ impl fmt::Debug for EncodingCache {
 }
 
 impl EncodingCache {
-    /// Encodes fallback listeners without access logs. The control plane cannot know which files an Envoy can open.
+    /// Encodes a fallback without access logs for each listener that logs. It is needed because the
+    /// control plane cannot know which files an Envoy can open.
     pub(super) fn without_logs(&self, plan: &Plan) -> Fallbacks {
         let logging = plan
             .listeners
@@ -176,7 +178,7 @@ impl EncodingCache {
         if let Some(known) = unchanged(before, kind, name, &hash).or_else(|| self.cache.lock().get(&(kind, hash))) {
             return known;
         }
-        // Outside the lock: two proxies may encode the same at once, which costs a little work and nothing else.
+        // Encode outside the lock. Two proxies may encode the same resource at once, which only wastes a little work.
         let resource = fresh(kind, name, &hash, encode());
         self.cache.lock().insert((kind, hash), resource.clone());
         resource
@@ -208,7 +210,7 @@ impl Cache {
     }
 }
 
-/// The endpoints of a plan. Each keeps its encoding itself, so they are not in the cache.
+/// Encodes the endpoints of a plan. Each endpoint set caches its own encoding, so the shared cache is not used.
 pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)> {
     plan.endpoints.iter().map(|(name, endpoints)| {
         let resource = endpoints.encoded(|endpoints| {
@@ -219,7 +221,7 @@ pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)
     })
 }
 
-/// The resource of an earlier snapshot, if it has this content.
+/// Returns the resource from the earlier snapshot if its version matches `hash`.
 fn unchanged(before: Option<&ProxySnapshot>, kind: XdsType, name: &str, hash: &[u8; 32]) -> Option<XdsResource> {
     let known = before?.of(kind).get(name)?;
     (u64::from_str_radix(&known.version, 16) == Ok(short(hash))).then(|| known.clone())
@@ -229,7 +231,8 @@ fn fresh(kind: XdsType, name: &str, hash: &[u8; 32], message: impl Message) -> X
     XdsResource::new(kind, name, version(hash), message.encode_to_vec())
 }
 
-/// A resource that was changed after it was encoded. `because`: all that its content depends on.
+/// Builds a resource from bytes that were modified after encoding. Its version is the hash of
+/// `because`, which must cover everything that the content depends on.
 pub(super) fn changed(kind: XdsType, name: &str, because: &impl Serialize, bytes: Vec<u8>) -> XdsResource {
     XdsResource::new(kind, name, version(&digest(kind, name, because)), bytes)
 }
@@ -246,10 +249,10 @@ fn short(hash: &[u8; 32]) -> u64 {
 
 /// Hash of a resource's canonical serialisation: JSON of structs and ordered maps, so field and key order are fixed.
 fn digest(kind: XdsType, name: &str, plan: &impl Serialize) -> [u8; 32] {
-    // Hashed at once: the serialiser writes a few bytes at a time, for each of which the hash would be called.
+    // Serialise into a buffer and hash it once. The serialiser writes a few bytes at a time, and hashing each write is slower.
     let mut text = Vec::with_capacity(USUAL_LENGTH);
-    // Neither can fail: the writer never does, and the plan holds only what JSON can say. If it ever did, the hash would cover a
-    // prefix, which a test over all plan types would show as equal versions.
+    // Neither call can fail: the writer never fails, and a plan holds only values that JSON can express. After a failure the hash would cover only
+    // a prefix, and a test over all plan types would find equal versions.
     let header = serde_json::to_writer(&mut text, &(ENCODING, kind.short(), name));
     let body = serde_json::to_writer(&mut text, plan);
     debug_assert!(header.is_ok() && body.is_ok(), "a plan must be representable in JSON");

@@ -1,21 +1,24 @@
-//! Regular expressions for the methods and paths that permissions name. They match the whole header `:path`, with its query, after Envoy has
-//! normalized it. `\C` matches any byte, also one that is not UTF-8. Source: RE2, "Syntax".
+//! Regular expressions for the methods and paths that permissions name. They match the whole header
+//! `:path`, with its query, after Envoy has normalized it. `\C` matches any byte, even if it is not
+//! valid UTF-8. Source: RE2, "Syntax".
 
 use ursa_model::kind::{
     mesh_http_route::Method,
     mesh_traffic_permission::{RequestPath, RequestPathType},
 };
 
-/// Paths that servers read in different ways. Those of Java leave out what follows a semicolon, so `/public/..;/admin` and `/;/admin` are `/admin`.
+/// Matches paths that servers interpret differently. Java servers drop what follows a semicolon, so they read `/public/..;/admin` and `/;/admin` as
+/// `/admin`.
 pub(crate) const UNCLEAR_PATH: &str = r"[^?]*/(?:\.\.?;|;[^/?]*/)\C*";
 
 /// Which spellings of a request an entry matches.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Spelling {
-    /// Matches a method or path only as it is written. An entry that allows uses this.
+    /// Matches a method or path only as it is written. Allow entries use this.
     Strict,
-    /// Also matches the spellings that common servers take for the same request: other case of ASCII letters, a slash at the end, parameters after a
-    /// semicolon, and HEAD for GET. An entry that denies uses this.
+    /// Also matches the variants that common servers treat as the same request: different ASCII
+    /// case, a trailing slash, parameters after a semicolon, and HEAD for GET. Deny entries use
+    /// this.
     Lenient,
 }
 
@@ -43,7 +46,7 @@ pub(super) fn path(path: &RequestPath, spelling: Spelling) -> String {
     format!("{flags}{segments}{end}")
 }
 
-/// Matches a segment whether or not a client percent-encodes its signs. Envoy has decoded letters and digits.
+/// Returns a pattern for a path segment that matches with or without percent-encoded punctuation. Envoy has already decoded letters and digits.
 fn literal(segment: &str) -> String {
     let byte = |byte: u8| match byte {
         _ if byte.is_ascii_alphanumeric() => char::from(byte).to_string(),

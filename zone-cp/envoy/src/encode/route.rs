@@ -1,4 +1,4 @@
-//! Route configurations.
+//! Encodes route configurations.
 
 use std::{borrow::Cow, collections::HashMap};
 
@@ -55,7 +55,8 @@ use crate::plan::{
 pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
     RouteConfiguration {
         name: name.into(),
-        // A cluster may arrive a moment later; refusing the routes for that would hold up every other change in them.
+        // Do not validate cluster names. A cluster may arrive slightly later, and rejecting the
+        // routes for that would block all their other changes.
         validate_clusters: Some(boolean(false)),
         request_headers_to_remove: config.strip_request_headers.clone(),
         response_headers_to_remove: vec![UNDELIVERED_HEADER.into()],
@@ -92,7 +93,8 @@ fn host(plan: &gateway::VirtualHost) -> VirtualHost {
     }
 }
 
-/// Encodes a route. If its retries depend on the method, it becomes two: for idempotent methods, then for all others.
+/// Encodes a route. If its retries depend on the method, it becomes two routes: one for idempotent
+/// methods, and one for all other methods.
 fn routes(plan: &Route) -> Vec<RouteMessage> {
     let mut idempotent = route(plan);
     let policy = match &plan.action {
@@ -194,7 +196,7 @@ fn header(plan: &HeaderMatch) -> HeaderMatcher {
         name: plan.name.clone(),
         header_match_specifier: Some(match plan.kind {
             HeaderMatchType::Present => HeaderMatchSpecifier::PresentMatch(true),
-            // An empty prefix is on every header that is there, and Envoy refuses it as a text.
+            // An empty prefix matches every header that is present, but Envoy rejects it as a string match.
             HeaderMatchType::Prefix if plan.value.is_empty() => HeaderMatchSpecifier::PresentMatch(true),
             HeaderMatchType::Absent => HeaderMatchSpecifier::PresentMatch(false),
             HeaderMatchType::Exact => text(TextMatch::Exact(value())),
@@ -221,8 +223,8 @@ pub(crate) fn header_options(edits: &HeaderEdits) -> Vec<HeaderValueOption> {
         .collect()
 }
 
-/// Envoy reads header values as format strings and refuses the whole route configuration over one that it cannot read. Percent
-/// signs that form no command are meant literally.
+/// Escapes percent signs that form no command. Envoy reads header values as format strings, and one invalid value makes it reject the whole route
+/// configuration.
 fn format_safe(value: &str) -> Cow<'_, str> {
     match header_format::read(value) {
         Reading::Formatted => Cow::Borrowed(value),
@@ -260,7 +262,8 @@ fn action(plan: &Forward) -> RouteAction {
             .map(|m| RequestMirrorPolicy {
                 cluster: m.cluster.clone(),
                 runtime_fraction: Some(fraction(m.share)),
-                // A server knows itself by the host that was asked for, not by that and `-shadow`.
+                // Keep the original `Host` header on mirrored requests. By default Envoy appends
+                // `-shadow`, which the server would not recognise.
                 disable_shadow_host_suffix_append: true,
                 ..RequestMirrorPolicy::default()
             })

@@ -1,6 +1,8 @@
-//! JWT authentication at a gateway's listener, and OpenID Connect login for browsers. Envoy's `oauth2` filter keeps the tokens in encrypted cookies
-//! and does not verify the ID token; the MeshJWT filter after it does. So a login that cannot be set up admits nobody.
-//! Source: Envoy, `extensions/filters/http/oauth2/v3`.
+//! JWT authentication at a gateway's listener, and OpenID Connect login for browsers.
+//!
+//! Envoy's `oauth2` filter keeps the tokens in encrypted cookies, but does not verify the ID token.
+//! The MeshJWT filter after it does that. So if the login cannot be set up, requests are still
+//! refused. Source: Envoy, `extensions/filters/http/oauth2/v3`.
 
 use std::time::Duration;
 
@@ -45,18 +47,18 @@ use crate::{
 
 const CALLBACK: &str = "/oauth2/callback";
 const LOGOUT: &str = "/oauth2/logout";
-/// Browsers take cookies with `__Host-` only by HTTPS, and only from the host itself.
+/// Prefix of the login's cookies. Browsers accept `__Host-` cookies only over HTTPS, and only from the host itself.
 const COOKIES: &str = "__Host-login-";
 /// Token lifetime if the provider states none.
 const TOKEN_LIFE: Duration = Duration::from_secs(300);
 
-/// The time that a user has at the provider. Each unfinished login leaves two cookies in the browser for this long.
+/// Time that a user has to log in at the provider. Each unfinished login leaves two cookies in the browser for this long.
 const LOGIN_TIME: Duration = Duration::from_secs(300);
 /// The values of `sec-fetch-mode` of requests that cannot follow a redirect to the provider's page: scripts, images and WebSockets.
 const NO_NAVIGATION: &str = "cors|no-cors|same-origin|websocket";
 
-/// `oauth2` hands the decrypted tokens on as cookies. This takes them away, and leaves those of the service.
-/// It also ends a login whose cookie a browser would drop for its size (RFC 6265, 6.1), which would start the next login without end.
+/// A Lua script that removes the decrypted tokens, which `oauth2` forwards as cookies. The service's own cookies stay. It also fails a login whose
+/// cookie is too large for a browser (RFC 6265, 6.1), because that would cause a login loop.
 const HIDE_COOKIES: &str = r#"function envoy_on_request(request)
   local headers, kept = request:headers(), {}
   for cookie in (headers:get("cookie") or ""):gmatch("[^;%s][^;]*") do
@@ -84,7 +86,7 @@ function envoy_on_response(response)
 end
 "#;
 
-/// Adds the guards that MeshJWT policies ask for at a listener.
+/// Adds the authentication filters that MeshJWT policies require at a listener.
 pub(super) fn require(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &Listener, inbound: &mut Inbound) {
     let Some(mut conf) = jwt::conf(builder.matched, &listener.name) else {
         return;
@@ -107,7 +109,7 @@ pub(super) fn require(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, 
     }
 }
 
-/// Adds a provider for the ID token in the cookie. Its audience is the client, whatever that of programs' tokens is.
+/// Adds a provider for the ID token in the cookie. Its audience is always the client, even if bearer tokens have another audience.
 fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
     let name = format!("{} (login)", provider.name);
     for requirement in conf
@@ -129,7 +131,7 @@ fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
     });
 }
 
-/// Patterns of `:path` for which a browser is not sent to log in. They may be too wide: such a request then gets 401.
+/// Returns the `:path` patterns for which a browser is not redirected to the login. A pattern may match too much; such a request then gets 401.
 fn open_paths(conf: &Conf) -> Vec<String> {
     let open = conf
         .requirements
@@ -165,7 +167,7 @@ fn hide_cookies((): &()) -> Any {
     })
 }
 
-/// The gateway as the client of a provider.
+/// The gateway's settings as the OpenID Connect client of a provider.
 #[derive(Debug, Serialize)]
 struct Client {
     id: String,
@@ -177,13 +179,13 @@ struct Client {
     /// The listener's host name.
     host: String,
     open_paths: Vec<String>,
-    /// Names of secrets.
+    /// Name of the SDS secret with the client secret. `cookie_key` names the SDS secret with the cookie key.
     secret: String,
     cookie_key: String,
 }
 
 impl Client {
-    /// Puts its secrets and the provider's cluster into the plan.
+    /// Creates the client, and adds its secrets and the provider's cluster to the plan.
     fn new(
         builder: &mut Builder<'_>,
         gateway: &Parsed<MeshGateway>,
@@ -222,7 +224,8 @@ impl Client {
             secret: format!("system_login_secret_{}", listener.name),
             cookie_key: format!("system_login_cookies_{}", listener.name),
         };
-        // All replicas and zones derive the same key, so nothing is stored. Hosts with one key would accept each other's sessions.
+        // Derive the cookie key, so that all replicas and zones agree on it and nothing is stored.
+        // Include the host, because hosts with the same key would accept each other's sessions.
         let cookie_key = password.derive(&format!("cookies of {}", client.host));
         builder.plan.secrets.insert(client.secret.clone(), Secret::Text(password.clone()));
         builder.plan.secrets.insert(client.cookie_key.clone(), Secret::Text(cookie_key));
@@ -259,7 +262,8 @@ impl Client {
             csrf_token_expires_in: Some(duration(LOGIN_TIME)),
             code_verifier_token_expires_in: Some(duration(LOGIN_TIME)),
             default_expires_in: Some(duration(TOKEN_LIFE)),
-            // Programs bring their token, and a script in a page cannot follow to the provider.
+            // Do not redirect these requests to the login. Programs send their own bearer token,
+            // and a script in a page cannot follow a redirect to the provider.
             pass_through_matcher: vec![header("authorization", "(?i)bearer .*")],
             deny_redirect_matcher: vec![header("sec-fetch-mode", NO_NAVIGATION)],
             allow_failed_matcher: self.open_paths.iter().map(|pattern| header(":path", pattern)).collect(),

@@ -1,4 +1,4 @@
-//! The endpoints of the clusters of outbounds. They change far more often than the rest of a configuration, so they can be made again alone.
+//! Builds the endpoints of outbound clusters. They change far more often than the rest of a configuration, so they can be rebuilt alone.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::{
     snapshot::{EndpointSource, Resources},
 };
 
-/// A cluster, and what its endpoints are made from. Proxies with the same policies share it.
+/// An EDS cluster and the inputs of its endpoints. Proxies with the same policies share it.
 #[derive(Debug)]
 pub(crate) struct EdsCluster {
     pub(super) name: String,
@@ -32,7 +32,7 @@ pub(crate) struct EdsCluster {
 /// The most recently built endpoints of a cluster.
 #[derive(Clone, Debug)]
 struct Last {
-    /// The state of the mesh at that time.
+    /// The mesh's change marker at the time when the endpoints were built.
     as_of: Arc<()>,
     made: Arc<CachedEndpoints>,
     drains: Arc<Drains>,
@@ -58,7 +58,7 @@ impl EdsCluster {
     }
 
     fn add_to(&self, plan: &mut Plan, mesh: &MeshWorld, known: &SharedEndpoints) {
-        // The routes of several outbounds may lead to it.
+        // The routes of several outbounds may lead to this cluster.
         if plan.endpoints.contains_key(&self.name) {
             return;
         }
@@ -116,7 +116,7 @@ fn endpoints_of(clusters: &[Arc<EdsCluster>], mesh: &MeshWorld, known: &SharedEn
     plan
 }
 
-/// Adds the endpoints of clusters to a plan. Returns the warnings about them, which the plan has too.
+/// Adds the endpoints of these clusters, and any warnings about them, to a plan. Also returns those warnings.
 pub(crate) fn add_endpoints(
     mesh: &MeshWorld,
     known: &SharedEndpoints,
@@ -146,7 +146,7 @@ pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
     })
 }
 
-/// Makes the endpoints of a sidecar's own outbounds again.
+/// Rebuilds the endpoints of a sidecar's own outbounds.
 struct OwnEndpoints {
     for_all: Arc<ForAll>,
     clusters: Box<[Arc<EdsCluster>]>,

@@ -1,4 +1,4 @@
-//! Clusters: where a proxy sends to, and how.
+//! The plan of a cluster: its hosts, and how the proxy connects to them.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -9,41 +9,43 @@ use super::{
     Socket, TextMatch, Timeout, balancer::Balancer, circuit_breaker::CircuitBreakerConf, health_check::HealthCheck, tls::TlsTerms,
 };
 
-/// An Envoy cluster; its name is its key in the plan, and the name of its endpoints too.
+/// An Envoy cluster. Its name is its key in the plan, and its endpoints have the same name.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Cluster {
     pub members: Members,
-    /// Source address of its connections, by which the redirection rules recognise them. `None`: any.
+    /// Source IP of the cluster's connections, by which the redirection rules recognise them. If
+    /// absent, the kernel chooses.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<IpAddr>,
-    /// Above zero.
+    /// Timeout for connecting to a host. Above zero.
     pub connect_timeout: Duration,
-    /// Absent: no HTTP is spoken, or Envoy's HTTP/1.1 default.
+    /// HTTP options. If absent, the cluster carries no HTTP, or uses Envoy's default, HTTP/1.1.
     pub http: Option<UpstreamHttp>,
-    /// Limits and ejection of bad hosts. What remains of the limits is always tracked.
+    /// Connection limits and outlier detection. The remaining capacity of each limit is always tracked.
     pub breaker: CircuitBreakerConf,
-    /// `None`: no active health checks.
+    /// The active health check. If absent, hosts are not checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<HealthCheck>,
     /// Fail when most hosts are unhealthy, instead of trying all of them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fails_on_panic: bool,
-    /// `None`: round robin.
+    /// The load balancing algorithm. If absent, round robin is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancer: Option<Balancer>,
     /// The time in which a new host's weight grows to the full one. Only round robin and least request use it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_start: Option<Duration>,
-    /// Groups of endpoints get requests by their weights.
+    /// Whether requests are spread over the groups of endpoints by their weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub weighs_localities: bool,
-    /// Set if its connections are a part of a call between zones.
+    /// The hop that the cluster serves, if its connections carry calls between zones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leg: Option<Leg>,
-    /// The name in its statistics. `None`: its own.
+    /// The name in the cluster's statistics. `None` means the cluster's own name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stat_name: Option<String>,
-    /// Each connection begins with a PROXY header that has the caller's addresses. Never set together with TLS.
+    /// Whether each connection begins with a PROXY protocol header that has the caller's addresses.
+    /// Never set together with TLS.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub sends_addresses: bool,
     /// TLS to proxies of the mesh.
@@ -60,7 +62,7 @@ pub enum Leg {
     ToIngress,
     /// From the ingress to an instance.
     FromIngress,
-    /// From the instance's sidecar to its HTTP application. Its answers share a connection to the caller.
+    /// From the instance's sidecar to its HTTP application. The responses share one connection back to the caller.
     ToApplication,
     /// From an ingress to a Unix socket of its program, which carries tunnels.
     ToTunnel,
@@ -73,25 +75,25 @@ pub enum Members {
     Static(Socket),
     /// A unix socket of the proxy's machine.
     Pipe(String),
-    /// The endpoints of the same name, over ADS.
+    /// The hosts come over EDS, from the endpoints resource with the cluster's name.
     Eds,
-    /// Wherever a redirected connection was meant to go.
+    /// The original destination of a redirected connection.
     OriginalDestination,
-    /// No host: its connections are closed at once.
+    /// The cluster has no hosts, so its connections are closed immediately.
     Nobody,
-    /// Servers outside of the mesh, sorted; never empty.
+    /// Servers outside of the mesh. The list is sorted and never empty.
     Outside(Vec<Server>),
 }
 
 /// A server outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Server {
-    /// 0 is used first. Priorities have no gaps.
+    /// The server's priority. 0 is used first, and the numbers have no gaps.
     pub priority: u32,
-    /// An IP address, or a DNS name that Envoy looks up, and again from time to time.
+    /// An IP address, or a DNS name that Envoy resolves periodically.
     pub address: String,
     pub port: u16,
-    /// The host that requests to it name, with its port if that is not the usual one. Absent: the one that the application named.
+    /// The `Host` header of requests to this server, with the port if that is not the default. If absent, the application's host is kept.
     pub host: Option<String>,
 }
 
@@ -118,7 +120,7 @@ impl Cluster {
     }
 }
 
-/// Which HTTP is spoken, chosen by us and never negotiated.
+/// The HTTP version of a cluster. It is fixed, and never negotiated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub enum HttpVersion {
     Http1,
@@ -131,7 +133,7 @@ pub struct UpstreamHttp {
     pub idle_timeout: Timeout,
     pub max_stream_duration: Timeout,
     pub max_connection_duration: Timeout,
-    /// HTTP/2 keepalive pings. `None`: no pings.
+    /// HTTP/2 keepalive pings. If absent, no pings are sent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pings: Option<Pings>,
 }
@@ -163,7 +165,7 @@ impl UpstreamHttp {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct UpstreamTls {
     pub sni: String,
-    /// SPIFFE ids that may answer, sorted; never empty, since none would mean any.
+    /// The accepted SPIFFE IDs of the server, sorted. Never empty, because Envoy would then accept any.
     pub sans: Vec<String>,
     /// Secret with this proxy's certificate.
     pub identity: String,
@@ -176,18 +178,18 @@ pub struct UpstreamTls {
 /// TLS towards servers outside of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ServerTls {
-    /// Empty: none is sent.
+    /// The SNI to send. If empty, none is sent.
     pub sni: String,
     pub oldest: TlsVersion,
     pub newest: TlsVersion,
-    /// Absent: nothing of the server's certificate is checked.
+    /// The CAs that verify the server. If absent, its certificate is not checked at all.
     pub authorities: Option<Authorities>,
-    /// The certificate has one of these names or addresses. Empty: any.
+    /// The names or addresses of which the server's certificate must have one. If empty, any name is accepted.
     pub accepted: Vec<TextMatch>,
-    /// Secret with the certificate that the server is shown.
+    /// Name of the secret with the client certificate.
     pub certificate: Option<String>,
     pub renegotiates: bool,
-    /// Offers `h2` by ALPN.
+    /// Whether `h2` is offered by ALPN.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub offers_http2: bool,
 }

@@ -6,12 +6,12 @@ use serde::Serialize;
 
 use super::Socket;
 
-/// A load assignment; its name is its key in the plan, and the cluster's. Empty is a valid answer: no host.
+/// A load assignment. Its key in the plan is the name of its cluster. It may be empty, which means that there is no host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Endpoints {
-    /// Sorted by priority, then zone; each priority, zone and part of it once.
+    /// The groups, sorted by priority and then by zone. Each combination of priority, zone and sub-zone occurs once.
     pub groups: Vec<Group>,
-    /// Envoy's overprovisioning factor, in percent. `None`: Envoy's default, 140.
+    /// Envoy's overprovisioning factor, in percent. If absent, Envoy uses 140.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub overprovisioning: Option<u32>,
 }
@@ -19,15 +19,15 @@ pub struct Endpoints {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Group {
     pub zone: String,
-    /// Which of the zone's endpoints these are, if not all.
+    /// Names the subset of the zone's endpoints in this group. It is empty if the group has all of them.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub sub_zone: String,
-    /// 0 is used first.
+    /// The group's priority. 0 is used first.
     pub priority: u32,
-    /// Share of the requests, beside the other groups of this priority; where the cluster weighs them, all have one.
+    /// The group's weight among the groups of this priority. If the cluster uses weights, every group has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
-    /// Sorted by address and lane, each once.
+    /// The endpoints, sorted by address and lane, without duplicates.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -37,10 +37,11 @@ pub struct Endpoint {
     /// The host's address in the other IP family, with the same port. Envoy uses the one that responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other: Option<std::net::IpAddr>,
-    /// The SNI that leads to one instance behind the ingress at `socket`. Several endpoints then have the same socket.
+    /// The SNI that selects one instance behind the ingress at `socket`. Endpoints with different
+    /// lanes may have the same socket.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lane: Option<String>,
-    /// At least 1.
+    /// The endpoint's weight. At least 1.
     pub weight: u32,
     /// Metadata for load balancing: the Dataplane's labels and the inbound's protocol.
     pub tags: BTreeMap<String, String>,

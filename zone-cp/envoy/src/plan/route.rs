@@ -14,11 +14,11 @@ use super::{
 /// A route configuration; its name is its key in the plan.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RouteConfig {
-    /// The first that matches is taken; without a match Envoy answers 404.
+    /// The routes in order. The first match wins, and without a match Envoy answers 404.
     pub routes: Vec<Route>,
-    /// Request headers taken away before anything is forwarded.
+    /// Request headers that are removed before a request is forwarded.
     pub strip_request_headers: Vec<String>,
-    /// A gateway has these instead of `routes`, which are for all hosts.
+    /// The virtual hosts of a gateway. A gateway uses these instead of `routes`, which apply to all hosts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VirtualHost>,
 }
@@ -30,9 +30,9 @@ pub struct Route {
     pub action: Action,
     pub request_headers: HeaderEdits,
     pub response_headers: HeaderEdits,
-    /// Who may use it; inbound only. Absent: the listener's default decides.
+    /// The callers that may use this route. Only inbounds set it. If absent, the listener's default decides.
     pub permissions: Option<Permissions>,
-    /// Configurations of policies for filters of the listener, which they switch on.
+    /// Per-route configurations, which enable the listener's filters for this route.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub filters: Vec<Extension>,
 }
@@ -43,14 +43,14 @@ pub struct RouteMatch {
     pub method: Option<String>,
     pub headers: Vec<HeaderMatch>,
     pub query: Vec<QueryMatch>,
-    /// Only requests of this caller, by its certificate and the SNI it asked for; inbound only.
+    /// Matches only the requests of this caller, identified by its certificate and SNI. Only inbounds set it.
     pub caller: Option<CallerMatch>,
     /// Takes only this share of the matching requests, in millionths.
     pub share: Option<u32>,
 }
 
 impl RouteMatch {
-    /// Every request to this path.
+    /// Matches every request to this path.
     pub fn all(path: PathMatch) -> Self {
         Self {
             path,
@@ -62,7 +62,7 @@ impl RouteMatch {
         }
     }
 
-    /// Whether requests to one path may fit and those to another not.
+    /// Whether the match depends on the request's path.
     pub fn looks_at_path(&self) -> bool {
         let by_header = self.headers.iter().any(|header| header.name.eq_ignore_ascii_case(":path"));
         by_header || self.path != PathMatch::Prefix("/".into())
@@ -72,9 +72,9 @@ impl RouteMatch {
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum PathMatch {
     Exact(String),
-    /// A plain text prefix.
+    /// The path begins with this text.
     Prefix(String),
-    /// The whole path, RE2.
+    /// An RE2 expression that must match the whole path.
     Regex(String),
 }
 
@@ -84,7 +84,7 @@ pub struct QueryMatch {
     pub test: TextMatch,
 }
 
-/// `set` replaces what is there, `add` appends to it. No name is in two of them.
+/// Changes of headers. `set` replaces a header's value, and `add` appends to it. No name occurs in two of the lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct HeaderEdits {
     pub set: Vec<(String, String)>,
@@ -107,7 +107,7 @@ impl From<AddedHeaders> for HeaderEdits {
 pub enum Action {
     Forward(Box<Forward>),
     Redirect(Redirect),
-    /// An answer of the proxy's own.
+    /// The proxy answers the request itself.
     Respond {
         status: u32,
         #[serde(skip_serializing_if = "str::is_empty")]
@@ -117,15 +117,15 @@ pub enum Action {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Forward {
-    /// Never empty.
+    /// The clusters that get the requests, with their weights. Never empty.
     pub targets: Vec<Target>,
-    /// Timeout of the whole request; zero disables it. `None`: Envoy's 15 s.
+    /// Timeout of the whole request. Zero disables it. If absent, Envoy's default of 15 s applies.
     pub timeout: Timeout,
-    /// Timeout of an idle stream; zero disables it. `None`: the listener's.
+    /// Timeout of an idle stream. Zero disables it. If absent, the listener's timeout applies.
     pub idle_timeout: Timeout,
     pub retry: Option<RetryPolicy>,
     pub host_rewrite: Option<String>,
-    /// The request names the host that is known of the server it goes to.
+    /// Whether to rewrite the `Host` header to the host name of the chosen server.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub host_of_server: bool,
     pub path_rewrite: Option<PathRewrite>,
@@ -133,7 +133,7 @@ pub struct Forward {
     /// Hash policies, for clusters whose [`Balancer`](crate::policy::load_balancing::Balancer) chooses by hash.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hash: Vec<HashPolicy>,
-    /// Largest body that a filter may hold, in bytes. Absent: Envoy's 1 MiB.
+    /// Maximum body size that a filter may buffer, in bytes. If absent, Envoy's default of 1 MiB applies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub buffer_limit: Option<u64>,
 }
@@ -158,7 +158,7 @@ pub struct Redirect {
     pub scheme: Option<String>,
     pub host: Option<String>,
     pub port: Option<u32>,
-    /// 301, 302, 303, 307 or 308.
+    /// The HTTP status of the redirect: 301, 302, 303, 307 or 308.
     pub status: u32,
     pub path: Option<RedirectPath>,
 }

@@ -1,4 +1,4 @@
-//! A part that several proxies' plans have in common: worked out once, encoded once.
+//! A part of a plan that several proxies share, so that it is built and encoded only once.
 
 use std::{
     ops::Deref,
@@ -20,7 +20,7 @@ struct Inner<T> {
 }
 
 impl<T> Shared<T> {
-    /// The encoding, made by `encode` if nobody needed it before. A part has one name in all plans.
+    /// Returns the encoding, and calls `encode` on first use. A shared part has the same name in all plans.
     pub(crate) fn encoded(&self, encode: impl FnOnce(&T) -> XdsResource) -> XdsResource {
         self.0.encoded.get_or_init(|| encode(&self.0.value)).clone()
     }

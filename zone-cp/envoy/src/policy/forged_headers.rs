@@ -1,4 +1,5 @@
-//! Removes the headers by which a filter tells the application who calls, before that filter sets them. Otherwise a caller could forge them.
+//! Removes identity headers from a request before a filter sets them for the application. Otherwise
+//! a caller could forge them.
 
 use std::collections::BTreeSet;
 
@@ -21,13 +22,14 @@ pub(super) fn remove<'a>(names: impl Iterator<Item = &'a str>) -> Option<Extensi
     (!names.is_empty()).then(|| Extension::new("envoy.filters.http.header_mutation", names, without))
 }
 
-/// The names that an application may take for the header `name`: CGI, WSGI and PHP write `x-user` and `x_user` alike.
+/// Returns the spellings that an application may treat as the header `name`. CGI, WSGI and PHP do
+/// not distinguish `x-user` from `x_user`.
 fn spellings(name: &str) -> Vec<String> {
     let mut signs = 0;
     name.chars().fold(vec![String::new()], |known, c| {
         let is_sign = matches!(c, '-' | '_');
         signs += usize::from(is_sign);
-        // Each sign doubles the names. Nobody has a header with more than four.
+        // Each `-` or `_` doubles the number of spellings. No real header has more than four.
         let ways = if is_sign && signs <= 4 { vec!['-', '_'] } else { vec![c] };
         let with = |way: &char| known.iter().map(|name| format!("{name}{way}")).collect::<Vec<_>>();
         ways.iter().flat_map(with).collect()

@@ -1,7 +1,6 @@
 //! Scale from zero: a route to a service without a ready Pod holds its requests, and asks the control plane to start one
-//! ([`ursa_zone_cp::scale_from_zero`]).
-//! Invariant: a service that stops or starts changes only routes, so no connection closes. While it runs, nobody is asked.
-//! Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
+//! ([`ursa_zone_cp::scale_from_zero`]). Invariant: a service that stops or starts changes only routes, so no connection closes. While the service
+//! runs, the control plane is not asked. Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -31,7 +30,7 @@ use crate::{
 
 /// Filter name. It differs from Envoy's usual one, which a MeshProxyPatch may use for real authorization.
 const FILTER: &str = "ursa.scale_from_zero";
-/// The control plane answers before Envoy gives up.
+/// Envoy's timeout for the control plane's answer. It is longer than the control plane's own limit.
 const PATIENCE: Duration = LONGEST.saturating_add(Duration::from_secs(5));
 
 /// Returns the listener's filter, which is off until a route configures it.
@@ -43,9 +42,10 @@ pub(crate) fn of_listener() -> Extension {
                 timeout: Some(duration(PATIENCE)),
                 ..grpc("system_ads")
             })),
-            // Without the control plane, the request goes on at once.
+            // If the control plane is unreachable, the request is forwarded at once.
             failure_mode_allow: true,
-            // Without a list, the control plane would get all headers, with their tokens and cookies.
+            // Send only the method. Without this list, the control plane would get all headers,
+            // including tokens and cookies.
             allowed_headers: Some(ListStringMatcher {
                 patterns: vec![text(&TextMatch::Exact(":method".into()))],
             }),
@@ -56,7 +56,8 @@ pub(crate) fn of_listener() -> Extension {
     })
 }
 
-/// `None`: no backend has to be started. A multi-zone service that runs anywhere needs no start.
+/// Returns the route configuration that holds requests until a backend has started, or `None` if no
+/// backend must be started. A multi-zone service that runs in any zone needs no start.
 pub(crate) fn of_route(builder: &Builder<'_>, backends: &[RouteBackend]) -> Option<Extension> {
     let services: BTreeSet<&str> = backends
         .iter()

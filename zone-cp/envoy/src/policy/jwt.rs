@@ -35,12 +35,12 @@ use crate::{
 mod claims;
 
 const FILTER: &str = "envoy.filters.http.jwt_authn";
-/// The point of an Ed25519 key that is on no curve, so nothing can be signed for it. It is in every set, since Envoy refuses a listener with a set of
-/// which it can read no key, and leaves out what it cannot read of the others.
+/// An Ed25519 public key that is not on the curve, so no signature is valid for it. It is added to every key set: Envoy skips keys that it cannot
+/// read, but rejects the listener if a set has no readable key.
 const NO_KEY: &str = "AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
 /// Key ID of [`NO_KEY`]. With its own ID and algorithm it matches no token, so Envoy still reports a token's unknown key as missing.
 const NO_KEY_ID: &str = "nobody's key";
-/// An audience for which no token is issued, and the name of its provider.
+/// A name that no token has as its issuer or audience. It is used to refuse all tokens when a provider is missing.
 const NOBODY: &str = "nobody: the provider is missing";
 
 /// Makes an inbound require the tokens that policies ask for. Returns warnings.
@@ -53,7 +53,7 @@ pub(crate) fn conf(matched: &Matched, section: &str) -> Option<Conf> {
     matched.inbound.get(section)?.get(&Kind::MeshJWT)?.for_all()
 }
 
-/// [`require`] for one configuration.
+/// Like [`require`], but takes the merged MeshJWT as an argument.
 pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
     let Handler::Http(http) = &mut inbound.chain.handler else {
         return vec![format!(
@@ -83,7 +83,8 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
         })
         .collect();
     if lost_providers {
-        // The policy with the providers may have been deleted. Only `providers: []` switches authentication off.
+        // Refuse all requests, because the policy with the providers may have been deleted. Only an
+        // explicit `providers: []` turns authentication off.
         problems.push(format!(
             "inbound {section} takes no token: its MeshJWT has requirements, but no provider"
         ));
@@ -117,7 +118,7 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
     }
     rules.push((RouteMatch::all(PathMatch::Prefix("/".into())), TokenNeed::Required, Vec::new()));
     let written = providers.iter().flat_map(|(provider, _)| &provider.claims_to_headers);
-    // Only Envoy 1.40 and newer remove these headers themselves.
+    // Remove forged claim headers here, because Envoy does that itself only from version 1.40.
     http.guards
         .extend(forged_headers::remove(written.map(|claim| claim.header.as_str())));
     let claims = claims::guard(providers.iter().map(|(provider, _)| provider));
@@ -143,7 +144,7 @@ fn readable(set: &str) -> String {
 struct Authentication {
     /// The providers, each with its key set.
     providers: Vec<(Provider, String)>,
-    /// The first that a request fits decides: whose tokens count. Nobody: all.
+    /// The rules in order. The first one that matches a request decides which providers' tokens count. An empty list of providers means all.
     rules: Vec<(RouteMatch, TokenNeed, Vec<String>)>,
 }
 
@@ -187,7 +188,7 @@ impl Authentication {
         if need == TokenNeed::Optional {
             any.push(one(RequiresType::AllowMissing(Empty::default())));
         }
-        // Envoy takes no list of one.
+        // Envoy rejects a list with only one member.
         match any.len() {
             1 => any.remove(0),
             _ => one(RequiresType::RequiresAny(JwtRequirementOrList { requirements: any })),
@@ -195,10 +196,10 @@ impl Authentication {
     }
 }
 
-/// The name of an authentication scheme has no letter case (RFC 9110, 11.1), and Envoy compares text.
+/// Spellings of the `Bearer` scheme. Its name is case-insensitive (RFC 9110, 11.1), but Envoy compares it exactly.
 const SCHEMES: [&str; 3] = ["Bearer ", "bearer ", "BEARER "];
 
-/// Envoy's own defaults are these, with the first of the schemes alone.
+/// Returns the default token sources. They equal Envoy's own defaults, except that those have only the first spelling of the scheme.
 fn usual_sources() -> Sources {
     Sources {
         headers: vec![HeaderSource {
@@ -238,7 +239,7 @@ fn provider(plan: &Provider, keys: &str) -> JwtProvider {
     }
 }
 
-/// A dot leads into a claim, but not in a URL. Auth0 and others name their own claims by URLs.
+/// Encodes a claim that is copied to a header. A dot selects a nested claim, unless the name is a URL, as with Auth0's custom claims.
 fn claim(plan: &ClaimToHeader) -> JwtClaimToHeader {
     let header = JwtClaimToHeader {
         header_name: plan.header.clone(),

@@ -38,10 +38,13 @@ use crate::{
 
 const HTTP: &str = "envoy.filters.http.local_ratelimit";
 const NETWORK: &str = "envoy.filters.network.local_ratelimit";
-/// Statistics of HTTP limits are `rate_limit.http_local_rate_limit.*`, of connections `local_rate_limit.tcp_rate_limit.*`, as Kuma's.
+/// Prefix of the HTTP rate limit statistics. As in Kuma, the full names are
+/// `rate_limit.http_local_rate_limit.*` for HTTP and `local_rate_limit.tcp_rate_limit.*` for
+/// connections.
 const HTTP_STATS: &str = "rate_limit";
 const NETWORK_STATS: &str = "tcp_rate_limit";
-/// Most clients that are counted at once; Envoy forgets the one that was silent longest. Its own default is 20.
+/// Maximum number of clients that are counted at once. Above it, Envoy forgets the least recently
+/// seen client. Envoy's default is 20.
 const MAX_CLIENTS: u32 = 100_000;
 
 pub(super) struct RateLimits;
@@ -61,7 +64,7 @@ impl Effect for RateLimits {
         vec![Extension::new(HTTP, (), empty)]
     }
 
-    /// Each route has a bucket of its own: so a caller that a rule names uses up nobody else's.
+    /// Adds the limits to an inbound. Each route has its own bucket, so a caller that a rule names does not use up the limit of other callers.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         let common: Option<Local> = rules.for_all::<Conf>().and_then(|conf| conf.local);
         limit_connections(common.as_ref(), &mut inbound.chain);
@@ -85,7 +88,7 @@ impl Effect for RateLimits {
     }
 }
 
-/// Connections can only be counted in the listener, so a change of this closes those that are open.
+/// Adds the connection limit. It can only be set in the listener, so a change of it closes open connections.
 fn limit_connections(local: Option<&Local>, chain: &mut FilterChain) {
     let tcp = local.and_then(|local| local.tcp.as_ref()).filter(|tcp| tcp.disabled != Some(true));
     if let Some(rate) = tcp.and_then(|tcp| tcp.connection_rate) {
@@ -129,7 +132,7 @@ impl Bucket {
 #[derive(Debug, Serialize)]
 struct RequestLimit {
     bucket: Bucket,
-    /// Envoy answers 429 where this is absent or no error.
+    /// Status of the response. Envoy answers 429 if it is absent or not an error status.
     status: Option<u32>,
     headers: HeaderEdits,
     /// Each client address has a bucket of its own.
@@ -143,10 +146,11 @@ impl RequestLimit {
         let answer = http.on_rate_limit.clone().unwrap_or_default();
         Some(Self {
             bucket: rate.into(),
-            // A peer may have accepted an invalid status.
+            // Ignore an invalid status, which another control plane may have accepted.
             status: answer.status.filter(|code| is_status(*code)),
             headers: answer.headers.unwrap_or_default().into(),
-            // A sidecar sees the addresses of other proxies, not those of clients.
+            // Only a gateway can limit per client. A sidecar sees the addresses of other proxies
+            // instead of the clients.
             per_client: at_gateway && http.per_client == Some(true),
         })
     }
@@ -169,7 +173,7 @@ impl RequestLimit {
     }
 }
 
-/// A descriptor without a value stands for each value, with a bucket for each.
+/// Gives each client address its own bucket. Envoy does that for a descriptor without a value.
 fn for_each_client(limit: HttpLimit) -> HttpLimit {
     let address = Action {
         action_specifier: Some(ActionSpecifier::RemoteAddress(RemoteAddress {})),

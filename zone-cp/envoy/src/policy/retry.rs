@@ -1,5 +1,5 @@
-//! MeshRetry: how often a request is sent, and a connection tried, again. Source: Kuma, `pkg/plugins/policies/meshretry/plugin/xds`.
-//! The defaults, which never deliver a POST twice, are in `retry/safe.rs`.
+//! MeshRetry: retries of requests and of connection attempts. Source: Kuma, `pkg/plugins/policies/meshretry/plugin/xds`. The defaults, which never
+//! deliver a POST twice, are in `retry/safe.rs`.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl Effect for Retries {
         Kind::MeshRetry
     }
 
-    /// How often a TCP proxy tries to connect, the first time included.
+    /// Sets the number of connection attempts of a TCP proxy, including the first one.
     fn outbound(&self, rules: &ResourceRules, destination: &Kri, handler: &mut Handler) {
         let Handler::Tcp(tcp) = handler else { return };
         let conf: Option<Conf> = rules.get(destination).and_then(|rule| rule.conf());
@@ -36,9 +36,14 @@ impl Effect for Retries {
         }
     }
 
-    /// Only exactly `http` and `grpc` have retries. A route whose policy has no section for the protocol has the destination's retries, as in
-    /// Kuma. One that says `numRetries: 0` has none; Kuma would leave it the destination's.
-    /// If a MeshRetry applies and has no `grpc` section, undelivered gRPC calls are retried: `grpc.retryOn` has no value for that.
+    /// Sets the retries of a route. Only ports with the protocol `http` or `grpc` take retries from a policy.
+    ///
+    /// If a route's policy has no section for the protocol, the destination's retries apply, as in
+    /// Kuma. With `numRetries: 0` the route has no retries, whereas Kuma would use the
+    /// destination's.
+    ///
+    /// If a MeshRetry applies and has no `grpc` section, gRPC calls that were not delivered are
+    /// retried. `grpc.retryOn` has no value that expresses this.
     fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
         let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
         let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);
@@ -58,7 +63,8 @@ const GRPC_RETRY_ON: &str = "cancelled,connect-failure,gateway-error,refused-str
 const RETRIABLE_STATUS_CODES: &str = "retriable-status-codes";
 const BASE_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The retries of a protocol: `None` when the conf has no section for it, `Some(None)` when it switches them off.
+/// Returns the retries for a protocol. Returns `None` if the policy has no section for it, and
+/// `Some(None)` if the policy turns retries off.
 #[allow(clippy::option_option)]
 fn retry_policy(conf: &Conf, protocol: &str) -> Option<Option<RetryPolicy>> {
     match protocol {
@@ -120,7 +126,9 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
         host_selection_max_attempts: conf.host_selection_max_attempts,
         ..RetryPolicy::default()
     };
-    // The list of a new mesh gives way to a user's request headers, which then decide alone. Every other list means what it means in Kuma.
+    // With the default conditions of a new mesh, only idempotent methods are retried, unless the
+    // user lists retriable request headers. Any other list of conditions has the same meaning as in
+    // Kuma.
     let is_default = conf.retry_on.as_ref().is_some_and(|list| *list == defaults::HTTP_RETRY_ON);
     out.idempotent_only = is_default && out.retriable_request_headers.is_empty();
     let listed = conf.retry_on.iter().flatten().filter(|_| !is_default);

@@ -67,7 +67,7 @@ impl Both {
         self.sides.look(self.state.view());
     }
 
-    /// Somebody writes in the cluster; `None` deletes.
+    /// Simulates a user's write in the cluster. `None` deletes the object.
     fn kubectl(&mut self, name: &str, put: Option<Put>) -> News {
         self.version += 1;
         let key = ResourceKey::new(Kind::MeshTimeout, "default", name).unwrap();
@@ -91,7 +91,7 @@ impl Both {
         self.store(ops);
     }
 
-    /// Writes all that is behind; returns the news of it, which come later.
+    /// Makes all pending writes. Returns their watch events, which the test delivers later.
     fn write(&mut self) -> Vec<News> {
         let mut news = Vec::new();
         while let Some(write) = self.sides.next_write(self.state.view()) {
@@ -139,7 +139,7 @@ fn each_side_follows_the_other() {
     own.into_iter().for_each(|news| both.hear(news));
     both.check(&["a=1", "b=1"]);
 
-    // Somebody changes both: only what is the zone's own stays so.
+    // A user changes both objects. Only the change of the zone's own resource stays.
     for name in ["a", "b"] {
         let origin = if name == "a" { Origin::Global } else { Origin::Zone };
         let news = both.kubectl(name, Some(put(name, origin, "2")));
@@ -165,7 +165,7 @@ fn old_news_bring_nothing_back() {
     own.into_iter().for_each(|news| both.hear(news));
     both.write();
     both.check(&[]);
-    // A resource that the global has deleted is not read from the cluster again.
+    // A resource that the global control plane has deleted is not read from the cluster again.
     let news = both.kubectl("g", Some(put("g", Origin::Global, "1")));
     both.hear(news);
     both.write();
@@ -218,7 +218,7 @@ fn an_object_that_the_cluster_never_takes_holds_up_no_other() {
     assert_eq!(both.sides.through(), both.state.view().revision(), "who writes waits for this");
     assert!(!both.sides.has_globals(both.state.view()), "the next Pod must be sent it");
 
-    // It is tried again, and holds up nothing meanwhile.
+    // The write is retried, and blocks no other write meanwhile.
     both.sides.retry_refused();
     fail(&mut both, answer());
     assert_eq!(
@@ -249,7 +249,7 @@ fn a_new_store_takes_everything_and_an_old_one_what_changed() {
     next.write();
     next.check(&["a=1", "b=1", "c=1"]);
 
-    // The same store again, after the cluster went on without it.
+    // Restart with the same store, after the cluster has changed in the meantime.
     let _ = both.kubectl("b", Some(put("b", Origin::Zone, "2")));
     let _ = both.kubectl("c", None);
     let _ = both.kubectl("a", None);

@@ -9,7 +9,8 @@ use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
 use super::{Connection, Registration};
 
 impl Connection {
-    /// Waits until the version of the hostnames that Envoy has listeners for differs from `known`. `None`: the stream ended first.
+    /// Waits until Envoy has listeners for hostnames with a version other than `known`, and returns
+    /// them. Returns `None` if the stream ends first.
     pub async fn names_other_than(&self, known: Option<&str>) -> Option<Arc<Records>> {
         let mut names = self.state.names.subscribe();
         let differ = |names: &Option<Arc<Records>>| names.as_ref().is_some_and(|names| Some(names.version.as_ref()) != known);
@@ -19,7 +20,7 @@ impl Connection {
         }
     }
 
-    /// Waits until the version of the metrics settings differs from `known`. `None`: the stream ended first.
+    /// Waits for metrics settings with a version other than `known`. Returns `None` if the stream ends first.
     pub async fn metrics_other_than(&self, known: Option<&str>) -> Option<Arc<Settings>> {
         self.other_than(self.state.metrics.subscribe(), known).await
     }

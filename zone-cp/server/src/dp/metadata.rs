@@ -7,7 +7,7 @@ use ursa_model::kind::dataplane_insight::DpVersion;
 use ursa_proto::discovery::Node;
 use ursa_zone_world::proxy::{Advertised, Files};
 
-/// Largest Dataplane that a proxy may bring along, in bytes.
+/// Maximum size of the Dataplane that a proxy sends, in bytes.
 const MAX_DATAPLANE: usize = 256 * 1024;
 /// Maximum bytes of keys and strings kept for the proxy's insight, which is in memory on every node.
 const MAX_KEPT: usize = 256 * 1024;
@@ -17,13 +17,16 @@ const CUT: &str = "ursa.io/cut";
 pub(super) const INSTANCE: &str = "ursa.io/instance";
 /// Key in the dynamic metadata: the address at which other zones reach this ingress.
 pub(super) const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
-/// Feature of a proxy whose Envoy listens at virtual IPs, as nothing redirects connections to it. Source: Kuma, `pkg/core/xds/types/features.go`.
+/// Feature flag of a proxy without traffic redirection, whose Envoy binds the virtual IPs directly.
+/// Source: Kuma, `pkg/core/xds/types/features.go`.
 const BINDS_OUTBOUNDS: &str = "feature-bind-outbounds";
-/// Key in the node metadata of an Envoy whose listeners get socket options from its start. The value numbers the set of options.
+/// Node metadata key that marks an Envoy whose listeners have had socket options since it started.
+/// The value is the version of the option set.
 pub(super) const SOCKET_OPTIONS: &str = "ursa.socketOptions";
 /// Key in the node metadata of an Envoy whose bootstrap has the runtime flag `tcp_proxy_delay_route_selection`.
 pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
-/// Key in the node metadata of an Envoy that gets its destinations on demand. It is decided at Envoy's start: a running one would lose listeners.
+/// Node metadata key that marks an Envoy in on-demand mode. The mode is fixed when Envoy starts,
+/// because switching a running Envoy would remove listeners.
 pub(super) const ON_DEMAND: &str = "ursa.onDemand";
 /// Longest id of a run, in bytes.
 const MAX_INSTANCE: usize = 128;
@@ -34,7 +37,7 @@ const MAX_PATH: usize = 4096;
 /// The parts of the metadata that this control plane uses.
 #[derive(Clone, Debug, Default)]
 pub struct NodeMetadata {
-    /// The Dataplane, JSON, when the proxy brought it.
+    /// The Dataplane as JSON, if the proxy sent one.
     pub dataplane: Option<String>,
     pub proxy_type: Option<String>,
     pub advertised: Option<Advertised>,
@@ -46,17 +49,17 @@ pub struct NodeMetadata {
     pub spire_socket: Option<Arc<str>>,
     /// Files that Envoy shares with the sidecar process.
     pub files: Option<Arc<Files>>,
-    /// Its Envoy listens at the virtual IPs of services.
+    /// Whether the proxy's Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
-    /// Its bootstrap has [`SOCKET_OPTIONS`].
+    /// Whether the proxy's bootstrap has [`SOCKET_OPTIONS`].
     pub has_socket_options: bool,
-    /// Its sidecar reads the counters of outcomes, and its Envoy can make them.
+    /// Whether the sidecar reads the counters of outcomes, and its Envoy supports them.
     pub counts_outcomes: bool,
-    /// Its bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
+    /// Whether the proxy's bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,
-    /// Its machine has IPv6. Only Ursa's sidecar checks that.
+    /// Whether the proxy's machine has IPv6. Only Ursa's sidecar checks that.
     pub has_ipv6: bool,
-    /// Its bootstrap has [`ON_DEMAND`].
+    /// Whether the proxy's bootstrap has [`ON_DEMAND`].
     pub is_on_demand: bool,
     /// The versions of the sidecar and of Envoy.
     pub version: Option<DpVersion>,
@@ -144,7 +147,7 @@ fn is_envoy_1_40(version: &DpVersion) -> bool {
     numbers.map_while(|number| number.parse().ok()).take(2).collect::<Vec<u32>>() >= vec![1, 40]
 }
 
-/// Deepest nesting that is shown; a client cannot make us recurse further.
+/// Maximum nesting depth of the metadata that is kept. It limits the recursion that a client can cause.
 const MAX_DEPTH: usize = 16;
 
 /// Converts to JSON. Omits what does not fit into `left` bytes, and marks the omission.

@@ -41,13 +41,13 @@ pub struct Registered {
     /// The labels, including computed ones but not the phase label.
     pub labels: Labels,
     pub spec: Dataplane,
-    /// The spec as its proxy brought it, or as it is stored.
+    /// The spec as the proxy sent it, or as it is stored.
     pub canonical: Arc<serde_json::Value>,
     given_labels: Labels,
 }
 
 impl Registered {
-    /// Notes which ports the proxy's machine redirects to it, unless its Dataplane says that already.
+    /// Sets the redirect ports that the sidecar reported, unless the Dataplane already has redirect ports.
     pub fn redirect(&mut self, settings: TransparentProxying) {
         let given = self.spec.networking.transparent_proxying.get_or_insert_default();
         if given.redirect_port_inbound + given.redirect_port_outbound > 0 {
@@ -114,11 +114,12 @@ pub enum Unregistered {
     Invalid(ursa_model::Violations),
 }
 
-/// Checks and stores the Dataplanes that proxies bring.
+/// Checks and stores the Dataplanes that proxies send.
 #[derive(Clone)]
 pub struct Registrar {
     pub zone: ZoneName,
-    /// The proxies run in Pods of a cluster, under the name `POD.NAMESPACE`, and their workload is the Pod's ServiceAccount.
+    /// Whether the proxies run in Kubernetes Pods. They are then named `POD.NAMESPACE`, and their
+    /// workload is the Pod's ServiceAccount.
     pub in_pods: bool,
     pub views: watch::Receiver<View>,
     pub store: Arc<dyn Propose>,
@@ -145,7 +146,7 @@ impl Registrar {
         ResourceKey::mesh_itself(mesh).is_ok_and(|key| self.views.borrow().get(&key).is_some())
     }
 
-    /// The Dataplane as stored.
+    /// Returns the stored Dataplane with this key.
     pub fn stored(&self, key: &ResourceKey) -> Option<Registered> {
         let resource = self.views.borrow().get(key).cloned()?;
         let spec = resource.spec().ok()?;
@@ -159,7 +160,8 @@ impl Registrar {
         })
     }
 
-    /// Returns warnings if callers cannot reach the proxy. In Kubernetes, the cluster's Services decide that instead.
+    /// Returns warnings if callers cannot reach the proxy. Returns none in Kubernetes, where
+    /// Services decide which proxies are called.
     pub fn not_called(&self, registered: &Registered) -> Vec<String> {
         let workload = registered.labels.get(labels::WORKLOAD).map_or("", String::as_str);
         if self.in_pods {
@@ -247,8 +249,8 @@ impl Registrar {
         })
     }
 
-    /// Stores the Dataplane in this phase in place of `stored`, unless nothing would change. A draining Dataplane keeps the run that requested the
-    /// drain.
+    /// Replaces `stored` with the Dataplane in this phase, unless nothing would change. A draining
+    /// Dataplane keeps the ID of the run that requested the drain.
     pub(super) async fn register(&self, registered: &Registered, stored: Option<&Resource>, phase: Phase) -> Result<(), Status> {
         let spec = phase.apply(&registered.canonical, false);
         let mut labels = phase.label(registered.labels.clone(), None);
@@ -277,8 +279,8 @@ impl Registrar {
         }
     }
 
-    /// Marks a stored Dataplane as draining because `run` asked for it, and withdraws the address of the zone that was derived from
-    /// it. Returns the revision of the zone at which that is so; `None` when there is no such Dataplane.
+    /// Marks a stored Dataplane as draining at the request of `run`, and withdraws the zone address that was derived from it. Returns the zone
+    /// revision of that change, or `None` if there is no such Dataplane.
     pub(super) async fn drain(&self, key: &ResourceKey, run: Option<&str>) -> Result<Option<u64>, Status> {
         let mut last = None;
         for _ in 0..MARK_TRIES {

@@ -41,12 +41,13 @@ pub struct Ads {
     progress: Arc<watch::Sender<BTreeMap<String, Progress>>>,
 }
 
-/// How far a proxy is.
+/// The progress of one proxy.
 #[derive(Clone, Debug, Default)]
 struct Progress {
-    /// The newest snapshot that was looked at, by address.
+    /// The newest snapshot that the server has processed for this proxy. It is compared by pointer.
     seen: Option<Arc<ProxySnapshot>>,
-    /// Newest response without an answer, by type. Envoy may answer several at once, with the newest nonce.
+    /// The nonce of the newest unanswered response, by type. Envoy may answer several responses at
+    /// once with the newest nonce.
     open: BTreeMap<XdsType, String>,
 }
 
@@ -69,14 +70,14 @@ impl Ads {
         ads
     }
 
-    /// Serves this to the proxy with this node id from now on.
+    /// Serves this snapshot to the proxy with this node ID from now on.
     pub fn serve(&self, node: &str, snapshot: ProxySnapshot) {
         self.snapshots.send_modify(|all| {
             all.insert(node.to_owned(), Arc::new(snapshot));
         });
     }
 
-    /// Waits until the proxy has answered everything of the snapshot it is served, and says what it refused since the last call.
+    /// Waits until the proxy has answered its whole snapshot. Returns what it rejected since the last call.
     pub async fn settled(&self, node: &str) -> Vec<String> {
         let wanted = self.snapshots.borrow().get(node).cloned().unwrap();
         let mut progress = self.progress.subscribe();
@@ -94,7 +95,7 @@ impl Ads {
     }
 }
 
-/// What one stream knows of one type.
+/// The state of one resource type on one stream.
 #[derive(Default)]
 struct Subscription {
     names: BTreeSet<String>,
@@ -104,9 +105,9 @@ struct Subscription {
 }
 
 impl Subscription {
-    /// A response when what the client should hold differs from what it was sent.
+    /// Returns a response if the client's resources differ from what it was last sent.
     fn response(&mut self, kind: XdsType, snapshot: &ProxySnapshot) -> Option<DiscoveryResponse> {
-        // Envoy does not answer for a type that it asks nothing of.
+        // Envoy does not answer for a type of which it has requested nothing.
         if !kind.is_wildcard() && self.names.is_empty() {
             self.sent.clear();
             return None;
@@ -194,7 +195,7 @@ impl AggregatedDiscoveryService for Ads {
                         continue;
                     };
                     responses.push(response);
-                    // A cluster that was changed waits for its endpoints, although they are those that it had.
+                    // A changed cluster waits for its endpoints, even if they are unchanged.
                     if kind == XdsType::Cluster
                         && let Some(endpoints) = subscriptions.get_mut(&XdsType::Endpoint)
                     {

@@ -19,19 +19,19 @@ use ursa_test_kit::{network, patience, wait};
 
 use crate::support::Addresses;
 
-/// Isolates the test in a network namespace, and returns the path of Envoy. `None`: the test is skipped.
+/// Isolates the test in a network namespace, and returns the path of Envoy. If it returns `None`, skip the test.
 pub fn binary() -> Option<PathBuf> {
     network::isolate();
     ursa_test_kit::envoy::find()
 }
 
-/// What Envoy says at every start with a bootstrap as small as this one, and at every end.
+/// Log lines that Envoy writes at every start with such a small bootstrap, and at every exit.
 const EXPECTED: [&str; 2] = [
     "envoy.resource_monitors.global_downstream_max_connections",
     "gRPC config stream to system_ads closed",
 ];
 
-/// A running Envoy; killed when dropped. Its files go with it, unless a test fails.
+/// A running Envoy. Dropping it kills the process and deletes its files, unless the test failed.
 pub struct Envoy {
     child: Child,
     dir: Option<TempDir>,
@@ -102,7 +102,7 @@ impl Envoy {
         Connection::new(stream).get(page, &[]).await.unwrap().body
     }
 
-    /// The sum of all counters whose name ends so.
+    /// Returns the sum of all counters whose name has this suffix.
     pub async fn stat(&self, suffix: &str) -> u64 {
         let page = self.admin("/stats").await;
         page.lines()
@@ -112,7 +112,7 @@ impl Envoy {
             .sum()
     }
 
-    /// Ends it, so that its log is complete, and gives the warnings and errors in there.
+    /// Stops Envoy, so that its log is complete, and returns the warnings and errors in it.
     pub async fn complaints(mut self) -> Vec<String> {
         let stream = UnixStream::connect(self.path().join("a.sock")).await.unwrap();
         Connection::new(stream).request("POST", "/quitquitquit", &[]).await.unwrap();
@@ -138,7 +138,7 @@ impl Drop for Envoy {
     }
 }
 
-/// One answer.
+/// An HTTP response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
     pub status: u16,
@@ -152,7 +152,7 @@ impl Answer {
         self.headers.iter().find(|(n, _)| n == name).map_or("", |(_, value)| value)
     }
 
-    /// The body as JSON; null if it is none.
+    /// Returns the body as JSON, or null if it is not JSON.
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.body).unwrap_or_default()
     }
@@ -279,13 +279,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 }
 
-/// A request over a connection of its own.
+/// Sends a GET request over a new connection.
 pub async fn get(address: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer, String> {
     let stream = TcpStream::connect(address).await.map_err(|e| e.to_string())?;
     Connection::new(stream).get(path, headers).await
 }
 
-/// Asks again until the answer is as wanted; the last answer is in the failure.
+/// Repeats a request until the answer is the wanted one. A timeout reports the last answer.
 pub async fn wait_answer(what: &str, address: &str, path: &str, headers: &[(&str, &str)], wanted: impl Fn(&Answer) -> bool) -> Answer {
     let read = async || get(address, path, headers).await;
     wait::for_state(what, read, |answer| answer.as_ref().is_ok_and(&wanted))

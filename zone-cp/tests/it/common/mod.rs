@@ -43,7 +43,7 @@ use ursa_zone_cp::{
 use ursa_zone_envoy::Encoder;
 use ursa_zone_world::world::World;
 
-/// State and index of its newest entry; views of it.
+/// The store's state with the index of its newest entry, and the channel that publishes its views.
 type Shared = (Mutex<(State, u64)>, watch::Sender<View>);
 
 /// A store of one process, without disk.
@@ -122,7 +122,7 @@ pub struct TestZone {
 pub const MESH: &str = "default";
 
 impl TestZone {
-    /// A zone `west` with mesh `default` and a signing key for its tokens.
+    /// Starts a zone `west` with the mesh `default` and a signing key for its tokens.
     pub async fn start() -> Self {
         Self::beside(None).await
     }
@@ -219,7 +219,7 @@ impl TestZone {
         }
     }
 
-    /// From now on ingresses of other zones are probed, as the program does.
+    /// Starts probing the ingresses of other zones, as the real control plane does.
     pub fn probe_ingresses(&self) {
         let prober = Prober {
             worlds: self.worlds.clone(),
@@ -231,7 +231,7 @@ impl TestZone {
         self.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));
     }
 
-    /// What was reported since this was asked last.
+    /// Returns the events since the last call.
     pub fn happened(&self) -> Vec<Report> {
         let mut happened = self.happened.lock();
         std::iter::from_fn(|| happened.try_recv().ok()).collect()
@@ -282,7 +282,7 @@ impl TestZone {
         self.post("/drain", body.to_string()).await
     }
 
-    /// One POST over HTTP/1.1; status and body.
+    /// Sends one POST over HTTP/1.1, and returns the status and body.
     pub async fn post(&self, path: &str, body: String) -> (u16, String) {
         self.post_for("*/*", path, body).await
     }
@@ -332,7 +332,7 @@ pub fn first_request(node_id: &str, dataplane: Option<&str>) -> DeltaDiscoveryRe
     }
 }
 
-/// A Dataplane of workload `backend`, as a proxy brings it.
+/// Builds a Dataplane of the workload `backend`, as a proxy sends it.
 pub fn backend(name: &str) -> String {
     json!({"type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": "backend"},
         "networking": {"address": "127.0.2.10", "inbound": [{"port": 8080, "servicePort": 18080, "name": "http", "protocol": "http"}]}})

@@ -1,5 +1,4 @@
-//! A zone control plane that can be stopped and started on its store, real proxies beside it, and traffic between them that is not
-//! held up by anything (open loop, no retry).
+//! Test support: a zone control plane that can be restarted on its store, real proxies, and open-loop traffic between them, without retries.
 #![allow(dead_code, reason = "each test file uses a part")]
 
 use std::{
@@ -69,7 +68,7 @@ use ursa_test_kit::{network, patience, wait};
 
 const ZONE: &str = "west";
 
-/// A zone: what outlives its control plane.
+/// The state of a zone that outlives its control plane.
 pub struct Life {
     pub dir: TempDir,
     pub store: MemoryStore,
@@ -78,10 +77,10 @@ pub struct Life {
     tls: ServerTls,
     envoy: PathBuf,
     subnet: network::Subnet,
-    /// What proxies call the control plane: a name, or its address.
+    /// The host name or address that proxies use for the control plane.
     host: String,
     pub address: SocketAddr,
-    /// The global that its rate limits are counted at.
+    /// The mock global control plane that counts the zone's rate limits.
     quotas: Option<Arc<dyn Quotas>>,
     pub plane: Option<Plane>,
 }
@@ -92,13 +91,13 @@ pub struct Plane {
     pub connections: Connections,
     pub metrics: XdsMetrics,
     pub inspection: Inspection,
-    /// Takes `POST /traffic`.
+    /// The router that handles `POST /traffic`.
     pub reports: Router,
 }
 
 impl Life {
-    /// A mesh without any policy, so without retries; every workload has an identity whose certificates live `expiry`, and may call
-    /// every other.
+    /// Starts a zone in which every workload has an identity and may call every other workload.
+    /// There are no retries. Certificates are valid for `expiry`.
     pub async fn start(envoy: PathBuf, expiry: &str) -> Self {
         Self::start_as(envoy, expiry, None, None).await
     }
@@ -283,7 +282,7 @@ impl Life {
         self.token_with(name, workload, &[])
     }
 
-    /// `enabled`: labels that its proxy must have, and by which it may be more than a sidecar.
+    /// Issues a token. `enabled` lists the labels that the proxy must have, which allow it to be a zone proxy.
     fn token_with(&self, name: &str, workload: &str, enabled: &[&str]) -> String {
         let tags = enabled.iter().map(|label| ((*label).to_owned(), vec!["enabled".to_owned()]));
         let claims = DataplaneClaims {
@@ -298,13 +297,13 @@ impl Life {
             .token
     }
 
-    /// An application at `host`, and a sidecar in front of it, as [`Self::proxy`].
+    /// Starts an application at `host`, and a sidecar in front of it as [`Self::proxy`] does.
     pub async fn workload(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Sidecar {
         application(name, SocketAddr::new(self.ip(host).parse().unwrap(), APPLICATION)).await;
         self.proxy(name, workload, host, outbound).await
     }
 
-    /// An Envoy as a stock kuma-dp runs it: it says nothing to the control plane that its Envoy does not say.
+    /// Starts an Envoy as a stock kuma-dp runs it. Only the Envoy talks to the control plane.
     pub async fn stock(&self, name: &str, workload: &str, host: u8) -> Stock {
         application(name, SocketAddr::new(self.ip(host).parse().unwrap(), APPLICATION)).await;
         self.stock_of(name, workload, self.dataplane(name, workload, host, None)).await
@@ -348,7 +347,7 @@ impl Life {
         }
     }
 
-    /// Whether its Envoy has reported over HDS that it is live: it looks once a second, and reports as often.
+    /// Whether a stock proxy's Envoy has reported over HDS that it is live. Envoy checks and reports once a second.
     pub async fn stock_is_live(&self, stock: &Stock) -> bool {
         let stats = stock.admin.stats("system_envoy_admin.health_check.success").await.unwrap();
         let text = String::from_utf8_lossy(&stats).into_owned();
@@ -380,14 +379,15 @@ impl Life {
         json!({"type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": workload}, "networking": networking})
     }
 
-    /// A sidecar with a real Envoy, ready. `outbound`: a port, and the workload that it leads to.
+    /// Starts a sidecar with a real Envoy, and waits until it is ready. `outbound` is a local port
+    /// and the workload that it leads to.
     pub async fn proxy(&self, name: &str, workload: &str, host: u8, outbound: Option<(u16, &str)>) -> Sidecar {
         let mut spec = ProxySpec::new(MESH, name);
         spec.dataplane = Some(self.dataplane(name, workload, host, outbound).to_string());
         self.sidecar(spec, self.token(name, workload)).await
     }
 
-    /// As [`Self::proxy`], with a certificate and its key for whoever asks for its metrics.
+    /// Like [`Self::proxy`], with a certificate and key for the metrics listener.
     pub async fn proxy_with_certificate(&self, name: &str, host: u8, certificate: (PathBuf, PathBuf)) -> Sidecar {
         let mut spec = ProxySpec::new(MESH, name);
         spec.dataplane = Some(self.dataplane(name, name, host, None).to_string());
@@ -395,7 +395,7 @@ impl Life {
         self.sidecar(spec, self.token(name, name)).await
     }
 
-    /// A proxy with this `networking`, and its name for a workload. `enabled`: see [`Self::token_with`].
+    /// Starts a proxy with this `networking`, whose workload is its name. See [`Self::token_with`] for `enabled`.
     pub async fn run(&self, name: &str, networking: Value, enabled: &[&str]) -> Sidecar {
         let dataplane =
             json!({"type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": name}, "networking": networking});
@@ -452,7 +452,7 @@ impl Life {
             tasks,
             dir: Some(work_dir),
         };
-        // Nothing is not ready before it has begun: then its Envoy does not answer either.
+        // The proxy also counts as ready before it has started, so check that its Envoy answers too.
         wait::until(&format!("{} is ready", sidecar.name), async || {
             readiness.is_ready() && sidecar.admin.ready().await.is_ok_and(|state| state.live)
         })
@@ -478,7 +478,7 @@ pub struct Sidecar {
 }
 
 impl Sidecar {
-    /// As SIGTERM to the program does: waits for the orderly end.
+    /// Stops the sidecar gracefully, as SIGTERM does, and waits for its end.
     pub async fn stop(mut self) {
         self.cancel.cancel();
         let ended = timeout(patience::deadline(), self.running.take().unwrap()).await;
@@ -486,7 +486,8 @@ impl Sidecar {
         self.tasks.shutdown(Duration::from_secs(5)).await;
     }
 
-    /// Sum of the statistics whose names this RE2 expression (of letters, digits, `.`, `_`, `*`) matches.
+    /// Returns the sum of the statistics whose names match `filter`. The filter is an RE2
+    /// expression of letters, digits, `.`, `_` and `*`.
     pub async fn stat(&self, filter: &str) -> u64 {
         let page = self.admin.stats(filter).await.unwrap();
         String::from_utf8_lossy(&page)
@@ -508,7 +509,7 @@ impl Drop for Sidecar {
     }
 }
 
-/// An Envoy that nobody of ours watches; killed when dropped.
+/// An Envoy without Ursa's supervisor. It is killed when dropped.
 pub struct Stock {
     child: std::process::Child,
     pub admin: Admin,
@@ -533,7 +534,7 @@ pub async fn application(name: &str, at: SocketAddr) {
     tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
 }
 
-/// One request over a connection of its own; the name of who answered.
+/// Sends one request over a new connection. Returns the name of the instance that answered.
 pub async fn ask(address: SocketAddr) -> Result<String, String> {
     named(Connection::open(address).await?.get().await)
 }
@@ -546,7 +547,7 @@ fn named(answer: Result<Answer, String>) -> Result<String, String> {
     }
 }
 
-/// Asks until this one answers.
+/// Repeats a request until this instance answers.
 pub async fn until_answered_by(address: SocketAddr, name: &str) {
     let is_named = |answer: &Result<String, String>| answer.as_deref() == Ok(name);
     wait::for_state(&format!("an answer of {name}"), async || ask(address).await, is_named)

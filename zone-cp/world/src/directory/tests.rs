@@ -44,7 +44,7 @@ fn names(directory: &Directory) -> BTreeMap<String, Ipv4Addr> {
     all.all.iter().map(|(name, address)| (name.to_string(), *address)).collect()
 }
 
-/// Two names of services whose hashes meet.
+/// Returns two service names whose hashes collide.
 fn colliding() -> (String, String) {
     let mut homes = BTreeMap::new();
     for n in 0.. {
@@ -69,7 +69,7 @@ fn an_address_stays_while_its_service_does() {
     assert_eq!(first >> 24, 241);
     let section = kri(&older).with_section("http");
     assert_eq!(directory.address(&section).map(u32::from), Some(first));
-    // The other one goes, the generators change, and a third comes.
+    // The younger service keeps its address when the older one is deleted and the generators change.
     directory.change(Some(&older), None);
     directory.release(&kri(&older));
     directory = directory.next("east", ordered(Vec::new()), std::iter::empty());
@@ -121,7 +121,7 @@ fn a_name_that_two_want_is_the_first_ones_and_goes_on_to_the_other() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Whatever came, changed and went before: the same services have the same names and addresses.
+    /// Equal sets of services get equal names and addresses, whatever changes came before.
     #[test]
     fn names_follow_from_what_is_there(steps in proptest::collection::vec((0_u8..12, any::<bool>()), 1..40)) {
         let generators = vec![generator("all", 1, "meshService", "{{ .DisplayName }}.svc.mesh.local")];

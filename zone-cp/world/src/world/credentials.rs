@@ -48,13 +48,14 @@ impl Fields {
         names.iter().find_map(|name| self.0.get(*name)).map(String::as_str)
     }
 
-    /// A value that can stand in a header.
+    /// Returns the value of the first of these fields, if it is valid in a header.
     fn word(&self, names: &[&str]) -> Option<&str> {
         self.get(names).filter(|value| value.bytes().all(|byte| byte.is_ascii_graphic()))
     }
 }
 
-/// `aws iam create-access-key` and `aws sts assume-role` put the fields into an object.
+/// Extracts the fields from JSON. The output of `aws iam create-access-key` and
+/// `aws sts assume-role` has them in a nested object.
 fn of_json(json: &Value) -> Vec<(String, String)> {
     let fields = json.get("AccessKey").or(json.get("Credentials")).unwrap_or(json);
     let fields = fields.as_object().into_iter().flatten();
@@ -63,7 +64,7 @@ fn of_json(json: &Value) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Lines of `name = value`. Of several profiles, `[default]` counts.
+/// Parses lines of `name = value`. If the file has several profiles, `[default]` is used.
 fn of_lines(text: &str) -> Vec<(String, String)> {
     let mut profiles: BTreeMap<&str, Vec<(String, String)>> = BTreeMap::new();
     let mut profile = "default";
@@ -85,8 +86,10 @@ fn of_lines(text: &str) -> Vec<(String, String)> {
 }
 
 impl Credentials {
+    /// Parses the credentials for a cloud.
+    ///
     /// # Errors
-    /// What the text must be.
+    /// The text has the wrong format. The error describes the expected one.
     pub(super) fn parse(cloud: &Cloud, text: &str) -> Result<Self, &'static str> {
         let fields = Fields::of(text);
         match cloud {
@@ -116,7 +119,7 @@ fn google(fields: &Fields) -> Option<Credentials> {
 }
 
 fn azure(fields: &Fields) -> Option<Credentials> {
-    // The tenant becomes a part of a path.
+    // Restrict the characters of the tenant, because it becomes part of a URL path.
     let is_name = |tenant: &&str| {
         tenant
             .bytes()

@@ -1,5 +1,5 @@
-//! What the proxies of one mesh depend on: parsed, indexed, and kept from one world to the next.
-//! In: a [`View`], and what of the mesh changed since the last one. Out: the mesh as it is now, and what differs for proxies ([`Changes`]).
+//! The resources that the proxies of one mesh depend on, parsed, indexed, and reused from one world to the next. It follows a [`View`], and reports
+//! the [`Changes`] that affect proxies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,7 +40,7 @@ pub type ByName<T> = RedBlackTreeMapSync<Arc<str>, Arc<Parsed<T>>>;
 /// Resources in key order.
 pub type List<T> = Arc<[Arc<Parsed<T>>]>;
 
-/// What one mesh's proxies depend on. A copy is cheap.
+/// Everything that the proxies of one mesh depend on. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct MeshWorld {
     pub mesh: Arc<str>,
@@ -61,23 +61,24 @@ pub struct MeshWorld {
     /// The ingress addresses of all zones. The list also gets a new pointer when the sockets that lead to them change.
     pub addresses: List<MeshZoneAddress>,
     pub relays: Arc<Relays>,
-    /// An identity gets a new pointer when its CA changes, so that comparisons by pointer notice.
+    /// The mesh's identities. An identity gets a new `Arc` when its CA changes, so that pointer
+    /// comparisons detect the change.
     pub identities: List<MeshIdentity>,
     /// The state of each identity's CA in this zone.
     pub authorities: BTreeMap<ResourceKey, Known>,
     pub trusts: List<MeshTrust>,
-    /// Servers that logs and traces go to.
+    /// The OpenTelemetry collectors that receive logs and traces.
     pub collectors: List<MeshOpenTelemetryBackend>,
     pub policies: Policies,
-    /// An index of the services of all kinds. A service is replaced here only if something changed that proxies depend on.
+    /// An index of the services of all kinds. An entry is replaced only when the change matters to proxies.
     pub destinations: Destinations,
     /// An index of the proxies by workload (label `kuma.io/workload`).
     pub by_workload: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
     /// The proxies that each service selects.
     pub selection: Selection,
-    /// The address of each proxy that gives a hostname instead of an IP address, by the name of the proxy.
+    /// The hostname of each proxy whose address is not an IP address, by proxy name.
     pub hostnames: RedBlackTreeMapSync<String, String>,
-    /// The merged content of `trusts`.
+    /// The CA certificates of all `trusts`, merged by trust domain.
     pub trusted: Arc<Trusted>,
     /// The virtual IPs and hostnames of the destinations.
     pub directory: Directory,
@@ -85,12 +86,12 @@ pub struct MeshWorld {
     pub cluster_ranges: Arc<[Range]>,
     /// Whether sidecars get their destinations on demand.
     pub is_on_demand: bool,
-    /// Whether sidecars call only what is listed ([`ursa_model::kind::mesh::is_closed`]).
+    /// Whether sidecars may call only explicitly listed destinations ([`ursa_model::kind::mesh::is_closed`]).
     pub is_closed: bool,
     /// The callers that permissions name. Empty unless sidecars get their destinations on demand.
     pub permitted: Arc<Permitted>,
     pub generators: Generators,
-    /// IP addresses of names.
+    /// The resolved IP addresses of DNS names.
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
     pub silent: Arc<Silent>,
@@ -103,13 +104,14 @@ pub struct MeshWorld {
     pub key_sets: Arc<KeySets>,
     pub id_tokens: Arc<IdTokens>,
     pub gateway_secrets: Arc<GatewaySecrets>,
-    /// Rules of these policies and destinations, merged for all proxies.
+    /// A cache of merged policy rules, shared by all proxies.
     pub rules: Arc<SharedRules>,
-    /// A token whose pointer changes whenever anything changes that proxies depend on.
+    /// A change marker. Its pointer changes whenever anything changes that proxies depend on.
     pub as_of: Arc<()>,
-    /// Like `as_of`, but it ignores changes of this zone's proxies, and of policies, which are compared separately.
+    /// A change marker like `as_of`. It ignores changes of this zone's proxies and of policies,
+    /// which are compared separately.
     pub surroundings_as_of: Arc<()>,
-    /// A token like `as_of` for each topic.
+    /// A change marker like `as_of` for each topic.
     pub stamps: Stamps,
     /// Parse errors of the kinds that are parsed as a whole list.
     pub unread: BTreeMap<Kind, Vec<String>>,
@@ -122,15 +124,15 @@ pub(super) type Touched = BTreeMap<Kind, BTreeSet<Arc<str>>>;
 
 pub(super) static NOTHING: Touched = Touched::new();
 
-/// One resource as it was and as it is.
+/// A resource before and after a change.
 type Change<T> = (Option<Arc<Parsed<T>>>, Option<Arc<Parsed<T>>>);
 
-/// Whether resources of a kind may differ.
+/// Whether resources of this kind may have changed.
 fn is_touched(kind: Kind, touched: Option<&Touched>) -> bool {
     touched.is_none_or(|touched| touched.contains_key(&kind))
 }
 
-/// Parses the resources of a kind in a mesh, taking over from `old` those that are the same object.
+/// Parses the resources of one kind in a mesh. Unchanged resources are reused from `old`.
 fn list<T: Spec>(view: &View, kind: Kind, mesh: &str, old: &[Arc<Parsed<T>>], unread: &mut Vec<String>) -> List<T> {
     let known = |resource: &Arc<Resource>| {
         let at = old.binary_search_by(|p| p.resource.key.cmp(&resource.key)).ok()?;
@@ -154,7 +156,7 @@ fn same_list<T>(a: &[Arc<Parsed<T>>], b: &[Arc<Parsed<T>>]) -> bool {
     a.len() == b.len() && a.iter().zip(b).all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
-/// The workload whose proxies a policy is about, if it is about one.
+/// Returns the workload whose proxies a policy selects, if it selects exactly one.
 fn workload_of(policy: &Policy) -> Option<&str> {
     let target = policy.target.as_ref().filter(|target| target.kind == TargetKind::Dataplane)?;
     target.labels.as_ref()?.get(labels::WORKLOAD).map(String::as_str)
@@ -172,7 +174,7 @@ impl MeshWorld {
             && Arc::ptr_eq(&self.generators, generators)
     }
 
-    /// Advances to `view`. `touched` has the resources that changed, or is `None` if any may have.
+    /// Updates the mesh to `view`. `touched` lists the changed resources. If it is `None`, all resources are compared.
     pub(super) fn follow(&mut self, inputs: &Inputs, generators: &Generators, view: &View, touched: Option<&Touched>) -> Changes {
         let mut changes = Changes::default();
         let is_touched = |kind| is_touched(kind, touched);
@@ -182,7 +184,7 @@ impl MeshWorld {
         }
         if !Arc::ptr_eq(&self.silent, &inputs.silent) {
             let was = std::mem::replace(&mut self.silent, inputs.silent.clone());
-            // Ingresses that came or went concern everybody in any case.
+            // Only reachability is compared here. Adding or removing an ingress rebuilds all proxies anyway.
             for address in self.addresses.iter() {
                 let Some(zone) = address.resource.zone() else { continue };
                 let has_changed = |(socket, _): &(_, _)| was.contains(&self.ingress_key(zone, socket)) != self.is_silent(zone, socket);
@@ -270,7 +272,7 @@ impl MeshWorld {
         changes
     }
 
-    /// Renews the stamps and tokens for these changes.
+    /// Renews the change markers (`stamps`, `as_of`, `surroundings_as_of`) that these changes affect.
     pub(super) fn differs(&mut self, changes: &Changes) {
         self.stamps.follow(changes);
         if !changes.topics.is_empty() {
@@ -311,7 +313,7 @@ impl MeshWorld {
         }
     }
 
-    /// Brings the resources of a kind up to date, and gives those that differ.
+    /// Updates the resources of one kind, and returns those that changed.
     fn update<T: Spec>(
         &mut self,
         view: &View,
@@ -490,7 +492,8 @@ impl MeshWorld {
         out
     }
 
-    /// Whether proxies here can call an external service that is pinned to the egress of another zone. `None` for any other resource.
+    /// Returns the `EgressReachable` condition of an external service that is pinned to another
+    /// zone's egress. Returns `None` for any other resource.
     pub fn egress_condition(&self, resource: &Resource) -> Option<serde_json::Value> {
         let service = self
             .external_services

@@ -27,9 +27,9 @@ impl Deref for XdsResource {
 #[derive(PartialEq, Eq)]
 pub struct Encoded {
     pub name: Name,
-    /// Hash of our model of it, 16 hexadecimal digits.
+    /// Hash of the resource's plan, as 16 hexadecimal digits.
     pub version: Arc<str>,
-    /// The protobuf message (the value of its `Any`): a part of `as_sent`.
+    /// The encoded protobuf message inside the `Any`. It is a slice of `as_sent`.
     pub bytes: Bytes,
     as_sent: Bytes,
 }
@@ -63,20 +63,21 @@ impl XdsResource {
         }))
     }
 
-    /// A response with nothing but this resource. Messages that are encoded one after the other are read as one, which has the resources of all.
+    /// Returns an encoded response that contains only this resource. Such responses can be
+    /// concatenated, because protobuf reads them as one message with all their resources.
     /// <https://protobuf.dev/programming-guides/encoding/#last-one-wins>
     pub fn as_sent(&self) -> &[u8] {
         &self.as_sent
     }
 
-    /// The fields of the message, at any depth, whose text begins as a KRI does. Among them are the clusters that a listener or a route leads to.
-    /// A text follows its length, here of one or two bytes: <https://protobuf.dev/programming-guides/encoding/#length-types>
+    /// Yields the strings in the message, at any depth, that begin like a KRI. They include the clusters of a listener or route. Each string is
+    /// preceded by its length, here of one or two bytes: <https://protobuf.dev/programming-guides/encoding/#length-types>
     pub fn kris(&self) -> impl Iterator<Item = &str> {
         let bytes = &self.bytes[..];
         let begins = (2..bytes.len()).filter(|at| bytes[*at..].starts_with(b"kri_"));
         begins.filter_map(|at| {
             let length = match (usize::from(bytes[at - 2]), usize::from(bytes[at - 1])) {
-                // No KRI has 512 bytes, and each has more than three.
+                // A KRI has between 4 and 511 bytes, so a last length byte below 4 means a two-byte length.
                 (low @ 128.., high @ ..4) => low - 128 + high * 128,
                 (_, length) => length,
             };
@@ -93,7 +94,7 @@ impl fmt::Debug for XdsResource {
 
 impl fmt::Debug for Encoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Never the bytes: they may hold a private key.
+        // Do not print the bytes: they may hold a private key.
         write!(f, "XdsResource({}, {} bytes)", self.version, self.bytes.len())
     }
 }

@@ -1,7 +1,7 @@
-//! Kuma's control planes for [`super`]: universal mode, with the memory store, and settings as they are by default.
+//! Starts Kuma's control planes for [`super`], in universal mode with the memory store and default settings.
 //!
-//! Its servers listen on every address of the machine, so each process has ports of its own.
-//! Source: `pkg/config/app/kuma-cp/kuma-cp.defaults.yaml` in Kuma's repository.
+//! Kuma's servers listen on every address of the machine, so each process needs its own ports. Source:
+//! `pkg/config/app/kuma-cp/kuma-cp.defaults.yaml` in Kuma's repository.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use super::{Planes, START, ZONES, Zone};
 
 /// The address of Kuma's servers. Kuma treats callers from this address as administrators.
 const ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// The first port of the first process, and how many each has.
+/// The first port of the first process, and the number of ports per process.
 const FIRST: u16 = 25_600;
 const PORTS: u16 = 10;
 
@@ -76,7 +76,7 @@ pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Re
             .env("KUMA_REPORTS_ENABLED", "false")
             // Without this, Kuma looks for a non-loopback address, and exits if there is none.
             .env("KUMA_INTER_CP_CATALOG_INSTANCE_ADDRESS", ADDRESS.to_string())
-            // A server for Prometheus, which Ursa does not have.
+            // Turn off the server for Prometheus, because Ursa has none.
             .env("KUMA_MONITORING_ASSIGNMENT_SERVER_ENABLED", "false")
             .ready_at(own.at(Server::Diagnostics), "/ready");
         for (server, variable) in servers {
@@ -119,7 +119,8 @@ pub(super) async fn start(program: &Path, bin: &Path, data: &Path) -> anyhow::Re
     })
 }
 
-/// Creates a CA in `dir/ca` and a server certificate in `dir/server`. Kuma's self-generated certificate is both at once, which many clients refuse.
+/// Creates a CA in `dir/ca` and a server certificate in `dir/server`. Kuma's own certificate is both a CA and a server
+/// certificate, which many clients refuse.
 async fn certificate(bin: &Path, dir: &Path) -> anyhow::Result<()> {
     let (ca, server, address) = (dir.join("ca"), dir.join("server"), ADDRESS.to_string());
     let commands = [

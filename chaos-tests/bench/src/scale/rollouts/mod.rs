@@ -1,7 +1,7 @@
 //! Measures how well rollouts tell bad policies from good ones, with real Envoys in three zones under traffic.
 //!
-//! [`mesh`] starts the programs; [`policies`] has what is rolled out. The services speak HTTP, gRPC and TCP in turn.
-//! Each has its own rollouts, one after the other.
+//! [`mesh`] starts the programs, and [`policies`] defines the policies to roll out. The services use HTTP, gRPC and TCP in turn.
+//! The rollouts of one service run one after another.
 pub mod mesh;
 pub mod policies;
 
@@ -19,7 +19,7 @@ use ursa_harness::rollout::{ROLLOUTS, settled};
 use ursa_harness::times::Times;
 use ursa_test_kit::workloads::Protocol;
 
-/// What to measure.
+/// Options of the rollout benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The Envoy binary.
@@ -28,13 +28,13 @@ pub struct Options {
     pub bad: usize,
     /// Number of good policies.
     pub good: usize,
-    /// Services. Their rollouts run at the same time.
+    /// Number of services. Their rollouts run at the same time.
     pub services: usize,
     /// Bake time of each wave, in seconds.
     pub bake: u64,
 }
 
-/// Builds the policy with this number for a service, and names its sort.
+/// Builds the policy with this number for a service, and returns the name of its category.
 type Policies = fn(usize, usize) -> (&'static str, Value);
 
 /// How one rollout ended.
@@ -50,7 +50,7 @@ struct End {
 async fn roll_out(mesh: &Mesh, options: &Options, number: usize, (sort, policy): (&'static str, Value)) -> anyhow::Result<End> {
     let (api, service) = (mesh.global(), number % options.services);
     mesh.is_well(service).await?;
-    // Each zone comes first in turn.
+    // Rotate the order, so that each zone is the first wave in turn.
     let mut zones = ZONES;
     zones.rotate_left(number / options.services % ZONES.len());
     let request = json!({"waves": zones.join(";"), "bake": format!("{}s", options.bake), "minCalls": 20, "put": [policy]});

@@ -1,4 +1,4 @@
-//! Admits the machines of a fleet: many that join with one token.
+//! Admits the machines of a fleet, which all join with the same token.
 //!
 //! A token for N machines has N places. A machine takes one by writing the Enrolment `ID-NUMBER`, which must not have changed since it was read. So the
 //! limit holds when machines join at the same time, and they do not wait for each other. [`ursa_backend::fleet`] says how long a machine keeps its place.
@@ -22,7 +22,7 @@ use crate::{
     write::{WriteId, commit_with},
 };
 
-/// The number of places that a machine tries. Each may be taken by another machine at the same moment.
+/// Maximum number of slots that a machine tries. It needs several, because another machine may take a slot at the same moment.
 const TRIES: usize = 64;
 
 /// Returns the places that a machine may take: its own if it has not connected yet, else free ones, else those of machines that have vanished.
@@ -66,7 +66,7 @@ pub(super) async fn admit(call: &Call, id: &str, limit: u32, token: &Enrolment, 
     }
     let life = u64::try_from(MACHINE_LIFE.as_millis()).unwrap_or(u64::MAX);
     let record = Enrolment {
-        // No secret has this digest, so the record is no token.
+        // Use a digest that no secret has, so that nobody can redeem this record as a token.
         digest: "0".repeat(token.digest.len()),
         expires: Timestamp(Timestamp::now().0.saturating_add(life)).rfc3339(),
         used: Some(Used {

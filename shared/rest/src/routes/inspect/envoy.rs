@@ -1,8 +1,8 @@
-//! Endpoints that query a proxy's Envoy or its zone: Kuma's `dataplanes/{name}/{xds,stats,clusters}` and `_config`, and Ursa's `certs`, `logging` and `_destinations`.
-//! They require a permission. A global control plane forwards the query to the zone.
+//! Endpoints that query a proxy's Envoy or its zone: Kuma's `dataplanes/{name}/{xds,stats,clusters}` and `_config`, and Ursa's `certs`, `logging` and
+//! `_destinations`. They require a permission. A global control plane forwards the query to the zone.
 //!
-//! Source: Kuma, `pkg/api-server/{inspect_envoy_admin_endpoints,resource_inspect_endpoints}.go`. Unlike there, a global control plane answers `_config`
-//! too, and a value that is neither true nor false is refused everywhere.
+//! Source: Kuma, `pkg/api-server/{inspect_envoy_admin_endpoints,resource_inspect_endpoints}.go`. Unlike in Kuma, a global control plane answers `_config` too,
+//! and every endpoint rejects an invalid boolean parameter.
 
 use axum::{body::Body, response::IntoResponse};
 use http::{StatusCode, header};
@@ -42,7 +42,7 @@ pub(super) async fn log_levels(call: Call) -> Answer {
     ask(&call, Question::LogLevels).await
 }
 
-/// `PUT dataplanes/{name}/logging`, with `{"level": "debug", "logger": "http"}`; without `logger` it is for all.
+/// `PUT dataplanes/{name}/logging`, with `{"level": "debug", "logger": "http"}`; without `logger`, it sets the level of all loggers.
 pub(super) async fn set_log_level(call: Call, body: Body) -> Answer {
     call.require(&[call.on_path(Access::ViewConfigDump, Kind::Dataplane)], ACCESS)?;
     let mut fields = Fields::read(&call, body).await?;
@@ -71,14 +71,14 @@ async fn ask(call: &Call, question: Question) -> Answer {
     let is_config = matches!(question, Question::Config { .. });
     let answer = respondent.ask(&dataplane.resource, question).await;
     let mut bytes = answer.map_err(|why| Error::no_answer(&why))?;
-    // kumactl prints it as it comes. What Envoy answers has line breaks already.
+    // Indent the configuration, because kumactl prints it unchanged. Envoy's own answers have line breaks already.
     if is_config && let Ok(config) = serde_json::from_slice::<serde_json::Value>(&bytes) {
         bytes = serde_json::to_vec_pretty(&config).map_or(bytes, Into::into);
     }
     Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], bytes).into_response())
 }
 
-/// The spellings that Go's `strconv.ParseBool` takes.
+/// Reads a boolean parameter, in any spelling that Go's `strconv.ParseBool` accepts.
 fn flag(call: &Call, name: &str, default: bool) -> Result<bool, Error> {
     match call.query.first(name) {
         "" => Ok(default),

@@ -35,7 +35,7 @@ async fn only_the_leader_decides_early_and_only_in_its_term() {
     let late = old.propose_in(term, set("n", 100)).await;
     assert!(matches!(late, Err(NotEarly::Deposed)), "{late:?}");
     let next = group.store(new).clone();
-    // It has everything that the old leader acknowledged.
+    // The new leader has everything that the old leader acknowledged.
     let term = next.status().term;
     wait::until("the new leader has applied an entry of its term", async || {
         next.applied_term().filter(|applied| *applied == term).map(drop)
@@ -71,7 +71,7 @@ async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
     group.level().await;
 }
 
-/// Raft tells the followers what is committed before it notes that in its own log, where it may wait for a stalled disk.
+/// Raft sends the commit index to the followers before it records it in the leader's own log, where the write may wait for a stalled disk.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_decided_before_what_followers_may_show_is_applied() {
     let group = Group::of_three().await;

@@ -31,7 +31,7 @@ pub(super) async fn stopped(node: &Node) -> String {
 pub(in crate::tests) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     let mut entries: Vec<_> = std::fs::read_dir(from).unwrap().map(Result::unwrap).collect();
-    // Files come before folders. If the node is running, `confirmed` must not be newer than the log: the store would refuse such a copy.
+    // Copy files before folders. If the node is running, `confirmed` must not be newer than the log, or the store would refuse the copy.
     entries.sort_by_cached_key(|entry| entry.path().is_dir());
     for entry in entries {
         let to = to.join(entry.file_name());
@@ -116,7 +116,7 @@ async fn a_node_of_another_history() {
     group.node(3).kill().await;
     lose(&group.folder(3));
     copy(&second.folder(3), &group.folder(3));
-    // No member here has noted a folder of node 3, so only the history can tell.
+    // Remove the members' record of node 3's folder, so that only the history id shows the mistake.
     for id in [1, 2] {
         group.node(id).kill().await;
         let peers = group.folder(id).join("peers.json");
@@ -140,7 +140,7 @@ async fn a_wiped_node_takes_no_part() {
     let mut group = Group::of_three().await;
     let leader = group.leader().await;
     let (wiped, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // Acknowledged only by the leader and by the node that loses its folder afterwards.
+    // This write is acknowledged only by the leader and by the node that then loses its folder.
     group.node(other).kill().await;
     write(group.store(leader), "a", 1).await.unwrap();
     group.node(wiped).kill().await;
@@ -156,7 +156,7 @@ async fn a_wiped_node_takes_no_part() {
         matches!(&error, Error::Stopped(why) if why.contains("another data folder")),
         "{error}"
     );
-    // It gives no vote to a node that was away meanwhile either, so nothing acknowledged is lost.
+    // The wiped node does not vote for the node that missed the write, so no acknowledged write is lost.
     group.node(leader).kill().await;
     group.node(wiped).kill().await;
     group.node(other).config.propose_timeout = patient().election_max * 9 / 2;
@@ -255,7 +255,7 @@ async fn a_backup_that_was_started_more_often_than_the_original() {
         assert!(text.contains("a restored backup"), "start {start}: {text}");
         group.node(3).kill().await;
     }
-    // Nothing was harmed, and the original is still the known one.
+    // No data was harmed, and the group still accepts the original node.
     write(group.store(1), "a", 3).await.unwrap();
     assert!([1, 2].iter().all(|id| group.nodes[id].tasks().stop_reason().is_none()));
     std::fs::rename(group.folder(3), &backup).unwrap();
@@ -272,7 +272,7 @@ async fn a_certificate_of_the_cluster_is_not_enough() {
 
     let mut group = Group::new(3, patient());
     let stranger = network::next_address();
-    // It knows all members, and none of them knows it.
+    // The node knows all members, and none of them knows it.
     let mut config = group.nodes[&3].config.clone();
     let dir = tempfile::tempdir().unwrap();
     (config.node_id, config.data_dir) = (4, dir.path().join("4"));

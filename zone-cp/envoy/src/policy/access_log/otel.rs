@@ -24,12 +24,12 @@ const OWN: [(&str, &str); 3] = [("kuma.mesh", "mesh"), ("kuma.zone", "zone"), ("
 #[derive(Debug, Serialize)]
 struct Otel {
     cluster: String,
-    /// An `AnyValue`, or a text. All texts are as Envoy reads them.
+    /// The body: an `AnyValue` or a text. All texts in it are Envoy format strings.
     body: Value,
     attributes: Vec<(String, String)>,
 }
 
-/// Returns `None` if the backend names no collector.
+/// Builds the OpenTelemetry access logger of a backend. Returns `None` if the backend names no collector.
 pub(super) fn sink(backend: &OtelBackend, traffic: &Traffic, default: &str) -> Option<Extension> {
     let said: &[Field] = backend.attributes.as_deref().unwrap_or_default();
     let own = OWN.iter().filter(|(key, _)| !said.iter().any(|field| field.key == *key));
@@ -48,13 +48,13 @@ pub(super) fn sink(backend: &OtelBackend, traffic: &Traffic, default: &str) -> O
     Some(Extension::new("envoy.access_loggers.open_telemetry", conf, Otel::encode))
 }
 
-/// Replaces every text in a value; names of fields stay.
+/// Applies `change` to every string in a JSON value. Field names are not changed.
 fn each_text(value: &mut Value, change: &dyn Fn(&str) -> String) {
     match value {
         Value::String(text) => *text = change(text),
         Value::Array(items) => items.iter_mut().for_each(|item| each_text(item, change)),
         Value::Object(fields) => {
-            // A key of a list of keys is no text that is written.
+            // The keys of a key-value list are names, so they stay unchanged.
             let texts = fields.iter_mut().filter(|(name, _)| *name != "key");
             texts.for_each(|(_, value)| each_text(value, change));
         }
@@ -68,11 +68,11 @@ fn text(text: &str) -> AnyValue {
     }
 }
 
-/// Parses protobuf's JSON form of an `AnyValue`. Any other value becomes a string: itself, or its JSON.
+/// Parses protobuf's JSON form of an `AnyValue`. A plain string is kept, and any other value becomes its JSON text.
 fn any_value(value: &Value) -> AnyValue {
     let list = |value: &Value| value.get("values").and_then(Value::as_array).cloned().unwrap_or_default();
     let read = |name: &str, value: &Value| {
-        // 64 bits are a text in that form.
+        // Protobuf's JSON form writes 64-bit numbers as strings.
         let number = || value.as_i64().or_else(|| value.as_str()?.parse().ok());
         Some(match name {
             "stringValue" => any_value::Value::StringValue(value.as_str()?.into()),

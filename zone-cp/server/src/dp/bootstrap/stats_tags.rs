@@ -1,12 +1,16 @@
-//! Labels that an Envoy takes out of the names of its metrics, beside its own. The names and labels that follow are a contract with dashboards; they are
-//! those of Kuma (`pkg/xds/bootstrap/template_v3.go`).
+//! Regular expressions with which Envoy extracts labels from metric names, in addition to its
+//! default ones. The resulting names and labels are Kuma's, and dashboards rely on them
+//! (`pkg/xds/bootstrap/template_v3.go`).
 //!
-//! Invariant: no pattern is slow. Envoy tries each one with every name, of which there are 250 for each service, before it is ready. It uses `std::regex`, which
-//! begins again at each character, even after `^`. Two things help:
-//! - A pattern that begins with `^word\.` is tried only with names whose first part is `word`.
-//! - Any other one must fail within the first part of a name.
+//! Every pattern must be fast. Before Envoy is ready, it tries each pattern on every metric name,
+//! and each service has 250 names. Envoy uses `std::regex`, which restarts at every character, even
+//! after `^`. So a pattern must do one of these:
 //!
-//! Source: Envoy, `source/common/stats/tag_extractor_impl.cc` (`extractRegexPrefix`) and `tag_producer_impl.cc` (`forEachExtractorMatching`).
+//! - Begin with `^word\.`. Envoy then tries it only on names whose first part is `word`.
+//! - Fail within the first part of a name.
+//!
+//! Source: Envoy, `source/common/stats/tag_extractor_impl.cc` (`extractRegexPrefix`) and
+//! `tag_producer_impl.cc` (`forEachExtractorMatching`).
 
 use serde_json::{Value, json};
 
@@ -15,12 +19,12 @@ use serde_json::{Value, json};
 const TAGS: [(&str, &str); 7] = [
     ("name", r"^grpc\.((.+)\.)"),
     ("status", r"^grpc\..*streams_closed(_([0-9]+))"),
-    // Only these four have metrics for each worker. Source: Envoy's release notes on its own label `worker_id`.
+    // Only these four prefixes have per-worker metrics. Source: Envoy's release notes on its `worker_id` label.
     ("worker", r"^listener\..*?\.(worker_([0-9]+)\.)"),
     ("worker", r"^listener_manager\.(worker_([0-9]+)\.)"),
     ("worker", r"^server\.(worker_([0-9]+)\.)"),
     ("worker", r"^thread_local_cluster_manager\.(worker_([0-9]+)\.)"),
-    // `http.<inbound>.rbac.allowed`, and `<inbound>.rbac.allowed` where the protocol is not HTTP.
+    // Matches `http.<inbound>.rbac.allowed`, and `<inbound>.rbac.allowed` for protocols other than HTTP.
     ("listener", r"^(((?:http\.)?[^.]+)\.)rbac\."),
 ];
 
@@ -33,14 +37,14 @@ pub(super) fn all() -> Value {
 mod tests {
     use super::*;
 
-    /// The first part of the names that Envoy tries a pattern with; `None`: it tries all names.
+    /// Returns the first part of the names on which Envoy tries a pattern. `None` means that it tries all names.
     fn first_part(regex: &str) -> Option<&str> {
         let rest = regex.strip_prefix('^')?;
         let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?;
         (end > 0 && rest[end..].starts_with(r"\.")).then(|| &rest[..end])
     }
 
-    /// It begins at the start of a name, and either concerns few names or cannot run through a whole one.
+    /// Whether a pattern is fast: it is anchored at the start, and either applies to few names or cannot run through a whole name.
     fn is_quick(regex: &str) -> bool {
         let runs_on = regex.contains(".*") || regex.contains(".+");
         regex.starts_with('^') && (first_part(regex).is_some() || !runs_on)
@@ -62,7 +66,7 @@ mod tests {
                 "label {label}: {regex} makes Envoy start slowly; see the header of this file"
             );
         }
-        // Each one costs an Envoy with 1,000 services a second of processor time.
+        // With 1,000 services, each pattern that is tried on all names costs Envoy one second of CPU time.
         let for_all_names: Vec<_> = TAGS.iter().filter(|(_, regex)| first_part(regex).is_none()).collect();
         assert!(for_all_names.len() <= 1, "Envoy tries these with every name: {for_all_names:?}");
     }

@@ -1,4 +1,4 @@
-//! Single values at the edges of what is allowed, and beyond.
+//! Generates single values at and beyond the allowed limits.
 
 use proptest::{prelude::*, sample::select};
 use serde_json::{Map, Value, json};
@@ -77,7 +77,7 @@ pub fn list(of: impl Strategy<Value = Value> + 'static, most: usize) -> BoxedStr
     prop::collection::vec(of, 0..=most).prop_map(Value::from).boxed()
 }
 
-/// Texts in places where Envoy expects a header's value.
+/// Generates texts for places where Envoy expects a header value.
 pub fn text() -> BoxedStrategy<String> {
     prop_oneof![
         pick(&[

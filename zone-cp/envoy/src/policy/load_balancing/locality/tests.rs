@@ -23,7 +23,7 @@ fn endpoint(last: u8, node: &str) -> Endpoint {
     }
 }
 
-/// Two endpoints of east, west and north; the ingress of south does not answer.
+/// Returns two endpoints each in east, west and north, and a zone south whose ingress does not respond.
 fn endpoints() -> Endpoints {
     let group = |priority, zone: &str, endpoints| Group {
         zone: zone.into(),
@@ -43,7 +43,8 @@ fn endpoints() -> Endpoints {
     }
 }
 
-/// The order of a caller at node `a`, for the service of all zones or that of its own.
+/// Returns the endpoint order of a caller on node `a`. `spans_zones` selects the multi-zone service
+/// instead of the local one.
 fn order(locality: Value, spans_zones: bool) -> Option<Order> {
     let policies = policies(
         Kind::MeshLoadBalancingStrategy,
@@ -70,7 +71,7 @@ fn order(locality: Value, spans_zones: bool) -> Option<Order> {
     Order::of(&matched, &to, &caller.resource, &"east".into())
 }
 
-/// Priority, zone with its part, weight and number of endpoints of each group.
+/// Returns the priority, `zone/sub-zone`, weight and number of endpoints of each group.
 fn arranged(order: &Order) -> Vec<(u32, String, Option<u32>, usize)> {
     let groups = order.arrange(&endpoints()).groups.into_iter();
     groups
@@ -78,7 +79,7 @@ fn arranged(order: &Order) -> Vec<(u32, String, Option<u32>, usize)> {
         .collect()
 }
 
-/// Without weights.
+/// Returns the arranged groups without their weights.
 fn zones(locality: Value) -> Vec<(u32, String)> {
     let groups = arranged(&order(locality, true).unwrap()).into_iter();
     groups
