@@ -110,7 +110,7 @@ impl Incident {
         let mut incident = Self::new(alarm);
         match incident.alarm.cause.as_ref().map(|cause| changes::describe(&cause.revision, &[])) {
             Some((reason, advice)) => incident.explain(Blame::Change, &reason, advice),
-            None => incident.explain(Blame::Unknown, "no change of configuration fits", ""),
+            None => incident.explain(Blame::Unknown, "no configuration change matches", ""),
         }
         incident
     }
@@ -200,12 +200,12 @@ fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evide
         let advice = format!("Restart it, or let a MeshCircuitBreaker eject it; `ursactl describe proxy {instance}` shows its state");
         incident.explain(Blame::Instance, &format!("only the instance {instance} fails"), advice);
     } else if incident.alarm.what == Kind::Slow {
-        let reason = "no change of configuration fits, so the application or its machine is slow";
+        let reason = "no configuration change matches, so the application or its machine is slow";
         incident.explain(Blame::Application, reason, "Look at the load of the service, and at what it calls");
     } else if incident.is_mostly(|reason| reason.is_undelivered() || reason.is_denial()) || incident.alarm.symptoms().is_none() {
-        incident.explain(Blame::Unknown, "no change of configuration fits", why);
+        incident.explain(Blame::Unknown, "no configuration change matches", why);
     } else {
-        let reason = "no change of configuration fits, so look at the application";
+        let reason = "no configuration change matches, so look at the application";
         incident.explain(
             Blame::Application,
             reason,
@@ -336,8 +336,8 @@ pub fn of(evidence: &Evidence) -> Incidents {
         let Incident { alarm, blame, .. } = &incidents[root];
         let (root, verb) = (alarm.service.clone(), alarm.verb());
         let advice = match blame {
-            Blame::Ingress => format!("Mend the ingress of zone {} first", root.zone),
-            _ => format!("Mend {root} first"),
+            Blame::Ingress => format!("Fix the ingress of zone {} first", root.zone),
+            _ => format!("Fix {root} first"),
         };
         let reason = format!("this is a consequence, because the calls to {root} {verb}");
         incidents[index].explain(Blame::Dependency, &reason, advice);

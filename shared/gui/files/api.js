@@ -70,7 +70,7 @@ async function answered(path, options) {
 
 const SILENT = 'The control plane does not answer. What the page shows may be old.';
 const ALONE = 'This node of the control plane does not reach the others. The page shows what it knows.';
-const LATE = 'This node of the control plane answers late. The page shows what it knows without the others.';
+const LATE = 'This node of the control plane answers late. The page shows its local data, which may be stale.';
 const listeners = new Set();
 let trouble = null;
 /** When the last connection problem ended. */

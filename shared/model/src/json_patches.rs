@@ -83,7 +83,7 @@ fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
             };
             fields.entry(token.as_str()).or_insert_with(made);
         }
-        parent = child(parent, token).ok_or_else(|| format!("there is no way to {path}"))?;
+        parent = child(parent, token).ok_or_else(|| format!("the parent of {path} is missing, or is not an object or list"))?;
     }
     match parent {
         Value::Object(fields) => drop(fields.insert(last.clone(), value)),
@@ -94,7 +94,7 @@ fn add(document: &mut Value, path: &str, value: Value) -> Result<(), String> {
                 .ok_or_else(|| format!("{path} is beyond the end"))?;
             items.insert(at, value);
         }
-        _ => return Err(format!("there is no way to {path}")),
+        _ => return Err(format!("the parent of {path} is missing, or is not an object or list")),
     }
     Ok(())
 }

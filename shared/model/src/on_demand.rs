@@ -42,10 +42,10 @@ impl Cause {
     /// Describes the cause for display.
     pub fn text(self) -> &'static str {
         match self {
-            Self::Called => "it has called it",
+            Self::Called => "the proxy has called it",
             Self::Remembered => "its workload has called it",
             Self::Permitted => "a permission names it as a caller",
-            Self::Kept => "it has had it before",
+            Self::Kept => "the proxy loaded it earlier",
         }
     }
 }

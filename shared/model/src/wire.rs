@@ -26,13 +26,13 @@ static POOL: LazyLock<DescriptorPool> =
 /// Why bytes or JSON from a peer are not a valid resource.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("the message is no KumaResource: {0}")]
+    #[error("the message is not a KumaResource: {0}")]
     Decode(#[from] prost::DecodeError),
     #[error("the resource has no {0}")]
     Missing(&'static str),
     #[error("unexpected type {got:?}, want {want:?}")]
     TypeUrl { got: String, want: String },
-    #[error("the spec is no valid JSON: {0}")]
+    #[error("the spec is not valid JSON: {0}")]
     Json(#[from] serde_json::Error),
     #[error("more than {MAX_LABELS} labels")]
     Labels,

@@ -104,7 +104,7 @@ impl TrustedCa {
         if !rest.is_empty() {
             return Err("bytes after the certificate".to_owned());
         }
-        let time = |unix: i64| OffsetDateTime::from_unix_timestamp(unix).map_err(|_| "its validity is no date".to_owned());
+        let time = |unix: i64| OffsetDateTime::from_unix_timestamp(unix).map_err(|_| "its validity period is not a valid date".to_owned());
         Ok(Self {
             fingerprint: Fingerprint::of(der),
             is_ca: parsed.is_ca(),

@@ -45,7 +45,7 @@ impl TokenFile {
         loop {
             let view = views.borrow_and_update().clone();
             if let Err(why) = self.write(&view) {
-                error!(error = %Chain(why.as_ref()), "the administrator's token has changed, and its file has not");
+                error!(error = %Chain(why.as_ref()), "cannot write the administrator's new token to its file");
             }
             tokio::select! {
                 biased;

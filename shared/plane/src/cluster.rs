@@ -57,7 +57,7 @@ fn join_token(cluster: &Cluster, data_dir: &Path) -> Result<Option<Secret<String
     if !path.exists() {
         ensure!(
             ursa_store::holds_node(data_dir),
-            "there is no join token in {}, and {} is the folder of no node yet: have a token made (`global-cp member add`) and put it there",
+            "there is no join token in {}, and {} contains no node data: create a token (`global-cp member add`) and put it there",
             path.display(),
             data_dir.display()
         );

@@ -170,7 +170,7 @@ fn register_product(registry: &SharedRegistry, instance_id: &str) {
         ("instance_id", instance_id),
     ];
     let about = prometheus_client::metrics::info::Info::new(about.map(|(name, value)| (name, value.to_owned())).to_vec());
-    registry.lock().register("cp", "What this control plane is", about);
+    registry.lock().register("cp", "Identity of this control plane", about);
 }
 
 /// Spawns the tasks that update the readers' view of the observed state and derive events from it.

@@ -43,7 +43,7 @@ fn plain(view: &ClusterView) -> [(&'static str, &'static str, i64); 14] {
         ("leader", "Whether this node leads its group", flag(view.role == "leader")),
         (
             "raft_leader_id",
-            "Who leads as far as this node knows; 0: nobody",
+            "Id of the leader that this node knows; 0 if there is none",
             number(view.leader),
         ),
         ("raft_term", "Term of this node", number(Some(view.term))),

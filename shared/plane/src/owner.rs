@@ -53,7 +53,7 @@ impl Owner {
             read => read.with_context(|| format!("cannot read {}", path.display()))?,
         };
         let found: Option<Self> = serde_json::from_slice(&bytes).ok();
-        let found = found.with_context(|| format!("{} is damaged: remove it, and it is made anew from what is stored", path.display()))?;
+        let found = found.with_context(|| format!("{} is damaged: remove it, and it is rebuilt from the stored data", path.display()))?;
         self.compare(found, dir).map(|()| true)
     }
 

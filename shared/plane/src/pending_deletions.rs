@@ -40,7 +40,7 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const MAX_NAMES: usize = 100;
 /// Maximum number of attempts to set the Zone's label, if concurrent writes conflict with it.
 const RACES: usize = 5;
-const ACCESS: &str = "the removals that are held";
+const ACCESS: &str = "pending deletions";
 
 fn view(listed: Listed, node: u64, kept: bool) -> DeletionsView {
     let kept = kept || listed.kept;
@@ -206,7 +206,7 @@ impl PendingDeletions {
                 return Ok(());
             }
         }
-        Err(Error::conflict("the Zone is being changed by others all the time"))
+        Err(Error::conflict("the Zone was changed concurrently too often"))
     }
 }
 
@@ -269,7 +269,7 @@ async fn confirm(
             "nothing was confirmed, and nodes {missing:?} did not answer: the stream may end there; try again when they are back"
         )),
         (false, true) => Error::conflict(format_args!(
-            "{peer:?} is not connected: what is held can be confirmed once it is and still lacks it"
+            "{peer:?} is not connected: pending deletions can be confirmed after it reconnects"
         )),
         (true, true) => Error::not_found("No removals are held for this peer and kind"),
     })

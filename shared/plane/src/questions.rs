@@ -121,8 +121,8 @@ impl ZoneQuestions {
 
     /// Asks a zone on behalf of another node. If the zone is not connected to this node, the answer says so.
     pub(crate) async fn answer(&self, asked: ZoneQuestion) -> Result<ZoneAnswer, Status> {
-        let zone: ZoneName = asked.zone.parse().map_err(|_| Status::invalid_argument("no name of a zone"))?;
-        let question = serde_json::from_str(&asked.question).map_err(|_| Status::invalid_argument("no question that is known here"))?;
+        let zone: ZoneName = asked.zone.parse().map_err(|_| Status::invalid_argument("invalid zone name"))?;
+        let question = serde_json::from_str(&asked.question).map_err(|_| Status::invalid_argument("unknown query type"))?;
         let proxy = NameInZone {
             mesh: asked.mesh,
             name: asked.name,

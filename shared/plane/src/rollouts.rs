@@ -138,7 +138,7 @@ async fn commit(plane: &Plane, term: u64, of: &ResourceKey, step: &str, ops: Vec
     set.actor = format!("{} {}", of.kind(), of.name());
     match plane.propose_in(term, set).await {
         Ok(applied) if applied.rejected.is_none() => info!(%of, step, revision = applied.revision, "a step is committed"),
-        Ok(_) => debug!(%of, step, "somebody else has taken a step meanwhile"),
+        Ok(_) => debug!(%of, step, "the rollout was changed concurrently"),
         Err(NotEarly::Failed(error @ ProposeError::NoSpace(_))) => warn!(%of, step, %error, "a step cannot be stored"),
         Err(error) => debug!(%of, step, %error, "a step is not committed"),
     }

@@ -164,7 +164,7 @@ impl Admin {
     /// Envoy does not respond, or the response exceeds [`MAX_BODY`]. An error status is returned as `Ok`.
     pub async fn relay(&self, method: &str, path: &str) -> Result<(StatusCode, Bytes), Error> {
         let (Ok(method), Ok(_)) = (method.parse(), path.parse::<Uri>()) else {
-            return Ok((StatusCode::BAD_REQUEST, Bytes::from_static(b"this is no path")));
+            return Ok((StatusCode::BAD_REQUEST, Bytes::from_static(b"invalid method or path")));
         };
         self.call(method, path).await
     }

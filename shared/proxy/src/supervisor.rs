@@ -276,7 +276,7 @@ impl Supervisor {
                 Verdict::Quiet => return info!(after = ?began.elapsed(), "drained: nobody is connected"),
                 Verdict::TimeUp => {
                     self.metrics.drain_connections_cut.inc_by(open.unwrap_or(0));
-                    return info!(after = ?began.elapsed(), open, "drain time is over; what is still open is cut");
+                    return info!(after = ?began.elapsed(), open, "the drain time is over; closing the remaining connections");
                 }
             }
             if reported.elapsed() >= DRAIN_REPORT {
@@ -300,7 +300,7 @@ impl Supervisor {
         let outcome = self.client.withdraw(&self.drain_request(), limit).await;
         match &outcome {
             Withdrawn::Applied { .. } | Withdrawn::Unknown => info!(after = ?began.elapsed(), %outcome, "withdrawn"),
-            Withdrawn::Last => info!(after = ?began.elapsed(), %outcome, "the drain is short"),
+            Withdrawn::Last => info!(after = ?began.elapsed(), %outcome, "shortening the drain: no other proxy can take the calls"),
             _ => warn!(after = ?began.elapsed(), %outcome, "the withdrawal is not confirmed; draining nevertheless"),
         }
         outcome

@@ -46,7 +46,7 @@ pub enum Command {
     },
     /// Turn DNS redirection on or off; the unit of the resolver runs this
     Dns {
-        /// on: the resolver runs; off: it ended
+        /// Whether DNS queries are redirected to the resolver
         #[arg(value_name = "on|off")]
         state: Dns,
     },
@@ -124,7 +124,7 @@ pub struct InstallArgs {
     #[arg(long, value_name = "PORTS", value_delimiter = ',', help_heading = FREE)]
     exclude_inbound_ports: Vec<Ports>,
 
-    /// Ports of outbound connections
+    /// Destination ports of outbound connections
     #[arg(long, value_name = "PORTS", value_delimiter = ',', help_heading = FREE)]
     exclude_outbound_ports: Vec<Ports>,
 
@@ -132,7 +132,7 @@ pub struct InstallArgs {
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',', help_heading = FREE)]
     exclude_inbound_ips: Vec<Network>,
 
-    /// Destinations
+    /// Destination networks, such as 10.0.0.0/8
     #[arg(long, value_name = "NETWORKS", value_delimiter = ',', help_heading = FREE)]
     exclude_outbound_ips: Vec<Network>,
 

@@ -25,7 +25,7 @@ pub enum Error {
     Tool(#[from] tools::Error),
     #[error("nothing is redirected here: run `dataplane transparent-proxy install` first")]
     Absent,
-    #[error("redirection was ended here: run `dataplane transparent-proxy install` to begin again")]
+    #[error("the redirection was uninstalled on this machine: run `dataplane transparent-proxy install` to restore it")]
     Off,
 }
 

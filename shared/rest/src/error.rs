@@ -283,7 +283,7 @@ impl Error {
         Self::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             "Payload too large",
-            format!("the change has {bytes} bytes, more than the {limit} that are done at once: do it in parts, by mesh, type or name"),
+            format!("the change has {bytes} bytes, but the limit is {limit}: split it by mesh, type or name"),
         )
     }
 

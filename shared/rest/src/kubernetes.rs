@@ -60,7 +60,7 @@ pub(crate) fn refusal(kind: Kind, document: &Map<String, Value>) -> Option<Viola
     };
     let spec = match (kind, kind.descriptor().encoding) {
         (Kind::Secret | Kind::GlobalSecret, _) => "`data` is the base64 text itself",
-        (_, Encoding::Proto(_)) => "the fields of `spec` stand beside them",
+        (_, Encoding::Proto(_)) => "put the fields of `spec` at the top level",
         (_, Encoding::Json) => "`spec` stays as it is",
     };
     let mut found = Violations::default();

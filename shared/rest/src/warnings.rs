@@ -151,7 +151,7 @@ fn about_secret(resource: &Resource) -> Option<String> {
         _ => !key.is_empty(),
     };
     let used = token_family(kind, mesh, name).and_then(|f| f.purpose(name).map(|p| p != Purpose::Misnamed));
-    (looks && used != Some(true)).then(|| format!("{kind} {name:?} signs no tokens: a key would be called like {key:?}"))
+    (looks && used != Some(true)).then(|| format!("{kind} {name:?} signs no tokens: a signing key needs a name such as {key:?}"))
 }
 
 fn about_dataplane(resource: &Resource) -> Vec<String> {

@@ -257,7 +257,7 @@ fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<Str
     let needed = rollout.spec.min_calls;
     let is_named = |zone: &str| rollout.wave().is_some_and(|wave| wave.zones.contains(zone));
     if let Some(missing) = sample.missing.iter().find(|missing| needed > 0 && is_named(&missing.zone)) {
-        return Some(format!("there are no numbers of zone {}: {}", missing.zone, missing.reason));
+        return Some(format!("zone {} reported no traffic statistics: {}", missing.zone, missing.reason));
     }
     let edges = sample.edges.iter().filter(|(edge, _)| scope.of_edge(edge) == Exposure::Now);
     let calls: f64 = edges.map(|(edge, counts)| float(counts.calls()) * scope.share(edge)).sum();

@@ -10,7 +10,7 @@ pub use tokens::{NotToken, jwt, token};
 
 /// The bytes are not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is no text: neither UTF-8, nor UTF-16 with a byte-order mark")]
+#[error("it is not text: neither UTF-8, nor UTF-16 with a byte-order mark")]
 pub struct NotText;
 
 /// Decodes UTF-8, or UTF-16 with a byte-order mark as Notepad and PowerShell write it. Removes byte-order marks anywhere in the text, because files

@@ -21,7 +21,7 @@ const FORM: header::HeaderValue = header::HeaderValue::from_static("application/
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("{0:?} is no address that begins with https://")]
+    #[error("{0:?} is not an address that begins with https://")]
     Address(String),
     #[error("{0} does not answer in time")]
     Late(String),

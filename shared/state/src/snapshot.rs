@@ -128,7 +128,7 @@ impl State {
             state.view.history.insert_block(Arc::new(block));
         }
         if input.read(&mut [0])? != 0 {
-            return Err(SnapshotError::History("it goes on after its end".to_owned()));
+            return Err(SnapshotError::History("it has extra data after its end".to_owned()));
         }
         Ok(state)
     }

@@ -241,7 +241,7 @@ async fn founder(inner: Weak<Inner>, views: watch::Receiver<View>, peers: Peers,
         drop(store);
         match begun {
             Ok(()) => return,
-            Err(error) => tracing::debug!(%error, "the history has no name yet"),
+            Err(error) => tracing::debug!(%error, "the history id is not set yet"),
         }
         if !backoff.wait(&closing).await {
             return;

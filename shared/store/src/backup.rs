@@ -290,7 +290,7 @@ impl<R: Read> Body<R> {
     /// Checks the trailer. Everything before it must have been read.
     fn end(mut self) -> Result<u64, Error> {
         if self.read(&mut [0])? != 0 {
-            return Err(Error::Damaged("it goes on after its end".to_owned()));
+            return Err(Error::Damaged("it has extra data after its end".to_owned()));
         }
         let trailer: [u8; TRAILER] = self
             .ahead

@@ -66,7 +66,7 @@ impl Proposal {
     pub fn decode(encoded: Bytes) -> Result<Self, String> {
         match Payload::decode(&encoded)? {
             Payload::Command(Self { command, .. }) => Ok(Self { command, encoded }),
-            Payload::Blank | Payload::Members(_) => Err("it is no command".to_owned()),
+            Payload::Blank | Payload::Members(_) => Err("it is not a command".to_owned()),
         }
     }
 

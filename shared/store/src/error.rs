@@ -102,7 +102,7 @@ pub enum OpenError {
     },
     /// The folder belongs to a member of a group, but the list of the other members is gone.
     #[error(
-        "{} is gone, but this node has been admitted to a group: without it, it would listen to a member that has lost its folder; restore \
+        "{} is gone, but this node has been admitted to a group: without that file, it cannot detect a member that has lost its folder; restore \
          that file, or remove this node from the group and add a new one with an empty folder under an id that was never used",
         path.display()
     )]

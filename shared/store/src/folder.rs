@@ -169,7 +169,7 @@ impl Folder {
                 let text = String::from_utf8_lossy(&bytes);
                 let found: u32 = text.trim().parse().map_err(|_| Error::Damaged {
                     path: version.clone(),
-                    reason: "it is no number".to_owned(),
+                    reason: "it is not a number".to_owned(),
                 })?;
                 if found > VERSION {
                     return Err(Error::Newer {

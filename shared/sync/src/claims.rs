@@ -80,7 +80,8 @@ impl Claim {
 pub enum Refused {
     /// Two processes claim to be one zone.
     #[error(
-        "another control plane of zone {zone} (instance {incumbent:?}) is connected and stays: this zone changed hands {MAX_SWAPS} times within a minute"
+        "another control plane of zone {zone} (instance {incumbent:?}) is connected and stays: control planes with this zone name replaced \
+         each other {MAX_SWAPS} times within a minute"
     )]
     Contested { zone: ZoneName, incumbent: Arc<str> },
     /// The zone's process already has a newer session.

@@ -89,7 +89,7 @@ pub struct Listed {
 pub enum NotConfirmed {
     #[error("no removals of {0} are held here")]
     NothingHeld(String),
-    #[error("{0} is not connected here; what is held can be confirmed once it is and still lacks it")]
+    #[error("{0} is not connected here; pending deletions can be confirmed after it reconnects")]
     NotConnected(String),
 }
 

@@ -116,7 +116,7 @@ pub(crate) async fn store(
             match stored {
                 // Keep the stream open and retry, because reconnecting to another node would not free any space.
                 Err(SinkError::NoSpace(why)) if !cancel.is_cancelled() => {
-                    tracing::warn!(error = why, "what a peer sent cannot be stored yet");
+                    tracing::warn!(error = why, "cannot store a peer's resources yet");
                 }
                 stored => break stored,
             }
@@ -163,7 +163,7 @@ async fn guarded(sink: &dyn Sink, set: Changeset, cancel: &CancellationToken, gu
             .map_err(|status| SinkError::Unavailable(status.message().to_owned()))?;
     }
     Err(SinkError::Unavailable(
-        "what it depends on is being changed all the time".to_owned(),
+        "the write's precondition kept failing because of concurrent changes".to_owned(),
     ))
 }
 

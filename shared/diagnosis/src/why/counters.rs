@@ -16,7 +16,7 @@ type Counter = (&'static str, &'static str, &'static str);
 const AT_CALLER: [Counter; 9] = [
     (
         "upstream_cx_none_healthy",
-        "calls while no proxy of the service was there",
+        "calls that found no healthy endpoint",
         "See the steps above",
     ),
     (

@@ -66,9 +66,8 @@ impl SpiffeIdMatch {
     fn warning(&self) -> Option<String> {
         let value = &self.value;
         let is_within_name = self.kind == SpiffeIdMatchType::Prefix && value.ends_with(|last: char| last.is_ascii_alphanumeric());
-        is_within_name.then(|| {
-            format!("is a prefix that also fits \"{value}-other\": write \"{value}/\" for all below it, or type Exact for it alone")
-        })
+        is_within_name
+            .then(|| format!("is a prefix that also matches \"{value}-other\": write \"{value}/\" to match a path, or use type Exact"))
     }
 }
 

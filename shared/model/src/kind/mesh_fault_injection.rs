@@ -225,7 +225,7 @@ mod tests {
         assert_eq!(warnings(http(json!([{}]))), Vec::<String>::new());
         let of_caller =
             json!({"rules": [{"matches": [{"spiffeID": {"type": "Prefix", "value": "spiffe://a/b"}}], "default": {"http": []}}]});
-        assert!(warnings(of_caller)[0].starts_with("rules[0].matches[0].spiffeID.value is a prefix that also fits"));
+        assert!(warnings(of_caller)[0].starts_with("rules[0].matches[0].spiffeID.value is a prefix that also matches"));
     }
 
     #[test]

@@ -165,8 +165,8 @@ mod tests {
         assert_eq!(
             warnings("Prefix", "spiffe://td/ns/shop"),
             [
-                "rules[0].default.allow[0].spiffeID.value is a prefix that also fits \"spiffe://td/ns/shop-other\": \
-              write \"spiffe://td/ns/shop/\" for all below it, or type Exact for it alone"
+                "rules[0].default.allow[0].spiffeID.value is a prefix that also matches \"spiffe://td/ns/shop-other\": \
+              write \"spiffe://td/ns/shop/\" to match a path, or use type Exact"
             ]
         );
         assert_eq!(warnings("Prefix", "spiffe://td").len(), 1);

@@ -216,7 +216,7 @@ impl Family {
 }
 
 fn check_revocations(content: &[u8]) -> Result<(), &'static str> {
-    let text = std::str::from_utf8(content).map_err(|_| "it is no text")?;
+    let text = std::str::from_utf8(content).map_err(|_| "it is not text")?;
     let mut ids = 0_usize;
     for id in text.split(',').map(str::trim) {
         if id.chars().any(|c| c.is_whitespace() || c.is_control()) {

@@ -73,12 +73,8 @@ impl Collector for Counts {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let (recorded, lost) = self.0.counts();
         for (name, help, value) in [
-            ("events_recorded", "Events that were handed in to be kept", recorded),
-            (
-                "events_lost",
-                "Events that were not kept: too many at once, or no place on the disk",
-                lost,
-            ),
+            ("events_recorded", "Events that were submitted for storage", recorded),
+            ("events_lost", "Events that were not kept: too many at once, or no disk space", lost),
         ] {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             ConstCounter::new(value).encode(metric)?;

@@ -47,7 +47,7 @@ pub(crate) fn tell(
                     let (found, reached) = match events.newer(Filter::default(), told, MAX_REPORTS).await {
                         Ok(found) => found,
                         Err(error) => {
-                            debug!(error = error.reason, "the global is told of no events");
+                            debug!(error = error.reason, "events are not forwarded to the global control plane");
                             break;
                         }
                     };

@@ -195,7 +195,7 @@ impl Checkpoint {
             }
         }
         self.local.flush().await?;
-        ensure!(self.local.emptied() == emptied, "the node's own database has begun anew meanwhile");
+        ensure!(self.local.emptied() == emptied, "the local database was reset during the write");
         Ok(())
     }
 }
@@ -383,7 +383,7 @@ async fn remove(files: PathBuf) {
     let removed = spawn_blocking(move || std::fs::remove_dir_all(&files).map(|()| files));
     match removed.await {
         Ok(Ok(files)) => {
-            info!(folder = %files.display(), "what was observed is in the node's own database now: the old files are removed")
+            info!(folder = %files.display(), "observed state was moved to the local database: the old files are removed")
         }
         Ok(Err(error)) => warn!(%error, "the files of what an earlier version had observed cannot be removed"),
         Err(error) => warn!(%error, "the files of what an earlier version had observed cannot be removed"),

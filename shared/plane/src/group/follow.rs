@@ -39,7 +39,7 @@ enum End {
     Nonsense(#[source] super::wire::DecodeError),
     #[error("it belongs to another history")]
     OtherHistory,
-    #[error("an update does not follow on what is here")]
+    #[error("an update was missed")]
     Gap,
 }
 
@@ -94,7 +94,7 @@ impl Group {
                 if problem != last_problem {
                     match end {
                         End::Nonsense(_) | End::OtherHistory => {
-                            warn!(raft_node = node, error = problem, "observed state cannot be had from a node")
+                            warn!(raft_node = node, error = problem, "cannot receive observed state from a node")
                         }
                         _ => debug!(raft_node = node, error = problem, "no observed state from a node"),
                     }
@@ -218,7 +218,7 @@ impl Group {
     /// Marks all observed state from this process of the node as no longer confirmed.
     fn gone(&self, node: u64, away: Option<Away>) {
         if let Some(away) = away {
-            info!(raft_node = node, instance = %away.instance, "the node no longer vouches for the zones it served");
+            info!(raft_node = node, instance = %away.instance, "the node is disconnected: the state of its zones is unconfirmed");
             self.inner.observed.lost(node, away.heard);
             self.inner.claims.node_gone(&away.instance);
         }

@@ -153,7 +153,7 @@ impl Group {
         let metrics = &self.inner.metrics;
         registry.register(
             "observed_peers_connected",
-            "Whether the stream of observed state from a node is whole",
+            "Whether the stream of observed state from a node is open and has delivered a full copy",
             metrics.connected.clone(),
         );
         registry.register(
@@ -161,11 +161,7 @@ impl Group {
             "Updates of observed state from a node",
             metrics.received.clone(),
         );
-        registry.register(
-            "observed_gaps",
-            "Updates that did not follow on what was here",
-            metrics.gaps.clone(),
-        );
+        registry.register("observed_gaps", "Updates received after a missed update", metrics.gaps.clone());
     }
 
     fn history(&self) -> HistoryId {

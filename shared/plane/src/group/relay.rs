@@ -32,7 +32,7 @@ pub(super) async fn tell(
     cancel: &CancellationToken,
 ) -> &'static str {
     let Some(instance) = group.hears(of) else {
-        return "this node does not hear it either";
+        return "this node is not connected to it either";
     };
     let hello = Hello {
         instance: instance.clone(),
@@ -44,7 +44,7 @@ pub(super) async fn tell(
     let mut ticker = heartbeat::every(ALIVE, cancel);
     loop {
         if group.hears(of).as_ref() != Some(&instance) {
-            return "this node does not hear it any more";
+            return "this node is no longer connected to it";
         }
         let view = group.inner.observed.view();
         let held = view

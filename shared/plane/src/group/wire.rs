@@ -34,15 +34,15 @@ pub(super) enum DecodeError {
     Empty,
     #[error("a frame lacks {0}")]
     Lacks(&'static str),
-    #[error("{0:?} is no zone")]
+    #[error("{0:?} is not a zone name")]
     Zone(String),
     #[error("a resource cannot be read")]
     Json(#[from] serde_json::Error),
     #[error("{key} is not observed in zone {zone}")]
     Foreign { key: ResourceKey, zone: ZoneName },
-    #[error("resources that belong to nothing")]
+    #[error("a Resources frame without a preceding update")]
     Stray,
-    #[error("another frame comes before the last copy is whole")]
+    #[error("a frame arrived before the previous copy was complete")]
     Incomplete,
     #[error("a copy of more than {MAX_COPY_BYTES} bytes")]
     TooLarge,
@@ -449,14 +449,14 @@ mod tests {
         durable.key = ResourceKey::new(Kind::Secret, "default", "a").unwrap();
         assert!(refused(frames(full(vec![durable.into()])).collect()).contains("is not observed"));
         let whole: Vec<Frame> = frames(full(vec![dataplane("east", "a", 1)])).collect();
-        assert_eq!(refused(whole[1..].to_vec()), "resources that belong to nothing");
-        assert!(refused(vec![whole[0].clone(), whole[0].clone()]).contains("before the last copy is whole"));
+        assert_eq!(refused(whole[1..].to_vec()), "a Resources frame without a preceding update");
+        assert!(refused(vec![whole[0].clone(), whole[0].clone()]).contains("before the previous copy was complete"));
         assert_eq!(refused(vec![Frame { body: None }]), "a frame without content");
         let bad = peer::Drop {
             zone: "No Zone".to_owned(),
             up_to: at(some_at(1)),
         };
-        assert!(refused(vec![frame(Body::Drop(bad))]).contains("is no zone"));
+        assert!(refused(vec![frame(Body::Drop(bad))]).contains("is not a zone name"));
         let no_json = peer::Resources {
             resources: vec![Bytes::from_static(b"{")],
             more: false,

@@ -53,7 +53,7 @@ pub(super) async fn run<E: Exchange>(mut exchange: E, client: Client, mut phases
                 };
                 refused &= E::is_refusal(&interruption);
                 // Debug level only: nothing waits for this exchange, and problems of the control plane are reported elsewhere.
-                debug!(%control_plane, exchange = E::NAME, error = %Chain(&interruption), "the connection is given up");
+                debug!(%control_plane, exchange = E::NAME, error = %Chain(&interruption), "the connection to the control plane ended");
             }
             let pause = if refused { &mut late } else { &mut soon };
             if !pause.wait(&cancel).await {

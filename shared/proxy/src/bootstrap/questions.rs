@@ -71,11 +71,11 @@ struct Question {
 pub(super) enum Interruption {
     #[error(transparent)]
     Failure(#[from] Failure),
-    #[error("it refuses this proxy, or has no questions ({0}): {1}")]
+    #[error("it refuses this proxy, or does not support admin queries ({0}): {1}")]
     Refused(StatusCode, String),
     #[error("its question is not understood")]
     Question,
-    #[error("it answers at once that there is no question")]
+    #[error("it ends the long poll at once, without a query")]
     NotHeld,
 }
 

@@ -108,7 +108,7 @@ impl Client {
         let deadline = Deadline::after(limit);
         let mut pause = Backoff::new(PAUSE.0, PAUSE.1);
         let never = CancellationToken::new();
-        let mut last = "there was no time".to_owned();
+        let mut last = "no attempt was made before the deadline".to_owned();
         loop {
             for control_plane in self.control_planes() {
                 let answer = within(deadline.remaining(), self.exchange(control_plane, PATH, body.clone())).await;

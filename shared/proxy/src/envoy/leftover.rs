@@ -54,7 +54,7 @@ pub async fn end(work_dir: &Path, node: &str, grace: Duration) {
                 }
             }
             if within(grace, gone(pid)).await.is_ok() {
-                info!(%pid, %signal, "it ended");
+                info!(%pid, %signal, "the leftover Envoy has exited");
                 break;
             }
         }

@@ -272,7 +272,7 @@ fn parts<'a>(answers: &'a [Answer], settings: &Metrics, log_limit: &Throttle, en
             }
             Err(reason) => {
                 if let Some(repeated) = log_limit.pass(&format!("{source}\n{reason}")) {
-                    warn!(source, reason, repeated, "its metrics are left out");
+                    warn!(source, reason, repeated, "skipping the metrics of a source");
                 }
             }
         }

@@ -163,7 +163,7 @@ impl Pusher<'_> {
             let sent = within(TIMEOUT, self.send(request)).await;
             let answer = sent.unwrap_or_else(|_| Err("it does not answer in time".to_owned()))?;
             if let Some(refused) = answer.partial_success.filter(|refused| refused.rejected_data_points > 0) {
-                return Err(format!("it refused some: {}", refused.error_message));
+                return Err(format!("the collector rejected some data points: {}", refused.error_message));
             }
         }
         Ok(())

@@ -96,7 +96,7 @@ struct Request {
 fn subject(call: &Call) -> Result<(ResourceKey, MeshIdentity, Option<CaRotation>), Error> {
     if !call.api().site.is_global() || call.api().read_only {
         return Err(Error::bad_request(
-            "a CA is rotated at the global control plane, by an API that takes writes",
+            "a CA is rotated at the global control plane, and its API must not be read-only",
         ));
     }
     let not_found = || Error::no_kind(format!("there is no MeshIdentity {:?} in this mesh", call.param("name")));

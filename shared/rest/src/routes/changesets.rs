@@ -103,7 +103,7 @@ impl Request {
             return Err(Error::bad_request("there is no resource in it"));
         }
         if count > MAX_RESOURCES {
-            let detail = format!("{count} resources are more than the {MAX_RESOURCES} that are changed at once: do it in parts");
+            let detail = format!("{count} resources are more than the {MAX_RESOURCES} that are changed at once: split the change");
             return Err(Error::bad_request(detail));
         }
         Ok(Self { put, delete })

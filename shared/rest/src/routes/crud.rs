@@ -273,7 +273,7 @@ fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
         subject: stored.key.clone(),
         title: check::UPDATE,
         ops: vec![keep(catalog, stored.key.clone())],
-        warnings: vec![format!("left as it is: zone {zone} makes it, and sends it here")],
+        warnings: vec![format!("not changed: zone {zone} owns this resource")],
     }
 }
 

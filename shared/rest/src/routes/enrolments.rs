@@ -300,7 +300,7 @@ pub(super) async fn redeem(call: Call, body: Body) -> Answer {
     }
     if enrolment.has_ended(Timestamp::now()) {
         return Err(Error::not_enrolled(format!(
-            "the token ended at {}; have a new one made",
+            "the token expired at {}; have a new one made",
             enrolment.expires
         )));
     }

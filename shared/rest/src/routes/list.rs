@@ -138,5 +138,5 @@ fn after(listed: &Listed, text: &str) -> Result<ResourceKey, Error> {
     let (mesh, name) = text.split_once('/').unwrap_or(("", text));
     let key = ResourceKey::new(listed.kind, mesh, name).ok();
     let in_list = key.filter(|key| listed.mesh.is_empty() || key.mesh() == listed.mesh);
-    in_list.ok_or_else(|| Error::invalid_field(TITLE, "after", "must be as in next of the page before"))
+    in_list.ok_or_else(|| Error::invalid_field(TITLE, "after", "must be the value from the previous page's `next` link"))
 }

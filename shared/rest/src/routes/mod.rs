@@ -61,7 +61,7 @@ fn why_read_only(api: &Api, kind: Kind) -> &'static str {
     } else if kind == Kind::CaRotation {
         "start a rotation with `ursactl ca rotate`, and end it with `ursactl ca abort`"
     } else if kind.descriptor().read_only {
-        "resources of this kind follow from others: control planes make them, and they can only be read"
+        "control planes generate resources of this kind: they can only be read"
     } else if api.site.is_global() {
         "resources of this kind belong to the zones: they are made and changed at the zone control plane, and can only be read at the global control plane"
     } else {
@@ -125,7 +125,10 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/mesh-insights", get(insights::meshes))
         .route(
             "/mesh-insights/{name}",
-            read_only("insights follow from other resources, and can only be read", get(insights::mesh)),
+            read_only(
+                "insights are computed from other resources, and can only be read",
+                get(insights::mesh),
+            ),
         )
         .route("/tokens/dataplane", post(tokens::dataplane))
         .route("/tokens/zone", post(tokens::zone))

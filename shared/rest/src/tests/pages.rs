@@ -93,9 +93,9 @@ async fn what_changes_before_a_page_does_not_move_it() {
     let mut table = Table::of(&server);
     let title = "Could not retrieve resources";
     gets! { table;
-        "another mesh", &format!("{LIST}?after=other/a") => 400, title, "as in next";
-        "no name", &format!("{LIST}?after=default/%20") => 400, title, "as in next";
-        "no mesh", "/meshtimeouts?after=a" => 400, title, "as in next";
+        "another mesh", &format!("{LIST}?after=other/a") => 400, title, "previous page's";
+        "no name", &format!("{LIST}?after=default/%20") => 400, title, "previous page's";
+        "no mesh", "/meshtimeouts?after=a" => 400, title, "previous page's";
         "the past", &format!("{LIST}?after=default/a&revision=1") => 400, title, "use offset";
     }
     table.check().await;

@@ -45,7 +45,11 @@ fn without_numbers_it_pauses_and_says_why() {
     mesh.take(&Step::Resume(String::new()));
     mesh.pass(100);
     mesh.offline.insert("west");
-    assert!(mesh.finish().message.ends_with("there are no numbers of zone west: it is offline"));
+    assert!(
+        mesh.finish()
+            .message
+            .ends_with("zone west reported no traffic statistics: it is offline")
+    );
     assert_eq!((mesh.status().phase, mesh.status().wave), (Phase::Paused, 2));
 }
 

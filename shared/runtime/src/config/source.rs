@@ -103,7 +103,7 @@ pub(super) fn parse_yaml(text: &str) -> Result<Map<String, Value>, String> {
     match document::from_yaml(text)? {
         Value::Null => Ok(Map::new()),
         Value::Object(values) => Ok(values),
-        _ => Err("there must be keys (`key: value`) in it".to_owned()),
+        _ => Err("it must be a YAML mapping (`key: value`)".to_owned()),
     }
 }
 

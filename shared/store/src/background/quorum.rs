@@ -120,7 +120,11 @@ fn adapt(peers: &Peers, base: &Timings) -> bool {
         let Timings {
             heartbeat, election_max, ..
         } = clock.timings();
-        tracing::info!(target: "ursa_store::background", ?longest_round_trip, ?heartbeat, election_timeout_max = ?election_max, "the timings follow the round trips between the nodes");
+        tracing::info!(
+            target: "ursa_store::background",
+            ?longest_round_trip, ?heartbeat, election_timeout_max = ?election_max,
+            "Raft timings were rescaled to the round-trip time"
+        );
     }
     has_changed
 }

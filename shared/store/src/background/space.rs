@@ -46,7 +46,7 @@ pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: wat
         let refuses = refused.borrow_and_update().is_some();
         let Some(store) = inner.upgrade().map(Store::from) else { return };
         if let Some(next) = next(&store) {
-            tracing::warn!(target: "ursa_store::background", to = next, "the disk of this leader refuses writes: it hands over the lead");
+            tracing::warn!(target: "ursa_store::background", to = next, "the leader's disk refuses writes: transferring leadership");
             if let Err(error) = store.hand_over_to(Some(next), Deadline::after(HAND_OVER)).await {
                 tracing::warn!(target: "ursa_store::background", error = %Chain(&error), "no other member has taken over the lead yet");
             }

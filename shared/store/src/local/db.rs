@@ -128,7 +128,7 @@ impl Db {
             let db = start(path)?;
             let Some(found) = db.get(META)? else {
                 if !db.is_empty() {
-                    return Err(Error::Damaged("it was not filled to its end".to_owned()));
+                    return Err(Error::Damaged("the copy of the database is incomplete".to_owned()));
                 }
                 let db = Self { key: keys.active(), db };
                 db.complete()?;
@@ -151,7 +151,7 @@ impl Db {
             let db = start(from)?;
             let meta = db
                 .get(META)?
-                .ok_or_else(|| Error::Damaged("it was not filled to its end".to_owned()))?;
+                .ok_or_else(|| Error::Damaged("the copy of the database is incomplete".to_owned()))?;
             let key = sealed_with(&meta, keys)?;
             let old = Self { key, db };
             let (key, db) = (keys.active(), start(path)?);

@@ -182,7 +182,7 @@ impl Local {
             Ok(Ok(Ok((db, events)))) => {
                 tracing::info!(
                     events,
-                    "the node did not close its own database in order: what is intact of it is kept"
+                    "the local database was not closed cleanly; its intact records were recovered"
                 );
                 return Ok(Some((db, next)));
             }

@@ -359,7 +359,7 @@ impl<E: Item> Scan<'_, E> {
             if (head.vote, head.committed, head.purged, head.last)
                 != (self.head.vote, self.head.committed, self.head.purged, self.head.last)
             {
-                return Err(wrong("the head does not say what the files before it say"));
+                return Err(wrong("the file's head record does not match the earlier files"));
             }
         } else {
             // All entries before this file were purged. If the head does not record that purge, a later record in the log does.

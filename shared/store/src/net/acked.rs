@@ -168,7 +168,7 @@ impl Shared {
             return;
         };
         if let Err(refusal) = self.known.note_acked(node, settled).await {
-            tracing::debug!(peer = node, %refusal, "what a member has confirmed is not noted");
+            tracing::debug!(peer = node, %refusal, "cannot record a member's acknowledged log index");
         }
     }
 

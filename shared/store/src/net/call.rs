@@ -51,7 +51,7 @@ pub(crate) enum CallError {
     Refused(Refusal),
     /// A response arrived but cannot be used, because its sender is not the known node or it cannot be decoded. The call may have had its
     /// effect.
-    #[error("the answer does not count: {0}")]
+    #[error("invalid response: {0}")]
     Unheard(Refusal),
 }
 

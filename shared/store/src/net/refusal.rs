@@ -34,7 +34,7 @@ pub enum Refusal {
     OtherHistory { node: u64, ours: HistoryId, theirs: HistoryId },
     /// The node has lost the data folder with which the group knows it.
     #[error(
-        "the group knows node {node} with another data folder; a node that has lost its folder has also forgotten what it promised, and must \
+        "the group knows node {node} with another data folder; a node that has lost its folder has also lost its votes and log entries, and must \
          not vote: run it on that very folder if it still exists (a backup of it will not do, it is older), or remove node {node} from the \
          group and add a new one with an empty folder under an id that was never used"
     )]
@@ -99,7 +99,7 @@ pub enum Refusal {
     #[error("the store of node {node} has stopped")]
     Stopped { node: u64 },
     /// The call cannot be decoded.
-    #[error("the call cannot be understood ({reason}): do all nodes run versions that belong together?")]
+    #[error("the call cannot be understood ({reason}): check that all nodes run compatible versions")]
     Malformed { reason: String },
 }
 

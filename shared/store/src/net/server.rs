@@ -134,7 +134,7 @@ impl Service {
         let certified = request.extensions().get::<PeerNode>().copied();
         let mut chunks = request.into_inner();
         let first = chunks.message().await.map_err(|status| malformed(status.message()))?;
-        let first = first.ok_or_else(|| malformed("a snapshot without anything"))?;
+        let first = first.ok_or_else(|| malformed("an empty snapshot stream"))?;
         let head = first.head.ok_or_else(|| malformed("a snapshot without a head"))?;
         let store = self.check(certified, &head, Needs::AdmittedMember).await?;
         if let Some(reason) = self.peers.shared.disks.own() {

@@ -91,7 +91,7 @@ fn to_membership(members: &Members) -> Result<Membership, String> {
     if members.voters.is_empty() && members.nodes.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(members.voters.clone(), members.nodes.clone()).map_err(|error| format!("these members are no group: {error}"))
+    Membership::new(members.voters.clone(), members.nodes.clone()).map_err(|error| format!("invalid group membership: {error}"))
 }
 
 fn from_membership(membership: &Membership) -> Members {

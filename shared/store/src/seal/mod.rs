@@ -102,8 +102,8 @@ pub enum Error {
     SwitchedOff,
     /// Something is encrypted with a data key that is not in the folder.
     #[error(
-        "it was encrypted with the data key {id}, which is not in {RING_FILE}: that file, or this one, is from another time or folder; put \
-         together what belongs together, or remove the folder and let the node join the group as a new member, or restore a backup"
+        "it was encrypted with the data key {id}, which is not in {RING_FILE}: the two files do not match; restore both from the same \
+         copy of the data folder, or remove the folder and let the node join the group as a new member, or restore a backup"
     )]
     UnknownKey { id: KeyId },
     /// Too many key rotations are in progress.

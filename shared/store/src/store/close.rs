@@ -47,7 +47,7 @@ impl Store {
                 },
             };
             if let Err(error) = ended {
-                tracing::warn!(%error, "the core of the store ended badly");
+                tracing::warn!(%error, "the Raft core of the store stopped with an error");
             }
             if let Some(local) = &self.inner.local {
                 local.close().await;

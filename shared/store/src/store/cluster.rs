@@ -123,7 +123,7 @@ impl Store {
                 tracing::warn!(
                     group = ?voters,
                     configured = ?cluster.members.keys().collect::<Vec<_>>(),
-                    "the configured members are not those of the group; the group's own list counts"
+                    "the configured members are not those of the group; using the membership in the Raft log"
                 );
             }
         }

@@ -335,7 +335,7 @@ impl Store {
     async fn seen_here(&self, index: u64, deadline: Deadline) -> Result<(), Error> {
         self.applied_here(index, deadline)
             .await
-            .map_err(|error| Error::Unknown(format!("it is committed, but cannot be seen here yet: {error}")))
+            .map_err(|error| Error::Unknown(format!("the write is committed, but not applied on this node yet: {error}")))
     }
 
     /// Waits until the entry at `index` is applied on this node. If the deadline passes and this node's disk refuses writes, the error says

@@ -32,7 +32,7 @@ impl EventsToGlobal {
             *request.metadata_mut() = live.metadata;
             match EventsClient::new(live.channel).tell(request).await {
                 Err(status) if status.code() != Code::Unimplemented => {
-                    tracing::debug!(error = status.message(), "the global was not told of events");
+                    tracing::debug!(error = status.message(), "cannot send events to the global control plane");
                     // Retry after the delay even without a new session, because the current one may accept the reports later.
                     if let Ok(Err(_)) = within(RETRY, self.0.changed()).await {
                         return false;

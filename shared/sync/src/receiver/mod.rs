@@ -367,7 +367,7 @@ impl Receiver {
         let at = revision::parse(text).filter(|at| self.config.known == Some(*at));
         let (Some(at), true) = (at, self.config.progress && self.first_seen.values().all(|seen| !seen)) else {
             return Err(Close::Protocol(format!(
-                "resumed where it cannot be: {:?}",
+                "unexpected resume message: {:?}",
                 text.chars().take(64).collect::<String>()
             )));
         };

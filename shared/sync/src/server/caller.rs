@@ -38,7 +38,7 @@ impl Caller {
         let name = text("client-id").ok_or_else(|| Status::invalid_argument("metadata client-id (the zone's name) is missing"))?;
         let zone: ZoneName = name
             .parse()
-            .map_err(|err| Status::invalid_argument(format!("metadata client-id is no zone name: {err}")))?;
+            .map_err(|err| Status::invalid_argument(format!("metadata client-id is not a zone name: {err}")))?;
         let token = match metadata.get("authorization").map(|v| v.to_str()) {
             None => None,
             Some(Ok(value)) => Some(bearer(value)),

@@ -78,7 +78,7 @@ async fn serve(
             .map_err(|_| Status::unavailable("the zone's earlier connection is still storing"))?;
         let elsewhere = join_all(claim.remote_predecessors.iter().map(CancellationToken::cancelled));
         if within(REMOTE_PREDECESSOR, elsewhere).await.is_err() {
-            warn!("the node of the zone's earlier connection does not say that it ended; going on");
+            warn!("the node of the zone's earlier connection did not confirm that it closed; going on");
         }
         storing::barrier(inner.parts.sink.as_ref(), &inner.parts.tasks.cancel_token()).await?;
         down::ensure_zone(inner, caller).await?;
@@ -209,7 +209,7 @@ async fn take_over(inner: &Inner, zone: &ZoneName) -> Result<(), Status> {
         }
         storing::barrier(inner.parts.sink.as_ref(), &cancel).await?;
     }
-    Err(Status::unavailable(format!("zone {zone} is being changed all the time")))
+    Err(Status::unavailable(format!("zone {zone} was changed concurrently too often")))
 }
 
 /// An op that sets these labels on the Zone, unless it was changed in the meantime.

@@ -48,7 +48,7 @@ pub(crate) async fn run(peers: &Peers, token: &str, cancel: &CancellationToken) 
                         next.push(leader);
                     }
                 }
-                Ok(MemberAnswer::NotNow { reason }) => tracing::info!(peer = node, reason, "not let in yet"),
+                Ok(MemberAnswer::NotNow { reason }) => tracing::info!(peer = node, reason, "not admitted to the group yet"),
                 Ok(MemberAnswer::Done { .. }) => {}
                 Err(error) => tracing::debug!(peer = node, %error, "a member did not answer the request to join"),
             }
