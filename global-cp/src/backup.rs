@@ -166,7 +166,7 @@ impl Inspect {
         let size = self.file.metadata().map(|meta| meta.len()).unwrap_or_default();
         print!("{}", shown(&backup.head));
         let content = backup.check().with_context(|| format!("{}", self.file.display()))?;
-        println!("{size} bytes, {content} of them content. It is whole.");
+        println!("{size} bytes, {content} bytes of content. The backup is complete.");
         Ok(())
     }
 }

@@ -78,7 +78,7 @@ fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_ou
         let conflict = ports.iter().find_map(|port| {
             let other = protocols.get(&port.port).filter(|other| **other != port.app_protocol)?;
             Some(format!(
-                "its port {} speaks {}, and in another zone {other}",
+                "its port {} uses {}, but {other} in another zone",
                 port.port, port.app_protocol
             ))
         });

@@ -80,10 +80,10 @@ fn shown(pending: &Value) -> String {
         );
     }
     if out.is_empty() {
-        out += "Nothing is held.\n";
+        out += "No deletion is pending.\n";
     }
     if let Some(missing) = pending.get("unreachableNodes") {
-        out += &format!("Nodes {missing} did not answer; what they hold is missing here.\n");
+        out += &format!("Nodes {missing} did not answer; their pending deletions are not listed.\n");
     }
     out
 }
@@ -110,7 +110,7 @@ mod tests {
         assert!(item(json!({"kept": true})).contains("kept"));
         assert_eq!(
             shown(&json!({"items": [], "unreachableNodes": [3]})),
-            "Nothing is held.\nNodes [3] did not answer; what they hold is missing here.\n"
+            "No deletion is pending.\nNodes [3] did not answer; their pending deletions are not listed.\n"
         );
     }
 }

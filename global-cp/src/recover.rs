@@ -87,7 +87,7 @@ pub fn run(args: &Args) -> BoxFuture<'_, Result<Outcome>> {
                 best.node,
                 best.dir.display()
             )),
-            Some(_) if all.len() > 1 => println!("\nOf the folders that were compared, this one has most."),
+            Some(_) if all.len() > 1 => println!("\nThis folder has the newest data of those compared."),
             Some(_) => {}
         }
         let answering = recover::answering(&store, &all).await?;

@@ -207,7 +207,7 @@ impl Keeper {
                 () = cancel.cancelled() => return,
                 caller = listener.accept() => match caller {
                     Ok((caller, _)) => self.answer(caller).await,
-                    Err(error) => warn!(%error, "nobody can ask this node to leave"),
+                    Err(error) => warn!(%error, "cannot accept a leave request"),
                 },
             }
         }
@@ -222,7 +222,7 @@ impl Keeper {
                 Err(_) => backoff.wait(&CancellationToken::new()).await,
             };
         };
-        info!(answer, "the node ends");
+        info!(answer, "the node is shutting down");
         // The caller waits only for the connection to close, so a failed write does no harm.
         let _ = caller.write_all(answer.as_bytes()).await;
     }

@@ -195,7 +195,7 @@ fn put_aside(place: &PodIdentity) -> Result<()> {
     if former.exists() {
         fs::remove_dir_all(&former).with_context(|| format!("cannot remove {}", former.display()))?;
     }
-    warn!(folder = %former.display(), "the data of a node that is no member any more is kept there");
+    warn!(folder = %former.display(), "the data of a node that is no longer a member is kept there");
     fs::rename(&now, &former).with_context(|| format!("cannot move {}", now.display()))
 }
 

@@ -40,7 +40,7 @@ impl Status {
     pub(super) async fn of_group(admin: &Admin) -> Result<Self> {
         let asking = admin.call(Method::GET, "/cluster", None);
         let answer = within(PATIENCE, asking).await.context("the group")??;
-        serde_json::from_value(answer).context("what the group says of itself")
+        serde_json::from_value(answer).context("cannot parse the cluster status")
     }
 
     /// Reads the status of this Pod's node from its diagnostics port.
@@ -52,7 +52,7 @@ impl Status {
             ensure!(answer.status().is_success(), "the node answers {}", answer.status());
             let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
             let body = body.map_err(|error| anyhow::anyhow!("the answer of the node breaks off: {error}"))?;
-            serde_json::from_slice(&body.to_bytes()).context("what the node says of itself")
+            serde_json::from_slice(&body.to_bytes()).context("cannot parse the node's status")
         };
         within(PATIENCE, asking).await.context("the node")?
     }

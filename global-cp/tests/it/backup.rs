@@ -175,7 +175,7 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
         .collect::<Vec<_>>());
     assert!(piped.status.success(), "{piped:?}");
     std::fs::write(path("piped.age"), piped.stdout).unwrap();
-    assert!(done(&["backup", "inspect", &path("piped.age"), "--identity", &key]).contains("It is whole."));
+    assert!(done(&["backup", "inspect", &path("piped.age"), "--identity", &key]).contains("The backup is complete."));
     let (dir, old) = (path("backups"), path("backups/ursa-2026-01-01T00-00-00Z.age"));
     std::fs::create_dir(&dir).unwrap();
     std::fs::write(&old, "").unwrap();
@@ -183,10 +183,10 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
     let told = done(&kept.iter().map(String::as_str).collect::<Vec<_>>());
     let newest = told.trim().split_once("  ").unwrap().1;
     assert!(newest.starts_with(&dir) && !Path::new(&old).exists(), "{told}");
-    assert!(done(&["backup", "inspect", newest, "--identity", &key]).contains("It is whole."));
+    assert!(done(&["backup", "inspect", newest, "--identity", &key]).contains("The backup is complete."));
     mesh(&cluster, 1, "after").await;
     let shown = done(&["backup", "inspect", &file, "--identity", &key]);
-    assert!(shown.contains("2 Mesh") && shown.contains("It is whole."), "{shown}");
+    assert!(shown.contains("2 Mesh") && shown.contains("The backup is complete."), "{shown}");
     assert!(cluster.log(1).contains("backup_done"));
 
     // A backup that is truncated, modified or encrypted to another key can be neither inspected nor restored.
@@ -357,7 +357,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     assert!(content(&data(&cluster, 1, "")) == untouched, "looking changes nothing");
     let second = cluster.path("node2.yaml");
     let ran = command(&["recover", "--config", &second, "--compare", &cluster.path("data1")]);
-    assert!(ran.code == 3 && ran.out.contains("this one has most"), "{} {}", ran.out, ran.err);
+    assert!(ran.code == 3 && ran.out.contains("has the newest data"), "{} {}", ran.out, ran.err);
 
     let said = done(&["recover", "--config", &config, "--accept-data-loss"]);
     assert!(said.contains("goes on alone"), "{said}");

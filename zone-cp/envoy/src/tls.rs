@@ -218,7 +218,7 @@ pub(super) fn upstream(security: &Security, mesh: &MeshWorld, to: &Backend<'_>) 
     // If other zones have endpoints, use TLS, and omit the local endpoints that do not accept it yet.
     let terminates = has_remote || members.iter().all(|service| takes_tls(service));
     let own = match security {
-        _ if members.is_empty() => return Upstream::Closed("no MeshService has its labels".into()),
+        _ if members.is_empty() => return Upstream::Closed("no MeshService matches its selector".into()),
         Security::Mutual(own) => own,
         Security::None if has_local => return Upstream::Plain,
         Security::Broken(_) if !terminates => return Upstream::Plain,

@@ -59,7 +59,7 @@ pub(super) fn build(builder: &mut Builder<'_>) {
         Security::None => "no MeshIdentity selects it, and without a certificate it cannot tell who calls".to_owned(),
         Security::Broken(reason) => reason.clone(),
     };
-    builder.plan.warn(format!("it is no egress: {reason}"));
+    builder.plan.warn(format!("the proxy cannot act as an egress: {reason}"));
 }
 
 fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamTls) {
@@ -87,9 +87,9 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
             continue;
         };
         if chains.contains_key(&sni) {
-            builder
-                .plan
-                .warn(format!("{cluster_name} stands for the oldest of several services"));
+            builder.plan.warn(format!(
+                "several services have the name {cluster_name}; only the oldest is reachable"
+            ));
             continue;
         }
         let chain = chain(builder, &section, service, &to, &sni, tls);
@@ -126,7 +126,7 @@ fn chain(
     let name = &to.kri().to_string();
     // Keep a cluster without servers, so that calls fail here at once.
     let cluster = outside::cluster(builder, service, name).unwrap_or_else(|reason| {
-        builder.plan.warn(format!("{name} leads nowhere: {reason}"));
+        builder.plan.warn(format!("{name} has no endpoints: {reason}"));
         Cluster::new(Members::Nobody, CONNECT_TIMEOUT)
     });
     let servers = match &cluster.members {
@@ -145,7 +145,7 @@ fn chain(
     policy::outside(builder.matched, to, &mut made);
     authorization::require(builder, section, Entrance::Egress(&to.kri()), &mut made);
     if let Err(reason) = function::authenticate(builder, service, name, &mut made) {
-        builder.plan.warn(format!("{name} leads nowhere: {reason}"));
+        builder.plan.warn(format!("{name} has no endpoints: {reason}"));
         made.cluster = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
     }
     for route in made.routes.iter_mut().flat_map(|config| &mut config.routes) {

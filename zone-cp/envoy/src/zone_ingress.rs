@@ -113,9 +113,9 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
                 continue;
             };
             if chains.contains_key(&sni) {
-                builder
-                    .plan
-                    .warn(format!("{cluster_name} stands for the oldest of several services or ports"));
+                builder.plan.warn(format!(
+                    "several services or ports have the name {cluster_name}; only the oldest is reachable"
+                ));
                 continue;
             }
             let chain_name = Some(cluster_name.clone());

@@ -353,7 +353,7 @@ impl Active {
             Ok::<_, Error>(())
         });
         let error = match released.await {
-            Ok(Ok(())) => return info!("another Pod may be active"),
+            Ok(Ok(())) => return info!("this Pod no longer holds the Lease"),
             Ok(Err(error)) => Chain(&error).to_string(),
             Err(late) => late.to_string(),
         };

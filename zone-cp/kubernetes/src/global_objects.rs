@@ -152,7 +152,7 @@ impl Publisher {
             Failure::Unavailable(why) => (why, false),
             Failure::Outdated => return None,
         };
-        warn!(why, "global objects cannot be passed up: trying again");
+        warn!(why, "cannot send global objects to the global control plane: trying again");
         self.events.record(Report::new(
             Reason::GlobalObjectsFailed,
             Subject::zone(&self.place.zone),
@@ -220,7 +220,8 @@ impl Publisher {
         let mut all = Objects { ids, ..Objects::default() };
         let mut one = |(kind, object): &(Kind, DynamicObject)| {
             let read = match object.data.get("status") {
-                Some(_) => Desired::read(*kind, object, &self.place).map_err(|found| format!("It is not passed up: {found}")),
+                Some(_) => Desired::read(*kind, object, &self.place)
+                    .map_err(|found| format!("It is not sent to the global control plane: {found}")),
                 // Reject an object whose CRD has no status, because the zone could not record a rollback.
                 None => Err(format!("The CRD of {kind} is outdated: run `helm upgrade` with crds.install=true")),
             };
@@ -254,7 +255,10 @@ impl Publisher {
     ) -> Result<(), Failure> {
         match result {
             Ok(()) => {
-                info!(objects = plan.submitted.len(), "global objects were passed up");
+                info!(
+                    objects = plan.submitted.len(),
+                    "global objects were sent to the global control plane"
+                );
                 let rollout = if let Action::RollOut { name, .. } = action {
                     Some(name)
                 } else {

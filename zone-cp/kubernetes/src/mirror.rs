@@ -82,7 +82,7 @@ impl Copies for InCluster {
                 () = deadline.passed() => None,
             };
             let Some(progress) = reached else {
-                return Err("the Kubernetes API does not take it at the moment; it is tried again".to_owned());
+                return Err("the write has not reached the Kubernetes API yet; retrying".to_owned());
             };
             match keys.iter().find_map(|key| progress.refused.get(key)) {
                 Some(why) => Err(format!("the Kubernetes API refuses it: {why}; it is tried again every minute")),

@@ -111,7 +111,7 @@ fn read(given: Value) -> Result<Value, String> {
     let Some(text) = given.as_str() else { return Ok(given) };
     match serde_json::from_str(text) {
         Ok(value) => Ok(value),
-        Err(error) if text.trim_start().starts_with(['{', '[', '"']) => Err(format!("value is no JSON: {error}")),
+        Err(error) if text.trim_start().starts_with(['{', '[', '"']) => Err(format!("value is not JSON: {error}")),
         Err(_) => Ok(given),
     }
 }
@@ -181,7 +181,7 @@ mod tests {
         assert!(why.contains("more") && why.contains("/resources/limits/memory"), "{why}");
         let broken = json!({"sidecarPatch": [{"op": "add", "path": "/resources", "value": "{\"limits\": "}]});
         let why = patches.take("bad", &broken).unwrap_err();
-        assert!(why.starts_with("sidecarPatch[0]: value is no JSON"), "{why}");
+        assert!(why.starts_with("sidecarPatch[0]: value is not JSON"), "{why}");
     }
 
     #[test]

@@ -136,7 +136,7 @@ pub fn keep(host: &Host) {
                     Some(_) => leader.changed().await,
                     None => match within(LEADERLESS.max(store.timings().election_max * 3), leader.changed()).await {
                         Ok(next) => next,
-                        Err(_) => return warn!("no node leads the others: this one stands by"),
+                        Err(_) => return warn!("the zone has no leader: this node goes to standby"),
                     },
                 };
                 if next.is_err() {

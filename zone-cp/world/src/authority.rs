@@ -264,7 +264,7 @@ fn generated(identity: &Parsed<MeshIdentity>, view: &View) -> Result<Option<Mate
         (None, None) if secret(&cert).is_none() && secret(&key).is_none() => Ok(None),
         // If only the certificate or only the key exists, do not generate the other part. The two would not match.
         _ => Err(Failure::provider(format!(
-            "secrets {cert} and {key} are no complete CA; restore them, or delete both for a new CA"
+            "secrets {cert} and {key} are not a complete CA; restore them, or delete both for a new CA"
         ))),
     }
 }
@@ -338,7 +338,7 @@ fn authority(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, found: 
     };
     if !allowed && ca.as_ref().is_none_or(|ca| ca.is_self_signed()) {
         return Err(Failure::provider(
-            "self-signed certificates are not allowed: set provider.bundled.insecureAllowSelfSigned to true, or give a CA that is below another one",
+            "self-signed certificates are not allowed: set provider.bundled.insecureAllowSelfSigned to true, or supply an intermediate CA",
         ));
     }
     let Some(ca) = ca else { return Ok(Authority::Missing(domain)) };
@@ -374,7 +374,8 @@ fn authority(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, found: 
     }
     if !ca.leads_to_root() {
         return Err(Failure::trust(
-            "the certificates of its CA do not lead up to a self-signed one, without which Envoy believes nobody: append those above it, the root's as well",
+            "the certificates of its CA do not lead up to a self-signed one, which Envoy needs to verify peers: append the issuing \
+             certificates, including the root",
         ));
     }
     if unpublished(around.trusts, &domain, &ca).is_empty() {

@@ -16,13 +16,15 @@ use ursa_policy::{Parsed, identity::path_template};
 pub enum Error {
     #[error("MeshIdentity {identity} cannot be rendered: {source}")]
     Template { identity: String, source: template::Error },
-    #[error("MeshIdentity {identity} gives {text:?}, which is no trust domain: {source}")]
+    #[error("MeshIdentity {identity} gives {text:?}, which is not a trust domain: {source}")]
     TrustDomain {
         identity: String,
         text: String,
         source: ursa_pki::spiffe::Error,
     },
-    #[error("MeshIdentity {identity} gives {id:?}, which is no SPIFFE id (does the Dataplane carry the label kuma.io/workload?): {source}")]
+    #[error(
+        "MeshIdentity {identity} gives {id:?}, which is not a SPIFFE id (does the Dataplane carry the label kuma.io/workload?): {source}"
+    )]
     Invalid {
         identity: String,
         id: String,

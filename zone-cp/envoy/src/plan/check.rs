@@ -35,7 +35,7 @@ pub fn check(plan: &Plan) -> Vec<String> {
         let chosen = listener.chains.iter().filter(|chain| chain.takes.is_some()).count();
         if chosen != 0 && (chosen != listener.chains.len() || listener.chains.iter().any(|chain| chain.name.is_none())) {
             found.push(format!(
-                "listener {name} chooses among chains of which some say nothing of it, or have no name"
+                "listener {name} uses a matcher, but some of its chains have no match or no name"
             ));
         }
         let mut matches = std::collections::BTreeSet::new();

@@ -157,7 +157,7 @@ pub(crate) fn for_logs(matched: &Matched, mesh: &MeshWorld, system_ca: Option<&s
             Some(collector) => collector.cluster(system_ca),
         };
         let cluster = made.unwrap_or_else(|why| {
-            problems.push(format!("{name} leads nowhere: {why}"));
+            problems.push(format!("{name} has no endpoints: {why}"));
             nobody()
         });
         clusters.insert(name, cluster);

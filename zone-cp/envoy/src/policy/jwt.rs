@@ -56,9 +56,7 @@ pub(crate) fn conf(matched: &Matched, section: &str) -> Option<Conf> {
 /// Like [`require`], but takes the merged MeshJWT as an argument.
 pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
     let Handler::Http(http) = &mut inbound.chain.handler else {
-        return vec![format!(
-            "inbound {section} takes connections without a token: a MeshJWT applies only to HTTP"
-        )];
+        return vec![format!("inbound {section} does not check tokens: a MeshJWT applies only to HTTP")];
     };
     let mut problems = Vec::new();
     let lost_providers = conf.providers.is_none() && conf.requirements.is_some();
@@ -86,7 +84,7 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
         // Refuse all requests, because the policy with the providers may have been deleted. Only an
         // explicit `providers: []` turns authentication off.
         problems.push(format!(
-            "inbound {section} takes no token: its MeshJWT has requirements, but no provider"
+            "inbound {section} rejects all tokens: its MeshJWT has requirements, but no provider"
         ));
         let nobody = Provider {
             name: NOBODY.into(),

@@ -118,7 +118,7 @@ impl Tracer {
     /// Adds the collector's cluster. It is in the proxy's own plan, even if the listeners are shared with other proxies.
     pub(crate) fn connect(&self, system_ca: Option<&str>, plan: &mut Plan) {
         let cluster = self.collector.cluster(system_ca).unwrap_or_else(|why| {
-            plan.warn(format!("{} leads nowhere: {why}", self.cluster));
+            plan.warn(format!("{} has no endpoints: {why}", self.cluster));
             collectors::nobody()
         });
         plan.clusters.insert(self.cluster.clone(), cluster);

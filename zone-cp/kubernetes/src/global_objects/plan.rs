@@ -204,7 +204,8 @@ impl<'a> Planner<'a> {
             }
             None => Progress::Stalled(
                 "Overridden",
-                "Somebody changed or deleted it at the global control plane. That holds until the object changes".into(),
+                "Somebody changed or deleted it at the global control plane. The zone does not submit it again until the object changes"
+                    .into(),
             ),
         }
     }

@@ -68,7 +68,7 @@ impl Reader {
             Err(_) => {
                 self.running = Some(reading);
                 let before = self.known.clone();
-                let kept = |place: &Source| before.get(place).cloned().unwrap_or_else(|| Err("it does not answer".to_owned()));
+                let kept = |place: &Source| before.get(place).cloned().unwrap_or_else(|| Err("reading it timed out".to_owned()));
                 self.known = Arc::new(wanted.into_iter().map(|place| (place.clone(), kept(&place))).collect());
             }
         }
@@ -140,7 +140,7 @@ fn read_now(place: &Source) -> Result<Arc<[u8]>, String> {
         Source::File(path) => {
             // Reading a pipe or a device could block for ever.
             if !std::fs::metadata(path).map_err(words)?.is_file() {
-                return Err("it is no file".to_owned());
+                return Err("it is not a regular file".to_owned());
             }
             fs::read_bounded(Path::new(path), MAX_BYTES).map(Into::into).map_err(words)
         }
@@ -215,7 +215,7 @@ mod tests {
                 .of(&odd)
                 .await
                 .values()
-                .all(|found| found == &Err("it is no file".to_owned()))
+                .all(|found| found == &Err("it is not a regular file".to_owned()))
         );
     }
 

@@ -66,7 +66,7 @@ pub fn wanted(
     if let Err(why) = &outcome {
         let effect = match mesh.why_not_in_force(identity) {
             Some(_) => "is not used yet; its proxies go on as before",
-            None => "issues no certificates, and proxies that it selects take nothing in unless they still have one",
+            None => "issues no certificates, and the proxies that it selects accept no traffic unless they still have one",
         };
         problems.push(format!("{} {effect}: {why}", identity.resource.key));
     } else if let Some(why) = unsigned {

@@ -253,7 +253,7 @@ fn parse(body: &[u8]) -> Result<Request, Refused> {
     }
     for (field, port) in [("dnsPort", request.dns_port), ("readinessPort", request.readiness_port)] {
         if u16::try_from(port).is_err() {
-            return Err(Refused::unprocessable(format!("{field}: {port} is no port")));
+            return Err(Refused::unprocessable(format!("{field}: {port} is not a port")));
         }
     }
     if !request.ca_cert.is_empty() {

@@ -302,7 +302,7 @@ impl Registrar {
             }
         }
         let why = last.map(|w| w.to_string()).unwrap_or_default();
-        Err(Status::aborted(format!("the Dataplane changes all the time: {why}")))
+        Err(Status::aborted(format!("the Dataplane was changed concurrently too often: {why}")))
     }
 
     /// Ends the drain of a Dataplane, and returns whether it was draining. `given` is the spec that its proxy sent.

@@ -21,7 +21,7 @@ const REDACTED: &str = "[redacted]";
 /// The answer to [`Question::Config`].
 pub(super) fn answer(generator: &dyn Generator, world: &World, proxy: &ProxyId, question: &Question) -> Result<Bytes, NoAnswer> {
     let Question::Config { shadow, diff } = *question else {
-        return Err(NoAnswer::unanswered("only Envoy knows that"));
+        return Err(NoAnswer::unanswered("this request must be answered by Envoy"));
     };
     let wanted = if shadow { Shadow::Included } else { Shadow::Ignored };
     let xds = config(generator, world, proxy, wanted)?;

@@ -39,7 +39,7 @@ fn worse(alarm: &Alarm, zone: &str, subject: Subject) -> Report {
     let since = Timestamp(alarm.since.saturating_mul(1000)).rfc3339();
     let why = match &alarm.cause {
         Some(cause) => because(cause),
-        None if alarm.service.zone == zone => "no change of configuration fits".to_owned(),
+        None if alarm.service.zone == zone => "no configuration change matches".to_owned(),
         // A change that affected only the called proxies is known only in their zone.
         None => "`ursactl traffic` at the global control plane names the cause".to_owned(),
     };

@@ -133,7 +133,7 @@ impl Exporter {
         let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
         let answer = ExportMetricsServiceResponse::decode(body.map_err(|error| error.to_string())?.to_bytes()).unwrap_or_default();
         let refused = answer.partial_success.filter(|refused| refused.rejected_data_points > 0);
-        Ok(refused.map(|refused| format!("it refused some: {}", refused.error_message)))
+        Ok(refused.map(|refused| format!("the collector rejected some data points: {}", refused.error_message)))
     }
 }
 
