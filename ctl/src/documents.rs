@@ -114,7 +114,7 @@ fn texts(path: &Path, recursive: bool) -> Result<Vec<(String, String)>> {
     let url = path.to_string_lossy();
     if url.starts_with("https://") || url.starts_with("http://") {
         return Err(Error::usage(format!(
-            "download it first, and look at it: `curl -fsS {url} | ursactl apply -f -`"
+            "URLs are not supported: download the file (`curl -fsS {url} -o FILE`), review it, then apply it"
         )));
     }
     let mut files = Vec::new();

@@ -146,7 +146,7 @@ fn for_kubernetes(object: &Map<String, Value>) -> String {
     let label = || metadata?.get("labels")?.get("kuma.io/mesh");
     let mesh = object.get("mesh").or_else(label).and_then(Value::as_str).unwrap_or("default");
     let identity = format!("`type: {TYPE}`, `mesh: {mesh}`, `name: {name}`");
-    document::for_kubernetes(&identity, "the fields of `spec` stand beside them")
+    document::for_kubernetes(&identity, "put the fields of `spec` at the top level")
 }
 
 #[cfg(test)]
@@ -241,7 +241,7 @@ networking:
         assert_eq!(
             problem(object),
             "this is not a Dataplane: this is an object for Kubernetes; here, `type: Dataplane`, `mesh: shop`, `name: web-1` and `labels` replace \
-             apiVersion, kind and metadata, and the fields of `spec` stand beside them"
+             apiVersion, kind and metadata, and put the fields of `spec` at the top level"
         );
         let labelled = "apiVersion: kuma.io/v1alpha1\nkind: Dataplane\nmetadata: {labels: {kuma.io/mesh: shop}}\n";
         assert!(problem(labelled).contains("`mesh: shop`, `name: ...`"), "{}", problem(labelled));
@@ -263,7 +263,7 @@ networking:
         std::fs::write(&path, [0x74, 0x80]).unwrap();
         let error = read(&config).unwrap_err();
         assert!(
-            ursa_runtime::error::Chain(&error).to_string().contains("it is no text"),
+            ursa_runtime::error::Chain(&error).to_string().contains("it is not text"),
             "{error:?}"
         );
         assert_eq!(read(&Config::default()).unwrap(), None);

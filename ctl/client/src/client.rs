@@ -273,7 +273,7 @@ impl Client {
 
 /// Deserializes a response of the control plane.
 pub fn typed<T: serde::de::DeserializeOwned>(answer: &Value) -> Result<T> {
-    let unknown = |error| format!("the control plane answers in a form that this version does not know ({error}): use its own ursactl");
+    let unknown = |error| format!("cannot parse the control plane's response ({error}): use the ursactl of the same version");
     T::deserialize(answer).map_err(|error| Error::failed(unknown(error)))
 }
 

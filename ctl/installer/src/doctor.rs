@@ -174,7 +174,7 @@ fn global(findings: &mut Findings, record: &Record) {
                 return findings.failure(
                     format!("this machine is not in contact with most nodes of zone {zone}"),
                     format!(
-                        "do the others run, and are they reached at port {}? curl localhost:{DIAGNOSTICS}/cluster",
+                        "check that the other nodes run and are reachable at port {}: curl localhost:{DIAGNOSTICS}/cluster",
                         node::PORT
                     ),
                 );
@@ -204,7 +204,7 @@ fn nodes(findings: &mut Findings, record: &Record, standing: Option<&node::Stand
         None => findings.failure(
             "this machine is not in contact with most nodes of the global control plane",
             format!(
-                "do the others run, and are they reached at port {}? ursactl cluster status",
+                "check that the other nodes run and are reachable at port {}: ursactl cluster status",
                 node::PORT
             ),
         ),

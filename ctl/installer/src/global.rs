@@ -116,7 +116,7 @@ fn start(journal: &mut Journal, arguments: &Install, file: &File, record: &Recor
     ready(UNIT, DIAGNOSTICS)?;
     journal.start(TIMER, &[])?;
     if record.node > 1 {
-        eprintln!("Waiting until this machine has all data, and a vote");
+        eprintln!("Waiting until this node has caught up and is a voter");
         let promoted = Local::of(Plane::Global).and_then(|mut local| local.promote_node(record.node));
         promoted.map_err(|why| {
             Stop::late(format!(

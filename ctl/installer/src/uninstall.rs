@@ -96,7 +96,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
 fn leave(plane: Plane, id: u64) -> Result<()> {
     let refused = |why: &str| {
         Err(Stop::refused(format!(
-            "the other machines of this control plane cannot do without this one now{why}. First start the unreachable nodes, or remove a lost one \
+            "removing this node now would lose the quorum{why}. First start the unreachable nodes, or remove a lost one \
              permanently: ursactl cluster remove ID"
         )))
     };

@@ -111,7 +111,11 @@ async fn forward(State(forwarder): State<Arc<Forwarder>>, request: Request) -> R
     };
     // Guard against DNS rebinding: another site can point its own name at this machine.
     if shown(header::HOST) != forwarder.host {
-        return refuse(StatusCode::FORBIDDEN, "Not here", "open the address that `ursactl gui` has printed");
+        return refuse(
+            StatusCode::FORBIDDEN,
+            "Wrong host name",
+            "open the address that `ursactl gui` has printed",
+        );
     }
     let is_page = head.uri.path().starts_with("/gui");
     if !is_page && shown(header::AUTHORIZATION).strip_prefix("Bearer ") != Some(&forwarder.key) {

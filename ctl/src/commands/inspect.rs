@@ -125,7 +125,7 @@ impl Inspect {
         let verdicts = verdicts.and_then(|services| verdicts_of(client, &target.mesh, text(&overview, "/name"), services));
         out += &section("Destinations", destinations(&outbounds, &causes, verdicts.as_deref()), "Nothing.");
         if loaded.is_some() {
-            out += "It gets each other service at the first call.\n";
+            out += "Other services are loaded at their first call.\n";
         }
         out += &section("Policies that apply", policies(&rules), "None.");
         print(&out)?;
@@ -143,7 +143,7 @@ impl Inspect {
         let paint = Paint::stdout();
         print(&format!("{}\n", paint.paint(Colour::Bold, &safe(title))))?;
         if proxies.is_empty() {
-            note("No proxy is behind it.");
+            note("The service has no proxies.");
             return Ok(());
         }
         let kind: &Kind = kinds.find("Dataplane")?;
