@@ -179,7 +179,7 @@ async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_b
     let mut options = it.all(Duration::from_secs(1));
     options.yes = false;
     let error = check::run(&options, never()).await.unwrap_err();
-    assert!(error.to_string().contains("say --yes"), "{error:#}");
+    assert!(error.to_string().contains("pass --yes"), "{error:#}");
     assert_eq!(it.stored().await, before);
     let impatient = Options {
         mesh: "chaos-check-impatient".into(),
@@ -371,7 +371,7 @@ fn without_a_yes_it_only_says_what_it_would_do() {
         .unwrap();
     let text = String::from_utf8_lossy(&run.stderr);
     assert!(
-        !run.status.success() && text.contains("makes the mesh chaos-check-") && text.contains("Nothing was done: say --yes"),
+        !run.status.success() && text.contains("makes the mesh chaos-check-") && text.contains("Nothing was done: pass --yes"),
         "{text}"
     );
     let run = Command::new(env!("CARGO_BIN_EXE_chaos"))

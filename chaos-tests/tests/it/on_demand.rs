@@ -185,7 +185,7 @@ async fn fifty_first_calls_succeed_and_each_policy_sees_them_once() {
     assert!(first.instance.as_ref().is_some_and(|name| name.starts_with("a-")), "{first:?}");
     let (_, shown) = mesh.clouds.ursactl(&["inspect", "proxy", "web-1"]).await.unwrap();
     assert!(
-        shown.contains("it has called it") && shown.contains("a permission names it"),
+        shown.contains("the proxy has called it") && shown.contains("a permission names it"),
         "{shown}"
     );
     let (_, lists) = mesh.clouds.ursactl(&["suggest", "reachable-backends"]).await.unwrap();

@@ -115,7 +115,7 @@ restarted() {
   awk -v drained="${drained:?}" -v most=$((29 * SLACK)) '$1 != 200 { failed++; early += $2 < drained - 0.5 }
     END { printf "failed: %d of %d; during the drain: %d\n", failed, NR, early; exit early > 0 || failed > most }' "$out/restart"
 }
-check "the only sidecar of a service drains briefly, and few calls fail" "the drain is short.*exit 0" restarted
+check "the only sidecar of a service drains briefly, and few calls fail" "shortening the drain.*exit 0" restarted
 check "tokens are renewed" "zone.token has a new token.*zone-ingress.token has.*workload-web.token has.*exit 0" on "$zone" ursactl vm renew --all
 check "also that of a service elsewhere" "workload-db.token has a new token.*exit 0" on "$other" ursactl vm renew --all
 check "which is not done before it is time" "^exit 0" on "$zone" ursactl vm renew

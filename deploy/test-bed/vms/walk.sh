@@ -58,7 +58,7 @@ check "a zone learns of them" "$(address it-three):5685.*exit 0" on "$zone" ursa
 KEEP=1 "$HERE/down.sh" "$global"
 check "the first machine loses its power: the zone is connected to another" "the zone east is connected.*exit 0" comes on "$zone" ursactl vm doctor
 check "which can be changed" "exit 0" comes on "$other" sh -c 'printf "type: Mesh\nname: later\n" | ursactl apply -f -'
-check "a node that they need now cannot leave" "cannot do without this one.*exit 3" on "$other" ursactl vm uninstall --yes
+check "a node that they need now cannot leave" "would lose the quorum.*exit 3" on "$other" ursactl vm uninstall --yes
 "$HERE/up.sh" "$global"
 check "the first machine returns" "exit 0" comes sh -c "'$HERE/in.sh' $other ursactl cluster status | grep -E '^1 +healthy +follower'"
 check "a node leaves, and nothing of it is left" "Ursa is removed.*exit 0" on "$other" ursactl vm uninstall --yes

@@ -20,7 +20,7 @@ pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<Sighting>> {
     let mut seen = Vec::new();
     for api in nodes {
         let one = look(&api.fork().with_deadline(LOOK * 5)).await;
-        seen.push(one.with_context(|| format!("{} does not answer: begin when all is well", api.target()))?);
+        seen.push(one.with_context(|| format!("{} does not respond: start the check while all nodes are up", api.target()))?);
     }
     let first = seen.first().context("no address: give at least one --address")?;
     for (api, one) in nodes.iter().zip(&seen) {

@@ -84,7 +84,7 @@ const CLIENTS: [(&str, Retry, u32); 2] = [("again", Retry::SameId, 2), ("once", 
 /// # Errors
 /// If the check cannot start (nothing was changed then), or its report cannot be written.
 pub async fn run(options: &Options, stop: impl Future<Output = ()>) -> anyhow::Result<bool> {
-    anyhow::ensure!(options.yes, "{}\nNothing was done: say --yes to do it.", options.plan());
+    anyhow::ensure!(options.yes, "{}\nNothing was done: pass --yes to run it.", options.plan());
     let nodes = place::clients(options)?;
     let first = cluster::all(&nodes).await?;
     let mut report = if options.quiet {

@@ -37,7 +37,7 @@ const ALLOWED_LINES: [Allowed; 9] = [
     },
     Allowed {
         process: "global-",
-        text: "ursa_sync::storing: what a peer sent cannot be stored yet",
+        text: "ursa_sync::storing: cannot store a peer's resources yet",
         reason: "the scenario has its disk take nothing",
     },
     Allowed {
@@ -47,7 +47,7 @@ const ALLOWED_LINES: [Allowed; 9] = [
     },
     Allowed {
         process: "global-",
-        text: "the disk of this leader refuses writes: it hands over the lead",
+        text: "the leader's disk refuses writes: transferring leadership",
         reason: "the scenario has its disk take nothing",
     },
     Allowed {

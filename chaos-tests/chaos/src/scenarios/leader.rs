@@ -55,7 +55,7 @@ pub const ALLOWED: [Allowed; 6] = [
     },
     Allowed {
         process: "global-",
-        text: "ursa_sync::server::up: the node of the zone's earlier connection does not say that it ended",
+        text: "ursa_sync::server::up: the node of the zone's earlier connection did not confirm that it closed",
         reason: "the node that the zone was connected to is dead",
     },
 ];

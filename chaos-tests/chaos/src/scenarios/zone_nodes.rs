@@ -31,7 +31,7 @@ const CHANGE: [&str; 2] = ["propagation/permission-west-allow.yaml", "propagatio
 const ALLOWED: [Allowed; 2] = [
     Allowed {
         process: "zone-west",
-        text: "no node leads the others: this one stands by",
+        text: "the zone has no leader: this node goes to standby",
         reason: "the node stood still while the others elected another one",
     },
     Allowed {

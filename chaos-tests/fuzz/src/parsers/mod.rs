@@ -113,7 +113,7 @@ fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
 
 /// Returns the input as text, or a refusal if it is not UTF-8.
 fn text(input: &[u8]) -> Result<&str, Answer> {
-    std::str::from_utf8(input).map_err(|_| Answer::refused("it is no text"))
+    std::str::from_utf8(input).map_err(|_| Answer::refused("it is not text"))
 }
 
 /// Wraps a check of text as a check of bytes.

@@ -118,7 +118,7 @@ impl Story {
         for (key, value) in &self.mirror {
             if value.as_ref() != all.get(key) && self.found.len() < KEEP {
                 self.found
-                    .push(format!("{}: what was told of {key} is not what there is", self.node));
+                    .push(format!("{}: the reported value of {key} differs from the stored one", self.node));
             }
         }
     }
@@ -217,7 +217,7 @@ fn end(story: &Story, newest: Option<u64>, excused: &Excused, found: &mut Vec<St
         return;
     }
     if !story.ended {
-        found.push(format!("{node} was not heard to the end: it has told up to {reached:?}"));
+        found.push(format!("{node} did not reach the end: last revision {reached:?}"));
     } else if reached < newest {
         found.push(format!("{node} ends at revision {reached:?}, and {newest:?} was acknowledged"));
     }
@@ -388,7 +388,7 @@ mod tests {
             ..story("two", vec![batch(3, 6, &[(4, "a"), (6, "b")])])
         };
         let found = beside(cut.clone());
-        assert_eq!(found[0], "two was not heard to the end: it has told up to Some(6)");
+        assert_eq!(found[0], "two did not reach the end: last revision Some(6)");
         assert_eq!(found[1], "two tells nothing about revision 8, at which a was acknowledged");
         let away = Excused {
             away: BTreeSet::from(["two".to_owned()]),

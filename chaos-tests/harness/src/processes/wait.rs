@@ -27,7 +27,7 @@ impl<T> Poll<T> {
 
 /// The deadline passed.
 #[derive(Debug, thiserror::Error)]
-#[error("waited {waited:?} in vain for: {what}; last seen: {last}")]
+#[error("timed out after {waited:?} waiting for: {what}; last seen: {last}")]
 pub struct TimedOut {
     /// The condition.
     pub what: String,
@@ -51,7 +51,7 @@ where
 {
     let start = Instant::now();
     let end = start + deadline;
-    let mut last = "nothing: the first look did not come back".to_owned();
+    let mut last = "nothing: the first check did not return".to_owned();
     loop {
         match tokio::time::timeout_at(end, look()).await {
             Ok(Ok(Poll::Ready(seen))) => return Ok((seen, start.elapsed())),
@@ -152,7 +152,7 @@ mod tests {
         let error = wait_until::<(), _>("rain", Duration::from_millis(20), POLL, async || Ok(Poll::NotYet("sun".into())))
             .await
             .unwrap_err();
-        assert!(error.to_string().contains("in vain for: rain; last seen: sun"), "{error}");
+        assert!(error.to_string().contains("waiting for: rain; last seen: sun"), "{error}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -198,7 +198,7 @@ fn defects(args: &Defects) -> bool {
             return false;
         }
     };
-    println!("{:<28} {:<14} {:>5}  it is wrong in that", "defect", "caught by", "seed");
+    println!("{:<28} {:<14} {:>5}  description", "defect", "caught by", "seed");
     let mut missed = Vec::new();
     for (name, what) in &all {
         let Some(batch) = batch(1..1 + args.seeds, args.jobs, args.seconds, 1, Some((*name).to_owned())) else {
