@@ -10,8 +10,8 @@ use ursa_diagnosis::services::{self, Proxies, Services};
 use ursa_model::Timestamp;
 use ursa_model::kind::{dataplane::Dataplane, dataplane_insight::DataplaneInsight, zone_insight::ZoneInsight};
 
+use crate::durations::age;
 use crate::kinds::part;
-use crate::moment::age;
 use crate::resource::{items, text};
 use crate::table::Cell;
 use crate::terminal::Colour;

@@ -1,9 +1,9 @@
 //! Defines the table columns of each resource type, and computes their cells. Does no I/O.
 use serde_json::Value;
 
+use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::Kind;
-use crate::moment::age;
 use crate::resource::{DISPLAY_NAME, NAMESPACE, items, label, text};
 use crate::table::{Cell, Table};
 use crate::terminal::Colour;

@@ -34,7 +34,7 @@ pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    take: Take,
+    take: CreateArgs,
 }
 
 /// Subcommands of `global-cp backup`.
@@ -49,7 +49,7 @@ enum Command {
 }
 
 #[derive(clap::Args)]
-struct Take {
+struct CreateArgs {
     /// Encrypt to this age recipient, as `backup keys` prints it. May be repeated; each recipient can decrypt the backup.
     #[arg(long = "recipient", value_name = "AGE1...")]
     recipients: Vec<String>,
@@ -171,7 +171,7 @@ impl Inspect {
     }
 }
 
-impl Take {
+impl CreateArgs {
     fn recipients(&self) -> Result<Vec<Recipient>> {
         let mut texts = self.recipients.clone();
         if let Some(path) = &self.recipient_file {
@@ -212,7 +212,7 @@ impl Take {
             admin.download("/cluster/backup", &body, begun, take).await?;
             return stdout.flush().context("cannot write to stdout");
         }
-        let mut file = Aside::create(&out)?;
+        let mut file = PartialFile::create(&out)?;
         let (mut told, mut sum) = (DownloadProgress::default(), Sha256::new());
         let take = |piece: &[u8]| {
             told.count(piece)?;
@@ -263,13 +263,13 @@ impl DownloadProgress {
 }
 
 /// A temporary file that gets its final name when it is complete. An incomplete file is removed.
-struct Aside {
+struct PartialFile {
     path: PathBuf,
     aside: PathBuf,
     file: BufWriter<File>,
 }
 
-impl Aside {
+impl PartialFile {
     fn create(path: &Path) -> Result<Self> {
         if path.symlink_metadata().is_ok() {
             bail!("{} exists already and is left alone: name another file", path.display());
@@ -313,7 +313,7 @@ impl Aside {
     }
 }
 
-impl Drop for Aside {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.aside);
     }

@@ -114,7 +114,7 @@ fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_ou
 }
 
 /// Whether any input of [`wanted`] has changed after `revision`.
-fn is_concerned(view: &View, revision: Revision) -> bool {
+fn inputs_changed(view: &View, revision: Revision) -> bool {
     let Ok(revisions) = view.changes_since(revision) else { return true };
     let changes = revisions.flat_map(|revision| &revision.changes);
     let mut resources = changes.flat_map(|change| change.before.iter().chain(&change.after));
@@ -132,7 +132,7 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
         let (mut looked, mut is_due, mut reported) = (0, true, BTreeSet::new());
         loop {
             let view = views.borrow_and_update().clone();
-            if is_due || is_concerned(&view, looked) {
+            if is_due || inputs_changed(&view, looked) {
                 let Corrections { ops, left_out } = wanted(&view);
                 for (key, why) in left_out.difference(&reported) {
                     let message = format!("it does not join the services of other zones: {why}");

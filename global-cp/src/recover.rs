@@ -236,7 +236,7 @@ fn loss(mine: &Survey) -> String {
 #[cfg(test)]
 mod tests {
     use ursa_state::HistoryId;
-    use ursa_store::backup::recover::Point;
+    use ursa_store::backup::recover::StateSummary;
 
     use super::*;
 
@@ -249,8 +249,8 @@ mod tests {
             term: 1,
             last: None,
             committed: None,
-            sure: Point::default(),
-            all: Point::default(),
+            sure: StateSummary::default(),
+            all: StateSummary::default(),
             doubtful: 0,
             lacking: None,
             members: voters.iter().chain(&[6]).map(|id| (*id, String::new())).collect(),

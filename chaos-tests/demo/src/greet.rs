@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use ursa_harness::client::Api;
 use ursa_harness::mesh::bring_up;
 use ursa_harness::mesh::topology::port;
-use ursa_harness::mesh::{Demo, Options, SOON, Stop, after, describe, echo_reply};
+use ursa_harness::mesh::{Demo, Options, SOON, Stop, describe, echo_reply, final_checks};
 use ursa_harness::processes::wait::{POLL, Poll, wait_through, wait_until};
 use ursa_harness::report::Report;
 
@@ -48,12 +48,12 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
         ended = fleet.unasked_exit() => Err(anyhow::anyhow!(ended)),
         name = stop.asked() => {
             println!("\n{name}: stopping");
-            after::stop(&mut demo, false).await;
+            final_checks::stop(&mut demo, false).await;
             return Ok(());
         }
     };
     if let Err(error) = &started {
-        after::stop(&mut demo, false).await;
+        final_checks::stop(&mut demo, false).await;
         anyhow::bail!(
             "the demo did not start: {error:#}\n\nWhat to do: run the same command again when this machine is less busy. If it fails again, the reason is \
              above or in the logs in {}",
@@ -66,7 +66,7 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
         Show::Names => names::tell(&demo),
     }
     until_stopped(&demo, stop.asked()).await;
-    after::stop(&mut demo, false).await;
+    final_checks::stop(&mut demo, false).await;
     println!("Everything has stopped.");
     Ok(())
 }

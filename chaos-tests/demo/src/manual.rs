@@ -16,7 +16,7 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::process::Command;
 use ursa_harness::mesh::topology::{Topology, port};
-use ursa_harness::mesh::{Demo, Options, after, conduct};
+use ursa_harness::mesh::{Demo, Options, conduct, final_checks};
 
 use crate::greet;
 
@@ -97,7 +97,7 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
             );
             greet::answers(demo).await?;
             // Wait for the list of proxies to settle: a proxy that a page has started and stopped stays listed for a minute.
-            after::global_knows_the_proxies(demo, LONGEST).await?;
+            final_checks::global_knows_the_proxies(demo, LONGEST).await?;
         }
         let mut refused = Vec::new();
         for (number, resource) in page.resources.iter().enumerate() {

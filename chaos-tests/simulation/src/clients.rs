@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use ursa_model::{ResourceKey, Timestamp};
 use ursa_state::{Applied, Changeset, Expect, Op, OpResult, Put, RequestId, Revision, View};
-use ursa_store::{Error, NotEarly};
+use ursa_store::{Error, LeaderWriteError};
 
 pub use self::succession::Caller;
 use crate::oracles::conditions::Condition;
@@ -198,7 +198,7 @@ impl Client {
         leader_view: LeaderView,
         name: &str,
         set: &Changeset,
-    ) -> Option<Result<Applied, NotEarly>> {
+    ) -> Option<Result<Applied, LeaderWriteError>> {
         let LeaderView { newest, nth, term, view } = leader_view;
         let found = value(&view, &key_of(name)?);
         let answer = Self::ask(running, Box::pin(running.store.propose_in(term, set.clone()))).await;
@@ -220,7 +220,7 @@ impl Client {
             self.recorder.end(name, nth, Action::Read(found));
             self.recorder.decided_early(true);
         }
-        if let Some(Err(NotEarly::Deposed | NotEarly::Doubt(_))) = &answer {
+        if let Some(Err(LeaderWriteError::Deposed | LeaderWriteError::OutcomeUnknown(_))) = &answer {
             self.recorder.decided_early(false);
         }
         answer
@@ -267,9 +267,9 @@ impl Client {
         for _ in 0..patience {
             let answer = match leader_view.take() {
                 Some(leader_view) => match self.write_early(&running, leader_view, name, &set).await {
-                    Some(Err(NotEarly::Deposed)) => Self::ask(&running, Box::pin(running.store.propose(set.clone()))).await,
-                    Some(Err(NotEarly::Doubt(reason))) => Some(Err(Error::Unknown(reason))),
-                    Some(Err(NotEarly::Failed(error))) => Some(Err(error)),
+                    Some(Err(LeaderWriteError::Deposed)) => Self::ask(&running, Box::pin(running.store.propose(set.clone()))).await,
+                    Some(Err(LeaderWriteError::OutcomeUnknown(reason))) => Some(Err(Error::Unknown(reason))),
+                    Some(Err(LeaderWriteError::Failed(error))) => Some(Err(error)),
                     Some(Ok(applied)) => Some(Ok(applied)),
                     None => None,
                 },

@@ -38,7 +38,7 @@ struct Recorded {
 /// Counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Done {
+pub struct RunCounters {
     pub acknowledged: u64,
     pub reads: u64,
     pub unknown: u64,
@@ -61,7 +61,7 @@ pub struct Done {
     pub agreed: u64,
 }
 
-impl AddAssign for Done {
+impl AddAssign for RunCounters {
     fn add_assign(&mut self, other: Self) {
         self.acknowledged += other.acknowledged;
         self.reads += other.reads;
@@ -78,7 +78,7 @@ impl AddAssign for Done {
     }
 }
 
-impl fmt::Display for Done {
+impl fmt::Display for RunCounters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -192,12 +192,12 @@ impl Recorder {
         self.0.lock().conditions.clone()
     }
 
-    pub fn done(&self) -> Done {
+    pub fn done(&self) -> RunCounters {
         let recorded = self.0.lock();
         let told = |of: fn(&WriteOutcome) -> bool| recorded.writes.iter().filter(move |(_, told)| of(told));
         let conditional = told(|told| matches!(told, WriteOutcome::Done(_) | WriteOutcome::Unchanged(_)));
         let depends = |id: &String| recorded.conditions.get(id).is_some_and(|condition| condition.expect != Expect::Any);
-        Done {
+        RunCounters {
             acknowledged: recorded.acknowledged,
             reads: recorded.reads,
             unknown: told(|told| *told == WriteOutcome::Nothing).count() as u64,
@@ -207,7 +207,7 @@ impl Recorder {
             returned: recorded.returned,
             conditional: conditional.filter(|(id, _)| depends(id)).count() as u64,
             rejected: told(|told| matches!(told, WriteOutcome::Rejected(_))).count() as u64,
-            ..Done::default()
+            ..RunCounters::default()
         }
     }
 }

@@ -20,21 +20,21 @@ use crate::network::{Link, Network};
 use crate::oracles::agreement::{self, Agreement};
 use crate::oracles::votes::Votes;
 use crate::oracles::{conditions, linearizable, panics, progress, writes};
-use crate::recorder::{Done, Recorder};
+use crate::recorder::{Recorder, RunCounters};
 use crate::trace::Trace;
 use crate::watchers::Watcher;
 use crate::world::{Settings, World};
 use crate::{entropy, faults, ms, note, pause};
 
 /// Highest node id, including nodes that join later.
-pub(crate) const MOST: u64 = 9;
+pub(crate) const MAX_NODE_ID: u64 = 9;
 /// Time within which all nodes must have recovered after the last fault.
 const RECOVERY: Duration = Duration::from_secs(30);
 /// A run counts as stuck if it takes this much simulated time in addition to the fault phase. A normal run needs far less.
 const LONGEST: Duration = Duration::from_secs(600);
 /// Maximum pause of a client between two operations in a run without faults, in milliseconds. It gives a few thousand operations per client
 /// in an hour.
-const LEISURE: u64 = 1500;
+const QUIET_THINK_MS: u64 = 1500;
 /// Name of the oracle that reports runs that crashed or hung.
 pub const ENDS: &str = "ends";
 /// Stack size of the thread of a run.
@@ -71,7 +71,7 @@ pub struct Report {
     /// Number of events in the trace.
     pub events: u64,
     pub lines: Vec<String>,
-    pub done: Done,
+    pub done: RunCounters,
     /// Simulated duration.
     pub time: Duration,
 }
@@ -93,7 +93,7 @@ impl Report {
             hash: 0,
             events: 0,
             lines: Vec::new(),
-            done: Done::default(),
+            done: RunCounters::default(),
             time: Duration::ZERO,
         }
     }
@@ -120,7 +120,7 @@ fn make_certificates() -> BTreeMap<u64, NodeTls> {
         };
         (id, tls)
     };
-    (1..=MOST).map(issue).collect()
+    (1..=MAX_NODE_ID).map(issue).collect()
 }
 
 /// Runs one seed on its own thread. Call it once per process, see [`crate::children`].
@@ -207,7 +207,7 @@ async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> R
     let distance = round_trip(seed) / 2;
     link.delay = link.delay.start + distance..link.delay.end + distance;
     if options.quiet {
-        behaviour.think = LEISURE;
+        behaviour.think = QUIET_THINK_MS;
     }
     settings.encrypted = !seed.is_multiple_of(4);
     note!(
@@ -230,7 +230,7 @@ async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> R
                 judge.report("progress", format!("not done {LONGEST:?} of simulated time after it should be"));
                 0
             }
-            agreed = story(seed, &world, &recorder, &agreement, behaviour, clients, options) => agreed,
+            agreed = run_phases(seed, &world, &recorder, &agreement, behaviour, clients, options) => agreed,
         }
     };
     let agreed = work.await;
@@ -249,7 +249,7 @@ async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> R
         hash,
         events,
         lines: trace.lines(),
-        done: Done {
+        done: RunCounters {
             members: world.changes(),
             effects: world.effects.seen(),
             agreed,
@@ -260,7 +260,7 @@ async fn run(seed: u64, options: Options, tls: Arc<BTreeMap<u64, NodeTls>>) -> R
 }
 
 /// Runs the phases of one seed. Returns how many nodes had the same state at the end.
-async fn story(
+async fn run_phases(
     seed: u64,
     world: &World,
     recorder: &Recorder,
@@ -303,17 +303,17 @@ async fn story(
     pause(ms(1500)).await;
     match options.quiet {
         true => {
-            all_are_well(world, agreement, Look::Work).await;
+            all_are_well(world, agreement, HealthCheck::Work).await;
             leave_alone(world, options.faults_for).await;
         }
         false => faults::play(world.clone(), seed, options.faults_for).await,
     }
     note!(world.trace, "nothing disturbs any more");
-    all_are_well(world, agreement, Look::Work).await;
+    all_are_well(world, agreement, HealthCheck::Work).await;
     busy.shutdown(ms(1)).await;
     // Delayed messages still arrive. After that all nodes must have the same state.
     pause(ms(3000)).await;
-    let agreed = all_are_well(world, agreement, Look::Same).await;
+    let agreed = all_are_well(world, agreement, HealthCheck::Same).await;
     note!(world.trace, "the end: {agreed} nodes agree");
     agreed
 }
@@ -347,7 +347,7 @@ async fn leave_alone(world: &World, how_long: Duration) {
 
 /// The condition that all nodes must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Look {
+enum HealthCheck {
     /// Each node answers a linearizable read. Clients still write.
     Work,
     /// In addition, all nodes show the same revision. Nobody writes any more.
@@ -355,7 +355,7 @@ enum Look {
 }
 
 /// Waits until every node passes the check, and reports it if that takes too long. Returns the number of nodes.
-async fn all_are_well(world: &World, agreement: &Agreement, look: Look) -> u64 {
+async fn all_are_well(world: &World, agreement: &Agreement, look: HealthCheck) -> u64 {
     let end = world.trace.now() + RECOVERY;
     while world.trace.now() < end {
         pause(ms(100)).await;
@@ -363,7 +363,7 @@ async fn all_are_well(world: &World, agreement: &Agreement, look: Look) -> u64 {
         let Some(revisions) = read_all(world, agreement, &ids).await else {
             continue;
         };
-        let same = look == Look::Work || revisions.iter().collect::<BTreeSet<_>>().len() == 1;
+        let same = look == HealthCheck::Work || revisions.iter().collect::<BTreeSet<_>>().len() == 1;
         // The group must have at least two nodes, and none may have joined meanwhile.
         if same && ids.len() > 1 && ids == world.ids() {
             return ids.len() as u64;

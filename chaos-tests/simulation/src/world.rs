@@ -28,7 +28,7 @@ use crate::network::{Network, Process};
 use crate::note;
 use crate::oracles::votes::Votes;
 use crate::pause;
-use crate::run::MOST;
+use crate::run::MAX_NODE_ID;
 use crate::trace::Trace;
 
 /// A running store.
@@ -237,7 +237,7 @@ impl World {
     /// An id that was never used, if there is one left.
     pub fn new_id(&self) -> Option<u64> {
         let next = self.nodes.lock().keys().next_back()? + 1;
-        (next <= MOST).then_some(next)
+        (next <= MAX_NODE_ID).then_some(next)
     }
 
     /// Starts a node with an empty disk, which joins with this token.

@@ -355,7 +355,7 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
         }),
     };
     let bin = programs(bin)?;
-    scale::run(&part, &scale::Places { out, bin }).await
+    scale::run(&part, &scale::Paths { out, bin }).await
 }
 
 async fn store(arguments: Store) -> anyhow::Result<bool> {

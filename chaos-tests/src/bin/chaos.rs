@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 use ursa_chaos::check;
-use ursa_chaos::check::place::Address;
+use ursa_chaos::check::target::Address;
 use ursa_chaos::scenarios::{SCENARIOS, Scenario, Settings, chosen, run};
 use ursa_harness::mesh::Options;
 use ursa_harness::report::page;

@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
-use ursa_bench::store::cluster::{Cluster, Places, System};
+use ursa_bench::store::cluster::{Cluster, Paths, System};
 use ursa_chaos::check::{self, Options};
 use ursa_harness::client::{Api, REQUEST_ID_HEADER, REVISION_HEADER, Target, Trust};
 use ursa_harness::oracles::{self, replicas};
@@ -40,7 +40,7 @@ impl Installation {
         network::isolate();
         let dir = tempfile::tempdir().unwrap();
         let programs = Path::new(env!("CARGO_BIN_EXE_chaos")).parent().unwrap();
-        let places = Places {
+        let places = Paths {
             global_cp: programs.join("global-cp"),
             etcd: None,
             strace: None,

@@ -62,25 +62,25 @@ pub struct Client {
     attempts: usize,
 }
 
-type Attempt<T> = std::result::Result<T, Broken>;
+type Attempt<T> = std::result::Result<T, AttemptError>;
 
 /// Why one attempt of a request failed.
-enum Broken {
+enum AttemptError {
     /// The next attempt, or another node, may succeed.
-    Again(Error),
+    Retry(Error),
     /// The control plane responded that it is temporarily unavailable. A retry may succeed.
-    Later(Error),
+    Unavailable(Error),
     /// A retry would fail in the same way on every node.
-    Final(Error),
+    Fatal(Error),
 }
 
-impl From<ursa_client::Error> for Broken {
+impl From<ursa_client::Error> for AttemptError {
     fn from(error: ursa_client::Error) -> Self {
-        use ursa_client::Error::{Away, Certificate, Malformed, Port};
+        use ursa_client::Error::{Certificate, Malformed, Port, Unreachable};
         let message = error.to_string();
         match error {
-            Away(_) => Self::Again(Error::new(Exit::Unreachable, message)),
-            Port(_) | Certificate(_) | Malformed(_) => Self::Final(Error::usage(message)),
+            Unreachable(_) => Self::Retry(Error::new(Exit::Unreachable, message)),
+            Port(_) | Certificate(_) | Malformed(_) => Self::Fatal(Error::usage(message)),
         }
     }
 }
@@ -194,9 +194,9 @@ impl Client {
             let asked = self.once(method, path, body, &id, tag);
             let error = match asked {
                 Ok(answer) => return Ok(answer),
-                Err(Broken::Final(error)) => return Err(error),
-                Err(Broken::Again(error)) => error,
-                Err(Broken::Later(error)) => told.insert(error).clone(),
+                Err(AttemptError::Fatal(error)) => return Err(error),
+                Err(AttemptError::Retry(error)) => error,
+                Err(AttemptError::Unavailable(error)) => told.insert(error).clone(),
             };
             self.open = None;
             if attempt >= self.attempts {
@@ -240,9 +240,9 @@ impl Client {
             // After a 503 the write was not applied, and after a 504 its outcome is unknown. The request id makes a retry safe in
             // both cases. A 503 is retried only if there is another node, which may have a leader.
             return Err(match head.status {
-                StatusCode::GATEWAY_TIMEOUT => Broken::Later(error),
-                StatusCode::SERVICE_UNAVAILABLE if self.addresses.len() > 1 => Broken::Later(error),
-                _ => Broken::Final(error),
+                StatusCode::GATEWAY_TIMEOUT => AttemptError::Unavailable(error),
+                StatusCode::SERVICE_UNAVAILABLE if self.addresses.len() > 1 => AttemptError::Unavailable(error),
+                _ => AttemptError::Fatal(error),
             });
         }
         let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();

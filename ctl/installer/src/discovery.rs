@@ -9,9 +9,9 @@ use ursa_ctl_client::contexts::Context;
 use crate::configuration::{ca_file, global_file};
 use crate::files::{File, Journal, Reader, WORKLOADS};
 use crate::login::login;
-use crate::plane::{Local, Plane, hosts, nodes};
+use crate::plane::{LocalClient, Plane, hosts, nodes};
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system;
 use crate::units::CONTROL_PLANE;
 
@@ -65,7 +65,7 @@ fn add(urls: &mut Vec<String>, hosts: &[String]) {
 pub(crate) fn update(record: &mut Record) -> Result<()> {
     let before = record.clone();
     if let Some(plane) = record.plane().filter(|_| record.node > 0) {
-        record.members = Local::of(plane)?.nodes()?;
+        record.members = LocalClient::of(plane)?.nodes()?;
     }
     let ca = match record.plane() {
         Some(Plane::Zone) => global_file("global-ca.crt"),
@@ -95,7 +95,7 @@ fn replace(path: &str, reader: Reader, old: &[String], new: &[String]) -> Result
     if old == new || !Path::new(path).exists() {
         return Ok(false);
     }
-    let text = std::fs::read_to_string(path).map_err(|error| Stop::because(format_args!("cannot read {path}"), &error))?;
+    let text = std::fs::read_to_string(path).map_err(|error| InstallError::because(format_args!("cannot read {path}"), &error))?;
     let (old, new) = (json!(old).to_string(), json!(new).to_string());
     if !text.contains(&old) {
         eprintln!("{path} was changed by hand and is left alone. The nodes of its control plane are {new}");

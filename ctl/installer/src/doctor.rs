@@ -13,7 +13,7 @@ use crate::files::{CREDENTIALS, Reader};
 use crate::node;
 use crate::plane::{self, Plane};
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system::{self, PROGRAMS, is_active, property};
 use crate::token::claims;
 use crate::units::{CONTROL_PLANE, DIAGNOSTICS, EGRESS_PORT, INGRESS, INGRESS_PORT, INGRESS_READINESS, INGRESS_UNIT};
@@ -116,7 +116,7 @@ pub(crate) fn doctor(arguments: &Doctor) -> Result<()> {
 
 fn tell(findings: &[Finding], output: Output) -> Result<()> {
     if output == Output::Json {
-        let text = serde_json::to_string_pretty(findings).map_err(|error| Stop::because("cannot write JSON", &error))?;
+        let text = serde_json::to_string_pretty(findings).map_err(|error| InstallError::because("cannot write JSON", &error))?;
         println!("{text}");
     } else {
         for finding in findings {
@@ -133,7 +133,7 @@ fn tell(findings: &[Finding], output: Output) -> Result<()> {
     }
     match findings.iter().filter(|finding| finding.state == State::Failure).count() {
         0 => Ok(()),
-        count => Err(Stop::failed(format!("{count} of {} checks failed", findings.len()))),
+        count => Err(InstallError::failed(format!("{count} of {} checks failed", findings.len()))),
     }
 }
 
@@ -191,7 +191,7 @@ fn global(findings: &mut Findings, record: &Record) {
 }
 
 /// Checks the nodes of a global control plane.
-fn nodes(findings: &mut Findings, record: &Record, standing: Option<&node::Standing>) {
+fn nodes(findings: &mut Findings, record: &Record, standing: Option<&node::NodeRole>) {
     match standing.and_then(|standing| standing.active) {
         Some(_) if record.node == 0 => findings.warning(
             "this machine is the only node of the global control plane: nothing can be changed while it is down",

@@ -8,7 +8,7 @@ use ursa_ctl_client::client::Client;
 use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::{Error, Exit};
 
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::token::Token;
 
 /// The control plane's answer to an enrolment: this machine's credentials and the addresses to use.
@@ -36,15 +36,18 @@ impl Issuer {
     /// Connects to the token's control plane. Changes nothing on either side.
     pub(crate) fn find(token: &Token) -> Result<Self> {
         if token.has_expired() {
-            return Err(Stop::refused(format!("the token expired at {}: ask for a new one", token.expires)));
+            return Err(InstallError::refused(format!(
+                "the token expired at {}: ask for a new one",
+                token.expires
+            )));
         }
         let context = Context {
-            addresses: addresses(&token.addresses).map_err(|why| Stop::usage(format!("the token is damaged: {why}")))?,
+            addresses: addresses(&token.addresses).map_err(|why| InstallError::usage(format!("the token is damaged: {why}")))?,
             ca: token.ca.clone(),
             ..Context::default()
         };
         let unreachable = |why: Error| {
-            Stop::refused(format!(
+            InstallError::refused(format!(
                 "the control plane of the token cannot be reached: {why}\nAllow connections from this machine to {}, and check that the clocks agree",
                 token.addresses.join(" or ")
             ))
@@ -60,16 +63,17 @@ impl Issuer {
         let shown = json!({"secret": token.secret, "installation": installation});
         let path = format!("/enrolments/{}/redeem", token.id);
         let answer = self.client.call(Method::POST, &path, Some(&shown)).map_err(|why| refusal(&why))?;
-        serde_json::from_value(answer.body).map_err(|error| Stop::refused(format!("{} answers something unknown: {error}", self.address)))
+        serde_json::from_value(answer.body)
+            .map_err(|error| InstallError::refused(format!("{} answers something unknown: {error}", self.address)))
     }
 }
 
-fn refusal(why: &Error) -> Stop {
+fn refusal(why: &Error) -> InstallError {
     match why.exit() {
         // The token may have been redeemed, and only the response lost.
-        Exit::Unreachable => Stop::failed(format!(
+        Exit::Unreachable => InstallError::failed(format!(
             "the token could not be redeemed: {why}\nRun the same command again: the token may still work"
         )),
-        _ => Stop::refused(format!("the control plane refuses the token: {why}")),
+        _ => InstallError::refused(format!("the control plane refuses the token: {why}")),
     }
 }

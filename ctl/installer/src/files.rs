@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use similar::{ChangeTag, TextDiff};
 
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system;
 
 pub(crate) const CONFIGURATION: &str = "/etc/ursa";
@@ -38,10 +38,10 @@ impl Reader {
 
     /// Looks up the group's id. The package creates the groups when it is installed.
     pub(crate) fn id(self) -> Result<u32> {
-        let groups = fs::read_to_string("/etc/group").map_err(|error| Stop::because("cannot read /etc/group", &error))?;
+        let groups = fs::read_to_string("/etc/group").map_err(|error| InstallError::because("cannot read /etc/group", &error))?;
         group_id(&groups, self.group()).ok_or_else(|| {
             let name = self.group();
-            Stop::failed(format!(
+            InstallError::failed(format!(
                 "there is no group {name}, which the package makes: `systemd-sysusers ursa.conf`"
             ))
         })
@@ -98,7 +98,7 @@ pub(crate) struct Journal {
 impl Journal {
     /// Writes a file, and creates its folder if needed. A file that is already correct is not touched.
     pub(crate) fn write(&mut self, file: &File) -> Result<()> {
-        let failed = |error: std::io::Error| Stop::because(format_args!("cannot write {}", file.path.display()), &error);
+        let failed = |error: std::io::Error| InstallError::because(format_args!("cannot write {}", file.path.display()), &error);
         let (group, mode) = (file.reader.id()?, file.reader.mode());
         let before = fs::metadata(&file.path).ok().map(|is| (is.mode() & 0o7777, is.uid(), is.gid()));
         let content = fs::read(&file.path).ok();
@@ -118,7 +118,7 @@ impl Journal {
     }
 
     /// Writes a file that the operator may have edited. Without `force`, an existing file that differs is kept, and the diff is printed.
-    pub(crate) fn offer(&mut self, file: &File, force: bool) -> Result<()> {
+    pub(crate) fn write_unless_edited(&mut self, file: &File, force: bool) -> Result<()> {
         match file.other() {
             Some(theirs) if !force => {
                 eprintln!("{} is kept as it is. With --force it would change:", file.path.display());

@@ -6,11 +6,11 @@ use crate::files::{File, Journal};
 use crate::login::{login, tell_problems};
 use crate::node::{self, PORT};
 use crate::packages::with_package;
-use crate::plane::{Local, Plane};
+use crate::plane::{LocalClient, Plane};
 use crate::record::Record;
 use crate::setup::{Install, check_machine, own_address, show};
-use crate::stop::{Left, Result, Stop};
-use crate::token::{Share, Token};
+use crate::stop::{InstallError, MachineState, Result};
+use crate::token::{NodeCredentials, Token};
 use crate::units::{DIAGNOSTICS, TIMER, ready};
 use crate::{Check, system};
 
@@ -32,7 +32,7 @@ pub(crate) fn install(arguments: &Install, problems: Check, mut record: Record) 
 }
 
 /// Joins an existing global control plane, with a token from `invite-node`.
-pub(crate) fn further_node(arguments: &Install, problems: Check, mut record: Record, token: Token, share: Share) -> Result<()> {
+pub(crate) fn further_node(arguments: &Install, problems: Check, mut record: Record, token: Token, share: NodeCredentials) -> Result<()> {
     check(&record)?;
     node::check(&share, &record, Plane::Global)?;
     check_machine(&PORTS)?;
@@ -50,7 +50,7 @@ pub(crate) fn further_node(arguments: &Install, problems: Check, mut record: Rec
 
 fn check(record: &Record) -> Result<()> {
     if record.is_zone() {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "this machine is the zone {} already, and a global control plane needs the same ports: use another machine, or first run `ursactl vm uninstall`",
             record.zone
         )));
@@ -92,12 +92,12 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     let file = file(&names(&record, address), record.node, &record.members);
     match start(&mut journal, arguments, &file, &record) {
         Ok(()) => {}
-        Err(why) if why.left == Left::NotReady => return Err(why),
+        Err(why) if why.left == MachineState::NotReady => return Err(why),
         Err(why) => {
             journal.undo();
             record.is_global = known;
             record.write()?;
-            return Err(Stop::failed(format!("{why}\nThe changes were rolled back")));
+            return Err(InstallError::failed(format!("{why}\nThe changes were rolled back")));
         }
     }
     login(&record)?;
@@ -111,15 +111,15 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
 }
 
 fn start(journal: &mut Journal, arguments: &Install, file: &File, record: &Record) -> Result<()> {
-    journal.offer(file, arguments.force)?;
+    journal.write_unless_edited(file, arguments.force)?;
     journal.start(UNIT, &[&file.path])?;
     ready(UNIT, DIAGNOSTICS)?;
     journal.start(TIMER, &[])?;
     if record.node > 1 {
         eprintln!("Waiting until this node has caught up and is a voter");
-        let promoted = Local::of(Plane::Global).and_then(|mut local| local.promote_node(record.node));
+        let promoted = LocalClient::of(Plane::Global).and_then(|mut local| local.promote_node(record.node));
         promoted.map_err(|why| {
-            Stop::late(format!(
+            InstallError::late(format!(
                 "{why}\nIt keeps copying: `ursactl vm install --global` finishes when it has all data"
             ))
         })?;

@@ -12,10 +12,10 @@ use crate::enrol::{Admission, Issuer};
 use crate::files::{CREDENTIALS, File, Journal, Reader};
 use crate::login::{login, tell_problems};
 use crate::packages::with_package;
-use crate::plane::{self, Local, Plane};
+use crate::plane::{self, LocalClient, Plane};
 use crate::record::Record;
 use crate::setup::{Install, check_machine, own_address, show};
-use crate::stop::{Left, Result, Stop};
+use crate::stop::{InstallError, MachineState, Result};
 use crate::system::{self, wait_for};
 use crate::token::{Kind, Token, VARIABLE};
 use crate::units::{
@@ -55,7 +55,7 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
         return match record.plane() {
             Some(Plane::Zone) => zone(arguments, problems, record, None),
             Some(Plane::Global) => global::install(arguments, problems, record),
-            None => Err(Stop::usage(format!(
+            None => Err(InstallError::usage(format!(
                 "a token is needed: --token-file FILE, or {VARIABLE}. An administrator makes it with `ursactl zone enroll NAME`. A global control plane \
                  needs none: --global"
             ))),
@@ -63,18 +63,18 @@ pub(crate) fn install(arguments: &Install, problems: Check) -> Result<()> {
     };
     let is_node = matches!(token.kind, Kind::Node | Kind::GlobalNode);
     if record.is_zone() && !is_node && (token.kind == Kind::Workload || token.name != record.zone) {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "this machine is the zone {} already. A service on it needs no token: `ursactl vm add-workload NAME --port PORT`. To make it something else: `ursactl vm uninstall`",
             record.zone
         )));
     }
     if record.is_global && matches!(token.kind, Kind::Zone | Kind::Node) {
-        return Err(Stop::refused(
+        return Err(InstallError::refused(
             "this machine is a global control plane, and a zone needs the same ports: use another machine for the zone",
         ));
     }
     if arguments.relay.is_some() && matches!(token.kind, Kind::Workload | Kind::GlobalNode) {
-        return Err(Stop::usage(
+        return Err(InstallError::usage(
             "--relay is for the machines of a zone's control plane, and this token is not for one",
         ));
     }
@@ -132,7 +132,7 @@ fn further_node(arguments: &Install, problems: Check, mut record: Record, mut to
     let share = token
         .share
         .take()
-        .ok_or_else(|| Stop::usage("the token is damaged: ask for a new one"))?;
+        .ok_or_else(|| InstallError::usage("the token is damaged: ask for a new one"))?;
     if token.kind == Kind::GlobalNode {
         if record.enrolment != token.id {
             Issuer::find(&token)?;
@@ -169,10 +169,10 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     let mut journal = Journal::default();
     match start(&mut journal, arguments, &record, address) {
         Ok(()) => {}
-        Err(why) if why.left == Left::NotReady => return Err(why),
+        Err(why) if why.left == MachineState::NotReady => return Err(why),
         Err(why) => {
             journal.undo();
-            return Err(Stop::failed(format!(
+            return Err(InstallError::failed(format!(
                 "{why}\nThe changes were rolled back. The machine stays enrolled: `ursactl vm install` continues from here"
             )));
         }
@@ -231,17 +231,17 @@ fn ingress_file(record: &Record, arguments: &Install, address: IpAddr) -> File {
 
 fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: IpAddr) -> Result<()> {
     let file = zone_file(record, &record.zone, &record.global, address);
-    journal.offer(&file, arguments.force)?;
+    journal.write_unless_edited(&file, arguments.force)?;
     journal.start(CONTROL_PLANE, &[&file.path])?;
     ready(CONTROL_PLANE, DIAGNOSTICS)?;
-    let mut local = Local::of(Plane::Zone)?;
+    let mut local = LocalClient::of(Plane::Zone)?;
     // A standby node counts as online, because only the active node connects to the global control plane.
     let mut online = || ((plane::is_online() || node::stands_by()) && local.has_mesh(MESH)).then_some(());
     if online().is_none() {
         eprintln!("Waiting until the zone is online at {}", record.global.join(", "));
     }
     if wait_for(ONLINE, online).is_none() {
-        return Err(Stop::late(format!(
+        return Err(InstallError::late(format!(
             "the zone runs, and was not online at its global control plane after {} s. It keeps trying; `ursactl vm install` finishes when it is\n{}",
             ONLINE.as_secs(),
             recent_log_lines(CONTROL_PLANE)
@@ -257,10 +257,10 @@ fn start(journal: &mut Journal, arguments: &Install, record: &Record, address: I
         ))?;
     }
     let ca = Plane::Zone.ca();
-    let ca = std::fs::read_to_string(&ca).map_err(|error| Stop::because(format_args!("cannot read {ca}"), &error))?;
+    let ca = std::fs::read_to_string(&ca).map_err(|error| InstallError::because(format_args!("cannot read {ca}"), &error))?;
     journal.write(&File::new(ca_file(), ca, Reader::Proxies))?;
     let file = ingress_file(record, arguments, address);
-    journal.offer(&file, arguments.force)?;
+    journal.write_unless_edited(&file, arguments.force)?;
     journal.start(INGRESS_UNIT, &[&file.path])?;
     journal.start(TIMER, &[])?;
     ready(INGRESS_UNIT, INGRESS_READINESS)
@@ -299,7 +299,11 @@ fn workload(arguments: &Install, mut record: Record, token: &Token) -> Result<()
                     ca: admission.ca,
                 }
             }
-            (None, None) => return Err(Stop::refused("the credentials of this machine are missing: ask for a new token")),
+            (None, None) => {
+                return Err(InstallError::refused(
+                    "the credentials of this machine are missing: ask for a new token",
+                ));
+            }
         };
         join(&mut record, planned, credentials, arguments.force)
     })

@@ -1,9 +1,9 @@
 //! Issues the token with which a service on another machine joins the mesh.
 use clap::Args;
 
-use crate::plane::{Local, Plane};
+use crate::plane::{LocalClient, Plane};
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system;
 
 #[derive(Args, Clone, Debug)]
@@ -26,9 +26,11 @@ pub(crate) fn invite(arguments: &Invite) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     if !record.is_zone() {
-        return Err(Stop::refused("this machine is not a zone: run this command on the zone's machine"));
+        return Err(InstallError::refused(
+            "this machine is not a zone: run this command on the zone's machine",
+        ));
     }
-    let mut zone = Local::of(Plane::Zone)?;
+    let mut zone = LocalClient::of(Plane::Zone)?;
     // Ask the control plane, because local files do not list nodes that joined later.
     record.members = zone.nodes()?;
     let addresses: Vec<String> = record.hosts().iter().map(|host| format!("https://{host}:5682")).collect();

@@ -7,7 +7,7 @@ use ursa_ctl_client::error::Error;
 use crate::Check;
 use crate::plane::Plane;
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 
 /// Name of the context for a global control plane. A zone's context has the zone's name.
 const GLOBAL: &str = "global";
@@ -15,7 +15,7 @@ const GLOBAL: &str = "global";
 /// Returns the path of root's context file. `HOME` is ignored: under sudo it may be another user's home, which must not get a
 /// root-owned file.
 fn file() -> Result<PathBuf> {
-    let users = std::fs::read_to_string("/etc/passwd").map_err(|error| Stop::because("cannot read /etc/passwd", &error))?;
+    let users = std::fs::read_to_string("/etc/passwd").map_err(|error| InstallError::because("cannot read /etc/passwd", &error))?;
     let home = home(&users).unwrap_or("/root");
     Ok(PathBuf::from(home).join(".config/ursa/config.yaml"))
 }
@@ -35,7 +35,7 @@ fn name(record: &Record, plane: Plane) -> &str {
 /// Adds or updates the context. If another context is current, it stays current.
 pub(crate) fn login(record: &Record) -> Result<()> {
     let Some(plane) = record.plane() else { return Ok(()) };
-    let failed = |why: Error| Stop::failed(format!("ursactl is not logged in here: {why}"));
+    let failed = |why: Error| InstallError::failed(format!("ursactl is not logged in here: {why}"));
     let context = Context {
         name: name(record, plane).to_owned(),
         addresses: match plane {
@@ -44,7 +44,8 @@ pub(crate) fn login(record: &Record) -> Result<()> {
             // `zone enroll` puts these addresses into its tokens, so that zones find every node.
             Plane::Global => record.hosts().iter().map(|host| format!("{host}:5682")).collect(),
         },
-        ca: std::fs::read_to_string(plane.ca()).map_err(|error| Stop::because(format_args!("cannot read {}", plane.ca()), &error))?,
+        ca: std::fs::read_to_string(plane.ca())
+            .map_err(|error| InstallError::because(format_args!("cannot read {}", plane.ca()), &error))?,
         token: plane.administrator()?,
         ..Context::default()
     };
@@ -80,7 +81,7 @@ pub(crate) fn logout(record: &Record) -> Result<()> {
     if !file.exists() {
         return Ok(());
     }
-    let failed = |why: Error| Stop::failed(format!("cannot remove the context of ursactl: {why}"));
+    let failed = |why: Error| InstallError::failed(format!("cannot remove the context of ursactl: {why}"));
     let mut contexts = Contexts::read(Some(&file)).map_err(failed)?;
     let name = name(record, plane);
     if contexts.all().any(|known| known.name == name) {

@@ -17,11 +17,11 @@ use ursa_pki::node::{ClusterCa, ClusterName};
 use crate::configuration::{self, ca_file, global_file, node_file};
 use crate::files::{CREDENTIALS, File, Journal, Reader};
 use crate::login::login;
-use crate::plane::{Local, Plane, hosts};
+use crate::plane::{LocalClient, Plane, hosts};
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system;
-use crate::token::{self, Kind, Share, Token, ZoneShare};
+use crate::token::{self, Kind, NodeCredentials, Token, ZoneCredentials};
 use crate::units::{DIAGNOSTICS, INGRESS, ready};
 
 /// Port on which the nodes of a control plane talk to each other.
@@ -41,9 +41,9 @@ pub struct InviteNode {
     pub valid_for: String,
 }
 
-impl std::fmt::Debug for Share {
+impl std::fmt::Debug for NodeCredentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut shown = f.debug_struct("Share");
+        let mut shown = f.debug_struct("NodeCredentials");
         shown.field("id", &self.id).field("members", &self.members).finish_non_exhaustive()
     }
 }
@@ -57,7 +57,7 @@ pub(crate) fn ingress(node: u64) -> String {
 }
 
 fn read(path: &str) -> Result<String> {
-    std::fs::read_to_string(path).map_err(|error| Stop::because(format_args!("cannot read {path}"), &error))
+    std::fs::read_to_string(path).map_err(|error| InstallError::because(format_args!("cannot read {path}"), &error))
 }
 
 fn authority(plane: Plane, name: &str) -> Result<(CaMaterial, ClusterCa)> {
@@ -72,8 +72,8 @@ fn authority(plane: Plane, name: &str) -> Result<(CaMaterial, ClusterCa)> {
 fn signer(material: &CaMaterial, name: &str) -> Result<ClusterCa> {
     let name: ClusterName = name
         .parse()
-        .map_err(|error| Stop::because("the name of the control plane", &error))?;
-    ClusterCa::of_servers(material, name).map_err(|error| Stop::because("the CA of the control plane", &error))
+        .map_err(|error| InstallError::because("the name of the control plane", &error))?;
+    ClusterCa::of_servers(material, name).map_err(|error| InstallError::because("the CA of the control plane", &error))
 }
 
 /// Issues a node's certificate and key. Other nodes accept the certificate, and so do clients that connect to one of `names`.
@@ -83,7 +83,7 @@ fn certificate(ca: &ClusterCa, id: u64, names: &[String]) -> Result<(String, Str
     all.sort();
     all.dedup();
     let made = ca.issue(id, &all, LIFE, OffsetDateTime::now_utc());
-    let made = made.map_err(|error| Stop::because("cannot make the node's certificate", &error))?;
+    let made = made.map_err(|error| InstallError::because("cannot make the node's certificate", &error))?;
     Ok((made.cert_pem, made.key_pem))
 }
 
@@ -108,9 +108,9 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
     let mut record = Record::read()?;
     let plane = record
         .plane()
-        .ok_or_else(|| Stop::refused("this machine has no control plane: run this command on one of the control plane's nodes"))?;
+        .ok_or_else(|| InstallError::refused("this machine has no control plane: run this command on one of the control plane's nodes"))?;
     let node_already = || {
-        Stop::refused(format!(
+        InstallError::refused(format!(
             "{} is a node of this control plane already: `curl localhost:{DIAGNOSTICS}/cluster` shows them",
             arguments.address
         ))
@@ -126,7 +126,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
     if record.node == 0 {
         become_first(&mut record, plane, &ca, &material)?;
     }
-    let mut local = Local::of(plane)?;
+    let mut local = LocalClient::of(plane)?;
     // Ask the control plane for its nodes. The record also lists machines that never joined, which may be invited again.
     if local.nodes()?.values().any(|node| *node == host_port(arguments.address, PORT)) {
         return Err(node_already());
@@ -137,7 +137,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
     record.write()?;
     login(&record)?;
     let (certificate, key) = certificate(&ca, id, &[arguments.address.to_string()])?;
-    let share = Share {
+    let share = NodeCredentials {
         id,
         address: arguments.address,
         members: record.members.clone(),
@@ -147,8 +147,8 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
         ca_key: material.key_pem,
         admin: plane.administrator()?,
         of_zone: match plane {
-            Plane::Global => ZoneShare::default(),
-            Plane::Zone => ZoneShare {
+            Plane::Global => ZoneCredentials::default(),
+            Plane::Zone => ZoneCredentials {
                 ingress: local.ingress_token(MESH, &ingress(id))?,
                 global: record.global.clone(),
                 entrance: record.entrance.clone(),
@@ -184,11 +184,11 @@ fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &Ca
     let address: IpAddr = record
         .address
         .parse()
-        .map_err(|_| Stop::refused("the address of this machine is not known: `ursactl vm install --address IP`"))?;
+        .map_err(|_| InstallError::refused("the address of this machine is not known: `ursactl vm install --address IP`"))?;
     let (path, unit) = (plane.configuration(), plane.unit());
     let text = read(path)?;
     if text.lines().any(|line| line.starts_with("cluster:")) {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "{path} has a section `cluster` already, which this command did not write"
         )));
     }
@@ -208,7 +208,7 @@ fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &Ca
     if let Err(why) = changed {
         journal.undo();
         system::run("systemctl", &["restart", unit])?;
-        return Err(Stop::failed(format!("{why}\nThe changes were rolled back")));
+        return Err(InstallError::failed(format!("{why}\nThe changes were rolled back")));
     }
     (record.node, record.members) = (1, members);
     record.write()
@@ -216,7 +216,7 @@ fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &Ca
 
 /// Writes the token's credentials and updates the record. Reissues the node certificate for all names of this machine, and in a zone
 /// also for the addresses of the other nodes.
-pub(crate) fn take(record: &mut Record, token: Token, share: Share, plane: Plane, names: &[String]) -> Result<()> {
+pub(crate) fn take(record: &mut Record, token: Token, share: NodeCredentials, plane: Plane, names: &[String]) -> Result<()> {
     let material = CaMaterial {
         cert_pem: token.ca.clone(),
         key_pem: share.ca_key.clone(),
@@ -254,16 +254,16 @@ pub(crate) fn take(record: &mut Record, token: Token, share: Share, plane: Plane
 }
 
 /// This node's role, and which node is active.
-pub(crate) struct Standing {
+pub(crate) struct NodeRole {
     /// The Raft role: a `leader` is active, a `follower` stands by, and a `learner` is still copying the data.
     pub role: String,
     pub active: Option<u64>,
 }
 
-pub(crate) fn standing() -> Option<Standing> {
+pub(crate) fn standing() -> Option<NodeRole> {
     let (_, text) = system::ask(DIAGNOSTICS, "/cluster")?;
     let seen: serde_json::Value = serde_json::from_str(&text).ok()?;
-    Some(Standing {
+    Some(NodeRole {
         role: seen["role"].as_str()?.to_owned(),
         active: seen["leader"].as_u64(),
     })
@@ -295,20 +295,20 @@ pub(crate) fn stands_by() -> bool {
 }
 
 /// Refuses a node token if this machine cannot be the node that the token was issued for.
-pub(crate) fn check(share: &Share, record: &Record, plane: Plane) -> Result<()> {
+pub(crate) fn check(share: &NodeCredentials, record: &Record, plane: Plane) -> Result<()> {
     if record.plane().is_some_and(|present| present != plane || record.node != share.id) {
-        return Err(Stop::refused(
+        return Err(InstallError::refused(
             "this machine has a control plane already: to make it another node, first `ursactl vm uninstall`",
         ));
     }
     let unit = plane.unit();
     if let Some(program) = system::taken_by(PORT).filter(|_| !system::is_active(unit)) {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "port {PORT} is taken by {program}, and {unit} needs it: stop that first"
         )));
     }
     if record.plane().is_none() && Path::new(plane.data()).join("log").exists() {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "the data of an earlier control plane are in {}: move them away first",
             plane.data()
         )));
@@ -355,11 +355,11 @@ mod tests {
     fn a_token_has_one_form_for_both_control_planes() {
         let share = json!({"id": 2, "address": "10.0.0.7", "members": {"1": "10.0.0.6:5683"}, "join": "j", "certificate": "c", "key": "k",
             "ca_key": "ck", "admin": "a"});
-        let global: Share = serde_json::from_value(share.clone()).unwrap();
-        assert!(global.of_zone == ZoneShare::default() && global.members[&1] == "10.0.0.6:5683");
+        let global: NodeCredentials = serde_json::from_value(share.clone()).unwrap();
+        assert!(global.of_zone == ZoneCredentials::default() && global.members[&1] == "10.0.0.6:5683");
         let mut of_zone = share;
         of_zone["global"] = json!(["grpcs://10.0.0.1:5685"]);
-        let of_zone: Share = serde_json::from_value(of_zone).unwrap();
+        let of_zone: NodeCredentials = serde_json::from_value(of_zone).unwrap();
         assert_eq!(of_zone.of_zone.global, ["grpcs://10.0.0.1:5685"]);
     }
 }

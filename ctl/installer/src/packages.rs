@@ -10,7 +10,7 @@ use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
 use crate::files::STATE;
-use crate::stop::{Left, Result, Stop};
+use crate::stop::{InstallError, MachineState, Result};
 use crate::system;
 
 /// The package format of this machine.
@@ -21,7 +21,7 @@ pub(crate) enum Packages {
 }
 
 /// Folder with a copy of the installed package, which a rollback needs. Neither dpkg nor rpm keeps one.
-pub(crate) const PRESENT: &str = "/var/lib/ursa/package";
+pub(crate) const INSTALLED_PACKAGE: &str = "/var/lib/ursa/package";
 
 /// The lock that a caller of dpkg must hold.
 const FRONTEND: &str = "/var/lib/dpkg/lock-frontend";
@@ -51,7 +51,7 @@ fn take(path: &str) -> Result<Option<fs::File>> {
             Err(error) => Err(error.into()),
         }
     };
-    locked().map_err(|error| Stop::because(format_args!("cannot lock {path}"), &error))
+    locked().map_err(|error| InstallError::because(format_args!("cannot lock {path}"), &error))
 }
 
 /// Waits until the lock on `path` is free, and takes it.
@@ -61,7 +61,7 @@ fn await_lock(path: &str) -> Result<fs::File> {
     }
     eprintln!("Waiting until another program has installed its packages: `fuser -v {path}` shows it");
     system::wait_for(PATIENCE, || take(path).transpose()).unwrap_or_else(|| {
-        Err(Stop::refused(format!(
+        Err(InstallError::refused(format!(
             "another program has been installing packages for {} minutes: `fuser -v {path}` shows it",
             PATIENCE.as_secs() / 60
         )))
@@ -170,7 +170,7 @@ pub(crate) fn check_architecture(package: &Path, machine: &str) -> Result<()> {
     let name = package.file_stem().unwrap_or_default().to_string_lossy();
     let known = [("amd64", "x86_64"), ("arm64", "aarch64")];
     match known.into_iter().find(|(deb, rpm)| name.ends_with(deb) || name.ends_with(rpm)) {
-        Some((deb, rpm)) if rpm != machine => Err(Stop::refused(format!(
+        Some((deb, rpm)) if rpm != machine => Err(InstallError::refused(format!(
             "this bundle is for {deb}, and this machine is {machine}: take the bundle for this machine"
         ))),
         _ => Ok(()),
@@ -179,8 +179,8 @@ pub(crate) fn check_architecture(package: &Path, machine: &str) -> Result<()> {
 
 /// Saves a copy of the installed package.
 pub(crate) fn keep(package: &Path) -> Result<()> {
-    fresh(PRESENT)?;
-    copy(package, Path::new(PRESENT))
+    fresh(INSTALLED_PACKAGE)?;
+    copy(package, Path::new(INSTALLED_PACKAGE))
 }
 
 /// Runs `work` with the package installed. A missing package is first installed from the bundle. In that case it is removed again
@@ -189,16 +189,20 @@ pub(crate) fn with_package(bundle: Option<&Path>, work: impl FnOnce() -> Result<
     if Packages::of_machine().is_some() {
         return work();
     }
-    let needed = || Stop::refused("the package `ursa` is not installed: install.sh of a bundle installs it");
+    let needed = || InstallError::refused("the package `ursa` is not installed: install.sh of a bundle installs it");
     let kind = Packages::usual()
-        .ok_or_else(|| Stop::refused("neither apt-get nor dnf is here: Ursa needs Debian, Ubuntu, RHEL, or one like them"))?;
+        .ok_or_else(|| InstallError::refused("neither apt-get nor dnf is here: Ursa needs Debian, Ubuntu, RHEL, or one like them"))?;
     let package = bundle.and_then(|bundle| kind.find(bundle)).ok_or_else(needed)?;
     // apt would treat a name without a slash as a package from its repositories.
-    let package = fs::canonicalize(&package).map_err(|error| Stop::because(format_args!("cannot read {}", package.display()), &error))?;
+    let package =
+        fs::canonicalize(&package).map_err(|error| InstallError::because(format_args!("cannot read {}", package.display()), &error))?;
     eprintln!("Installing the package");
-    kind.install(&package).map_err(Stop::before_any_change)?;
+    kind.install(&package).map_err(InstallError::before_any_change)?;
     let done = work();
-    if done.as_ref().is_err_and(|why| matches!(why.left, Left::Refused | Left::WrongUse)) {
+    if done
+        .as_ref()
+        .is_err_and(|why| matches!(why.left, MachineState::Refused | MachineState::WrongUse))
+    {
         kind.remove(&kind.lock()?)?;
         remove(STATE)?;
     }
@@ -208,7 +212,9 @@ pub(crate) fn with_package(bundle: Option<&Path>, work: impl FnOnce() -> Result<
 /// Removes a folder and its content, if the folder exists.
 pub(crate) fn remove(folder: &str) -> Result<()> {
     match fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Stop::because(format_args!("cannot remove {folder}"), &error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(InstallError::because(format_args!("cannot remove {folder}"), &error))
+        }
         _ => Ok(()),
     }
 }
@@ -217,7 +223,7 @@ pub(crate) fn remove(folder: &str) -> Result<()> {
 pub(crate) fn fresh(folder: &str) -> Result<()> {
     remove(folder)?;
     let made = ursa_runtime::fs::create_dir(Path::new(STATE), 0o755).and_then(|()| ursa_runtime::fs::create_dir(Path::new(folder), 0o700));
-    made.map_err(|error| Stop::because(format_args!("cannot make {folder}"), &error))
+    made.map_err(|error| InstallError::because(format_args!("cannot make {folder}"), &error))
 }
 
 /// Copies with owners and modes, using reflinks where the file system supports them.

@@ -10,7 +10,7 @@ use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::Error;
 
 use crate::files::CREDENTIALS;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system;
 use crate::units::{DIAGNOSTICS, INGRESS};
 
@@ -57,7 +57,7 @@ impl Plane {
 
     /// Returns the path `given` if that file exists, as it does on a node that joined. Otherwise returns the path of the file
     /// `made`, which the control plane generated on the first node.
-    fn either(self, given: String, made: &str) -> String {
+    fn existing_path(self, given: String, made: &str) -> String {
         if Path::new(&given).exists() {
             given
         } else {
@@ -67,25 +67,25 @@ impl Plane {
 
     /// Path of the CA that signed the control plane's server certificates.
     pub(crate) fn ca(self) -> String {
-        self.either(self.given("ca.crt"), "tls/ca.crt")
+        self.existing_path(self.given("ca.crt"), "tls/ca.crt")
     }
 
     /// Path of the CA's key, which signs the certificates of further nodes.
     pub(crate) fn ca_key(self) -> String {
-        self.either(self.given("ca.key"), "tls/ca.key")
+        self.existing_path(self.given("ca.key"), "tls/ca.key")
     }
 
     /// Reads the token of the control plane's first administrator.
     pub(crate) fn administrator(self) -> Result<String> {
-        let path = self.either(format!("{CREDENTIALS}/admin.token"), "admin-user-token");
-        ursa_runtime::text::jwt(&read(&path)?).map_err(|why| Stop::failed(format!("{path}: {why}")))
+        let path = self.existing_path(format!("{CREDENTIALS}/admin.token"), "admin-user-token");
+        ursa_runtime::text::jwt(&read(&path)?).map_err(|why| InstallError::failed(format!("{path}: {why}")))
     }
 }
 
 /// An administrator's client for the control plane on this machine.
-pub(crate) struct Local(Client);
+pub(crate) struct LocalClient(Client);
 
-impl Local {
+impl LocalClient {
     /// Creates the client. The control plane must have started once, because that creates its CA and administrator's token.
     pub(crate) fn of(plane: Plane) -> Result<Self> {
         let context = Context {
@@ -176,11 +176,11 @@ pub(crate) fn hosts(nodes: &BTreeMap<u64, String>) -> impl Iterator<Item = &str>
 }
 
 fn read(path: &str) -> Result<String> {
-    ursa_runtime::text::read(Path::new(path), MAX_BYTES).map_err(|error| Stop::because(format_args!("cannot read {path}"), &error))
+    ursa_runtime::text::read(Path::new(path), MAX_BYTES).map_err(|error| InstallError::because(format_args!("cannot read {path}"), &error))
 }
 
-fn asked(why: &Error) -> Stop {
-    Stop::failed(format!("the control plane on this machine: {why}"))
+fn asked(why: &Error) -> InstallError {
+    InstallError::failed(format!("the control plane on this machine: {why}"))
 }
 
 /// Whether the zone is connected to its global control plane.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::{CREDENTIALS, Reader, STATE, replace};
 use crate::plane::Plane;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 
 const FILE: &str = "install.json";
 const MAX_BYTES: u64 = 4 * 1024 * 1024;
@@ -96,17 +96,17 @@ impl Record {
         let path = folder.join(FILE);
         match ursa_runtime::fs::read_bounded(&path, MAX_BYTES) {
             Ok(bytes) => {
-                serde_json::from_slice(&bytes).map_err(|error| Stop::refused(format!("{} cannot be read: {error}", path.display())))
+                serde_json::from_slice(&bytes).map_err(|error| InstallError::refused(format!("{} cannot be read: {error}", path.display())))
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(Stop::refused(format!("cannot read {}: {error}", path.display()))),
+            Err(error) => Err(InstallError::refused(format!("cannot read {}: {error}", path.display()))),
         }
     }
 
     pub(crate) fn write(&self) -> Result<()> {
-        let failed = |error: std::io::Error| Stop::because(format_args!("cannot write {STATE}/{FILE}"), &error);
+        let failed = |error: std::io::Error| InstallError::because(format_args!("cannot write {STATE}/{FILE}"), &error);
         ursa_runtime::fs::create_dir(Path::new(STATE), 0o755).map_err(failed)?;
-        let text = serde_json::to_string_pretty(self).map_err(|error| Stop::because("cannot write what was installed", &error))?;
+        let text = serde_json::to_string_pretty(self).map_err(|error| InstallError::because("cannot write what was installed", &error))?;
         replace(&Path::new(STATE).join(FILE), text.as_bytes(), Reader::Root.mode(), 0, 0).map_err(failed)
     }
 

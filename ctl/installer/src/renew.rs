@@ -15,7 +15,7 @@ use crate::configuration::{ca_file, global_file};
 use crate::files::{CREDENTIALS, File, Journal, Reader};
 use crate::plane::Plane;
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::token::claims;
 use crate::units::INGRESS;
 use crate::{discovery, system};
@@ -62,7 +62,10 @@ pub(crate) fn renew(arguments: &Renew) -> Result<()> {
     }
     match failures.is_empty() {
         true => Ok(()),
-        false => Err(Stop::failed(format!("{}\nThe existing tokens stay in use.", failures.join("\n")))),
+        false => Err(InstallError::failed(format!(
+            "{}\nThe existing tokens stay in use.",
+            failures.join("\n")
+        ))),
     }
 }
 
@@ -99,13 +102,14 @@ fn is_due(claims: &Value, now: i64) -> bool {
 
 impl Credential {
     fn exchange(&self, token: &str) -> Result<()> {
-        let asked = |why: Error| Stop::failed(why.to_string());
+        let asked = |why: Error| InstallError::failed(why.to_string());
         if self.control_planes.is_empty() {
-            return Err(Stop::failed(
+            return Err(InstallError::failed(
                 "the control plane that enrolled this machine is not known: enrol the machine again with a new token",
             ));
         }
-        let ca = std::fs::read_to_string(&self.ca).map_err(|error| Stop::because(format_args!("cannot read {}", self.ca), &error))?;
+        let ca =
+            std::fs::read_to_string(&self.ca).map_err(|error| InstallError::because(format_args!("cannot read {}", self.ca), &error))?;
         let context = Context {
             addresses: addresses(&self.control_planes).map_err(asked)?,
             ca,
@@ -117,7 +121,7 @@ impl Credential {
             .map_err(asked)?;
         let new = answer.text.trim();
         if claims(new).is_null() {
-            return Err(Stop::failed(format!("{} answers without a token", client.address())));
+            return Err(InstallError::failed(format!("{} answers without a token", client.address())));
         }
         Journal::default().write(&File::new(Path::new(&self.path), new, self.reader))
     }

@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::files::File;
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system::{self, is_active};
 use crate::workload::Service;
 
@@ -68,7 +68,7 @@ pub(crate) fn own_address(given: Option<IpAddr>, record: &Record, control_plane:
         return if is_ours {
             Ok(address)
         } else {
-            Err(Stop::refused(format!(
+            Err(InstallError::refused(format!(
                 "--address: {address} is not an address of this machine: `ip address` lists them"
             )))
         };
@@ -77,20 +77,20 @@ pub(crate) fn own_address(given: Option<IpAddr>, record: &Record, control_plane:
         return Ok(address);
     }
     let found = system::address_towards(control_plane).filter(|address| !address.is_loopback());
-    found.ok_or_else(|| Stop::refused("at which address do other machines reach this one? Give --address IP"))
+    found.ok_or_else(|| InstallError::refused("at which address do other machines reach this one? Give --address IP"))
 }
 
 /// Checks that the ports are free and that the disk has room for the store.
 pub(crate) fn check_machine(ports: &[(u16, &str)]) -> Result<()> {
     for (port, unit) in ports {
         if let Some(program) = system::taken_by(*port).filter(|_| !is_active(unit)) {
-            return Err(Stop::refused(format!(
+            return Err(InstallError::refused(format!(
                 "port {port} is taken by {program}, and {unit} needs it: stop that first"
             )));
         }
     }
     match system::free_mebibytes("/var/lib") {
-        Some(free) if free < NEEDED_MEBIBYTES => Err(Stop::refused(format!(
+        Some(free) if free < NEEDED_MEBIBYTES => Err(InstallError::refused(format!(
             "/var/lib has {free} MiB left, and a control plane needs {NEEDED_MEBIBYTES}"
         ))),
         _ => Ok(()),

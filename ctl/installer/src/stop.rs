@@ -7,7 +7,7 @@ use ursa_runtime::error::Chain;
 
 /// The state in which the machine was left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Left {
+pub enum MachineState {
     /// The command failed, and its changes were rolled back.
     AsBefore = 1,
     /// The command line is wrong; nothing was done.
@@ -20,31 +20,31 @@ pub enum Left {
 
 /// An error message with advice, and the state in which the machine was left.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stop {
-    pub left: Left,
+pub struct InstallError {
+    pub left: MachineState,
     message: String,
 }
 
-pub(crate) type Result<T> = std::result::Result<T, Stop>;
+pub(crate) type Result<T> = std::result::Result<T, InstallError>;
 
-impl Stop {
+impl InstallError {
     pub fn failed(message: impl Into<String>) -> Self {
-        Self::new(Left::AsBefore, message)
+        Self::new(MachineState::AsBefore, message)
     }
 
     pub fn usage(message: impl Into<String>) -> Self {
-        Self::new(Left::WrongUse, message)
+        Self::new(MachineState::WrongUse, message)
     }
 
     pub fn refused(message: impl Into<String>) -> Self {
-        Self::new(Left::Refused, message)
+        Self::new(MachineState::Refused, message)
     }
 
     pub fn late(message: impl Into<String>) -> Self {
-        Self::new(Left::NotReady, message)
+        Self::new(MachineState::NotReady, message)
     }
 
-    fn new(left: Left, message: impl Into<String>) -> Self {
+    fn new(left: MachineState, message: impl Into<String>) -> Self {
         Self {
             left,
             message: message.into(),
@@ -59,19 +59,19 @@ impl Stop {
     /// Marks the error as one that occurred before anything was changed.
     #[must_use]
     pub fn before_any_change(mut self) -> Self {
-        self.left = Left::Refused;
+        self.left = MachineState::Refused;
         self
     }
 }
 
-impl fmt::Display for Stop {
+impl fmt::Display for InstallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl From<&Stop> for ExitCode {
-    fn from(stop: &Stop) -> Self {
+impl From<&InstallError> for ExitCode {
+    fn from(stop: &InstallError) -> Self {
         Self::from(stop.left as u8)
     }
 }

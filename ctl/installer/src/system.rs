@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ursa_runtime::lease::Deadline;
 
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 
 /// The folder of the installed programs.
 pub(crate) const PROGRAMS: &str = "/usr/lib/ursa/bin";
@@ -27,7 +27,7 @@ pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<String> {
 /// Runs a program with `input` on its standard input, and returns what it printed.
 pub(crate) fn run_with(program: &str, arguments: &[&str], input: &str) -> Result<String> {
     let shown = || format!("{program} {}", arguments.join(" "));
-    let failed = |error: std::io::Error| Stop::failed(format!("cannot run `{}`: {error}", shown()));
+    let failed = |error: std::io::Error| InstallError::failed(format!("cannot run `{}`: {error}", shown()));
     let is_ours = program.starts_with(PROGRAMS);
     let mut command = Command::new(program);
     command
@@ -50,10 +50,12 @@ pub(crate) fn run_with(program: &str, arguments: &[&str], input: &str) -> Result
         .find(|text| !text.is_empty())
         .unwrap_or_else(|| output.status.to_string());
     // Ursa's programs print complete error messages. For other programs, add the command line to the message.
-    Err(Stop::failed(match output_text.strip_prefix("error: ").filter(|_| is_ours) {
-        Some(output_text) => output_text.to_owned(),
-        None => format!("`{}` failed: {output_text}", shown()),
-    }))
+    Err(InstallError::failed(
+        match output_text.strip_prefix("error: ").filter(|_| is_ours) {
+            Some(output_text) => output_text.to_owned(),
+            None => format!("`{}` failed: {output_text}", shown()),
+        },
+    ))
 }
 
 pub(crate) fn succeeds(program: &str, arguments: &[&str]) -> bool {
@@ -153,10 +155,10 @@ pub(crate) fn is_root() -> bool {
 /// Checks for root and systemd, which every command that changes the machine needs.
 pub(crate) fn check_rights() -> Result<()> {
     if !is_root() {
-        return Err(Stop::refused("this command needs root: run it with sudo"));
+        return Err(InstallError::refused("this command needs root: run it with sudo"));
     }
     if !Path::new("/run/systemd/system").is_dir() {
-        return Err(Stop::refused("systemd does not run here, and the services of Ursa need it"));
+        return Err(InstallError::refused("systemd does not run here, and the services of Ursa need it"));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 
 const PREFIX: &str = "ursa1.";
 /// Maximum size of a token. A usual one has a few KiB, mostly for the CA.
@@ -52,7 +52,7 @@ pub(crate) struct Token {
     pub expires: String,
     /// The credentials for joining a control plane. Only node tokens have them.
     #[serde(default)]
-    pub share: Option<Share>,
+    pub share: Option<NodeCredentials>,
 }
 
 impl Token {
@@ -61,20 +61,20 @@ impl Token {
         let text = match (file, std::env::var_os(VARIABLE).filter(|text| !text.is_empty())) {
             (Some(file), _) if file == Path::new("-") => from_input()?,
             (Some(file), _) => ursa_runtime::text::read(file, MAX_BYTES)
-                .map_err(|error| Stop::usage(format!("cannot read the token file {}: {error}", file.display())))?,
+                .map_err(|error| InstallError::usage(format!("cannot read the token file {}: {error}", file.display())))?,
             (None, Some(text)) => text.to_string_lossy().into_owned(),
             (None, None) if std::io::stdin().is_terminal() => {
                 eprint!("Token of an administrator (ursactl zone enroll, ursactl vm invite): ");
                 let mut line = String::new();
                 let read = std::io::stdin().read_line(&mut line);
-                read.map_err(|error| Stop::usage(format!("cannot read the token: {error}")))?;
+                read.map_err(|error| InstallError::usage(format!("cannot read the token: {error}")))?;
                 line
             }
             (None, None) => return Ok(None),
         };
         Self::parse(&text)
             .map(Some)
-            .map_err(|why| Stop::usage(format!("this is not a valid enrolment token: {why}")))
+            .map_err(|why| InstallError::usage(format!("this is not a valid enrolment token: {why}")))
     }
 
     /// Parses a token. Lines that begin with `#` are comments.
@@ -103,7 +103,7 @@ impl Token {
 fn from_input() -> Result<String> {
     let mut text = String::new();
     let read = std::io::stdin().take(MAX_BYTES).read_to_string(&mut text);
-    read.map_err(|error| Stop::usage(format!("cannot read the token from standard input: {error}")))?;
+    read.map_err(|error| InstallError::usage(format!("cannot read the token from standard input: {error}")))?;
     Ok(text)
 }
 
@@ -125,7 +125,7 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 
 /// The part of a token that a machine needs to join a control plane as a node.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Share {
+pub(crate) struct NodeCredentials {
     pub id: u64,
     pub address: IpAddr,
     /// `host:port` of each node, including the new one.
@@ -139,13 +139,13 @@ pub(crate) struct Share {
     /// An administrator's token of the control plane.
     pub admin: String,
     #[serde(flatten)]
-    pub of_zone: ZoneShare,
+    pub of_zone: ZoneCredentials,
 }
 
 /// The addresses and credentials that a new node of a zone needs. All are empty for a node of a global control plane.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct ZoneShare {
+pub(crate) struct ZoneCredentials {
     /// The token of this machine's ingress.
     pub ingress: String,
     pub global: Vec<String>,

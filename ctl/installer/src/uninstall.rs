@@ -7,9 +7,9 @@ use clap::Args;
 use crate::files::{CONFIGURATION, STATE};
 use crate::login::logout;
 use crate::packages::{Packages, remove};
-use crate::plane::{Local, Plane};
+use crate::plane::{LocalClient, Plane};
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::units::{INGRESS_UNIT, TIMER};
 use crate::workload::redirect_to;
 use crate::{node, system};
@@ -36,7 +36,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
         return Ok(());
     }
     if !arguments.yes && !confirmed(&record)? {
-        return Err(Stop::refused("nothing was changed"));
+        return Err(InstallError::refused("nothing was changed"));
     }
 
     // Wait for other package installations before stopping anything.
@@ -95,7 +95,7 @@ pub(crate) fn uninstall(arguments: &Uninstall) -> Result<()> {
 /// Removes this node from its group, so that the others do not wait for it. Call it before stopping anything: the group may need this node's vote.
 fn leave(plane: Plane, id: u64) -> Result<()> {
     let refused = |why: &str| {
-        Err(Stop::refused(format!(
+        Err(InstallError::refused(format!(
             "removing this node now would lose the quorum{why}. First start the unreachable nodes, or remove a lost one \
              permanently: ursactl cluster remove ID"
         )))
@@ -103,7 +103,7 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
     if !node::can_leave() {
         return refused("");
     }
-    match Local::of(plane).and_then(|mut local| local.remove_node(id)) {
+    match LocalClient::of(plane).and_then(|mut local| local.remove_node(id)) {
         Ok(()) => Ok(()),
         // The leader refused the removal. It has a better view than this node of which nodes respond.
         Err(why) if node::is_among_others() => refused(&format!(": {why}")),
@@ -119,7 +119,7 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
 
 fn confirmed(record: &Record) -> Result<bool> {
     if !std::io::stdin().is_terminal() {
-        return Err(Stop::usage("there is no terminal to ask on: pass --yes"));
+        return Err(InstallError::usage("there is no terminal to ask on: pass --yes"));
     }
     let what = match record.plane() {
         Some(Plane::Zone) => format!("the zone {}", record.zone),
@@ -133,7 +133,7 @@ fn confirmed(record: &Record) -> Result<bool> {
     );
     let mut answer = String::new();
     let asked = std::io::stdout().flush().and_then(|()| std::io::stdin().read_line(&mut answer));
-    asked.map_err(|error| Stop::usage(format!("cannot read the answer: {error}")))?;
+    asked.map_err(|error| InstallError::usage(format!("cannot read the answer: {error}")))?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 

@@ -1,7 +1,7 @@
 //! The names and ports of Ursa's systemd units, and a function that waits until a unit is ready.
 use std::time::Duration;
 
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system::{self, is_active, is_ready, property, wait_for};
 
 pub(crate) const CONTROL_PLANE: &str = "ursa-zone-cp.service";
@@ -42,9 +42,12 @@ pub(crate) fn ready(unit: &str, port: u16) -> Result<()> {
     }
     let log = recent_log_lines(unit);
     if restarts() > 0 || !is_active(unit) {
-        return Err(Stop::failed(format!("{unit} keeps exiting\n{log}")));
+        return Err(InstallError::failed(format!("{unit} keeps exiting\n{log}")));
     }
-    Err(Stop::late(format!("{unit} was not ready after {} s\n{log}", READY.as_secs())))
+    Err(InstallError::late(format!(
+        "{unit} was not ready after {} s\n{log}",
+        READY.as_secs()
+    )))
 }
 
 /// Returns a service's last log lines, and the command that shows the whole log.

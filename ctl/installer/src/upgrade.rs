@@ -9,10 +9,10 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::node;
-use crate::packages::{Lock, PRESENT, Packages, check_architecture, copy, fresh, keep, remove};
+use crate::packages::{INSTALLED_PACKAGE, Lock, Packages, check_architecture, copy, fresh, keep, remove};
 use crate::plane::{self, Plane};
 use crate::record::Record;
-use crate::stop::{Result, Stop};
+use crate::stop::{InstallError, Result};
 use crate::system::{self, wait_for};
 use crate::units::{DIAGNOSTICS, INGRESS_READINESS, INGRESS_UNIT, ready};
 use crate::workload::redirect_to;
@@ -44,25 +44,25 @@ pub(crate) fn upgrade(arguments: &Upgrade) -> Result<()> {
 fn upgrade_to(bundle: &Path) -> Result<()> {
     let record = Record::read()?;
     let kind = Packages::of_machine()
-        .ok_or_else(|| Stop::refused("the package `ursa` is not installed here: install.sh of the bundle installs it"))?;
+        .ok_or_else(|| InstallError::refused("the package `ursa` is not installed here: install.sh of the bundle installs it"))?;
     if Path::new(UNFINISHED).exists() {
-        return Err(Stop::refused(
+        return Err(InstallError::refused(
             "an upgrade was interrupted: first `ursactl vm rollback`, which goes back to where it began",
         ));
     }
-    let package = check_bundle(kind, bundle).map_err(Stop::before_any_change)?;
+    let package = check_bundle(kind, bundle).map_err(InstallError::before_any_change)?;
     let (from, to) = (kind.installed_version()?, kind.version_of(&package)?);
     if from == to {
         println!("Version {to} is installed already: nothing was changed.");
         return Ok(());
     }
     let present = kind
-        .find(Path::new(PRESENT))
+        .find(Path::new(INSTALLED_PACKAGE))
         .filter(|package| kind.version_of(package).is_ok_and(|version| version == from));
     let present = present.ok_or_else(|| {
         let extension = kind.extension();
-        Stop::refused(format!(
-            "a rollback would be impossible: put the .{extension} of version {from}, from its bundle, into {PRESENT}"
+        InstallError::refused(format!(
+            "a rollback would be impossible: put the .{extension} of version {from}, from its bundle, into {INSTALLED_PACKAGE}"
         ))
     })?;
 
@@ -74,17 +74,17 @@ fn upgrade_to(bundle: &Path) -> Result<()> {
     if let Err(why) = replace(kind, &package, &record, was_connected, &lock) {
         eprintln!("{why}\nRolling back to {from}");
         go_back(kind, &record, &lock).map_err(|again| {
-            Stop::failed(format!(
+            InstallError::failed(format!(
                 "version {to} does not work here, and the rollback failed too: {again}\nTry again: ursactl vm rollback"
             ))
         })?;
-        return Err(Stop::failed(format!(
+        return Err(InstallError::failed(format!(
             "version {to} does not work here, so {from} runs again, with its data as they were"
         )));
     }
     keep(&package)?;
     remove(PREVIOUS)?;
-    fs::rename(UNFINISHED, PREVIOUS).map_err(|error| Stop::because(format_args!("cannot make {PREVIOUS}"), &error))?;
+    fs::rename(UNFINISHED, PREVIOUS).map_err(|error| InstallError::because(format_args!("cannot make {PREVIOUS}"), &error))?;
     println!("Version {to} runs. `ursactl vm rollback` goes back to {from}.");
     Ok(())
 }
@@ -104,7 +104,7 @@ fn prepare(present: &Path, record: &Record) -> Result<()> {
             // Rename only the complete copy, so that a rollback never restores a partial one.
             let part = Path::new(UNFINISHED).join("part");
             copy(Path::new(plane.data()), &part)?;
-            fs::rename(&part, kept_data(UNFINISHED, plane)).map_err(|error| Stop::because("cannot keep the data", &error))?;
+            fs::rename(&part, kept_data(UNFINISHED, plane)).map_err(|error| InstallError::because("cannot keep the data", &error))?;
         }
         Ok(())
     };
@@ -147,8 +147,9 @@ fn check_bundle(kind: Packages, bundle: &Path) -> Result<PathBuf> {
         Path::new(UNPACKED)
     };
     let check = "cd \"$0\" && sha256sum --check --quiet --strict SHA256SUMS";
-    system::run("sh", &["-c", check, &folder.to_string_lossy()]).map_err(|why| Stop::refused(format!("the bundle is damaged: {why}")))?;
-    let missing = || Stop::refused(format!("{} has no .{}", bundle.display(), kind.extension()));
+    system::run("sh", &["-c", check, &folder.to_string_lossy()])
+        .map_err(|why| InstallError::refused(format!("the bundle is damaged: {why}")))?;
+    let missing = || InstallError::refused(format!("{} has no .{}", bundle.display(), kind.extension()));
     let package = kind.find(folder).ok_or_else(missing)?;
     check_architecture(&package, std::env::consts::ARCH)?;
     Ok(package)
@@ -159,7 +160,7 @@ fn replace(kind: Packages, package: &Path, record: &Record, was_connected: bool,
     start_all(record)?;
     // Standby counts as connected: when a zone's active node is upgraded, another node takes over.
     if was_connected && wait_for(ONLINE, || is_connected(record).then_some(())).is_none() {
-        return Err(Stop::failed("the control plane does not connect to the others any more"));
+        return Err(InstallError::failed("the control plane does not connect to the others any more"));
     }
     Ok(())
 }
@@ -193,7 +194,7 @@ fn restart(unit: &str, port: u16) -> Result<()> {
 fn go_back(kind: Packages, record: &Record, lock: &Lock) -> Result<()> {
     let package = kind
         .find(Path::new(UNFINISHED))
-        .ok_or_else(|| Stop::failed(format!("the package in {UNFINISHED} is gone")))?;
+        .ok_or_else(|| InstallError::failed(format!("the package in {UNFINISHED} is gone")))?;
     if let Some(plane) = record.plane() {
         system::run("systemctl", &["stop", plane.unit()])?;
         let data = kept_data(UNFINISHED, plane);
@@ -212,7 +213,7 @@ fn go_back(kind: Packages, record: &Record, lock: &Lock) -> Result<()> {
 pub(crate) fn rollback() -> Result<()> {
     system::check_rights()?;
     let record = Record::read()?;
-    let kind = Packages::of_machine().ok_or_else(|| Stop::refused("the package `ursa` is not installed here"))?;
+    let kind = Packages::of_machine().ok_or_else(|| InstallError::refused("the package `ursa` is not installed here"))?;
     let lock = kind.lock()?;
     if Path::new(UNFINISHED).exists() {
         remove(UNPACKED)?;
@@ -225,11 +226,11 @@ pub(crate) fn rollback() -> Result<()> {
     }
     let package = kind
         .find(Path::new(PREVIOUS))
-        .ok_or_else(|| Stop::refused("there is no version to go back to: this machine was not upgraded, or went back already"))?;
+        .ok_or_else(|| InstallError::refused("there is no version to go back to: this machine was not upgraded, or went back already"))?;
     let level = |folder: &Path| fs::read(folder.join(LEVEL)).ok();
     let can_read = |plane: Plane| level(Path::new(plane.data())) == level(&kept_data(PREVIOUS, plane));
     if record.plane().is_some_and(|plane| record.node == 0 && !can_read(plane)) {
-        return Err(Stop::refused(
+        return Err(InstallError::refused(
             "the previous version cannot read the current data. To use it, reinstall: `ursactl vm uninstall`, and install.sh of its bundle",
         ));
     }
@@ -237,9 +238,9 @@ pub(crate) fn rollback() -> Result<()> {
     let version = kind.version_of(&package)?;
     let changed = kind.replace(&package, &lock).and_then(|()| start_all(&record));
     if let Err(why) = changed {
-        let present = kind.find(Path::new(PRESENT)).ok_or_else(|| why.clone())?;
+        let present = kind.find(Path::new(INSTALLED_PACKAGE)).ok_or_else(|| why.clone())?;
         kind.replace(&present, &lock).and_then(|()| start_all(&record))?;
-        return Err(Stop::failed(format!(
+        return Err(InstallError::failed(format!(
             "version {version} does not work any more, so the present one runs again: {why}"
         )));
     }

@@ -10,9 +10,9 @@ use serde_json::Value;
 
 use crate::configuration::{self, ca_file, first, names, redirection};
 use crate::files::{CONFIGURATION, File, Journal, Reader, STATE, WORKLOADS};
-use crate::plane::{Local, Plane};
+use crate::plane::{LocalClient, Plane};
 use crate::record::{MAX_WORKLOADS, Record, Workload};
-use crate::stop::{Left, Result, Stop};
+use crate::stop::{InstallError, MachineState, Result};
 use crate::system::{self, PROGRAMS, answers, wait_for};
 use crate::units::{INGRESS, TIMER, ready};
 
@@ -88,20 +88,20 @@ pub(crate) fn add(arguments: &Add) -> Result<()> {
     system::check_rights()?;
     let mut record = Record::read()?;
     if !record.is_zone() {
-        return Err(Stop::refused(
+        return Err(InstallError::refused(
             "this machine is not a zone: `ursactl vm install` makes it one. If its zone is on another machine, `ursactl vm invite` there gives a token for `ursactl vm install` here",
         ));
     }
     let workload = plan(&record, &arguments.name, &arguments.mesh, &arguments.service, arguments.force)?;
-    let mut zone = Local::of(Plane::Zone)?;
+    let mut zone = LocalClient::of(Plane::Zone)?;
     if !zone.has_mesh(&arguments.mesh) {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "the zone has no mesh {:?}: `ursactl get meshes` lists them",
             arguments.mesh
         )));
     }
     let ca = Plane::Zone.ca();
-    let ca = std::fs::read_to_string(&ca).map_err(|error| Stop::because(format_args!("cannot read {ca}"), &error))?;
+    let ca = std::fs::read_to_string(&ca).map_err(|error| InstallError::because(format_args!("cannot read {ca}"), &error))?;
     // Keep an existing token, so that repeating the command changes nothing.
     let token = match std::fs::read_to_string(workload.token_file()) {
         Ok(token) => token,
@@ -114,11 +114,11 @@ pub(crate) fn add(arguments: &Add) -> Result<()> {
 pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &Service, force: bool) -> Result<Workload> {
     let workload = choose(record, name, mesh, service, force)?;
     // A dry run of the redirection rejects forbidden settings, such as redirecting the SSH server's ports.
-    redirect(&with(record, &workload), &["--dry-run"]).map_err(Stop::before_any_change)?;
+    redirect(&with(record, &workload), &["--dry-run"]).map_err(InstallError::before_any_change)?;
     let sidecar = workload.redirect_ports().0;
     let closed = closed_ports(&[], Some(sidecar).filter(|_| !workload.ports.is_empty()).as_slice());
     if let Some(Closed { place, remedy, .. }) = closed.into_iter().next() {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "the firewall of this machine, {place}, would drop the calls to {name}: it sees redirected connections at port {sidecar}. Let them in, here \
              and where the firewall keeps its rules:\n  {remedy}"
         )));
@@ -129,7 +129,7 @@ pub(crate) fn plan(record: &Record, name: &str, mesh: &str, service: &Service, f
         .min()
         .filter(|free| *free < NEEDED_MEBIBYTES)
     {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "the disk has {free} MiB left, and a sidecar needs {NEEDED_MEBIBYTES}: make room"
         )));
     }
@@ -143,7 +143,7 @@ fn choose(record: &Record, name: &str, mesh: &str, service: &Service, force: boo
         && name.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-');
     // The ingress' name is reserved, both in the mesh and on this machine.
     if !is_label || name == INGRESS {
-        return Err(Stop::usage(format!(
+        return Err(InstallError::usage(format!(
             "{name:?} cannot be the name of a workload: take a to z, 0 to 9 and -, such as web-1"
         )));
     }
@@ -162,22 +162,23 @@ fn choose(record: &Record, name: &str, mesh: &str, service: &Service, force: boo
             service.ports.clone()
         },
         protocol: protocol.unwrap_or_else(|| Protocol::Tcp.name()),
-        slot: slot.ok_or_else(|| Stop::refused(format!("this machine has {MAX_WORKLOADS} workloads already, and cannot have more")))?,
+        slot: slot
+            .ok_or_else(|| InstallError::refused(format!("this machine has {MAX_WORKLOADS} workloads already, and cannot have more")))?,
     };
     if workload.ports.is_empty() && !service.only_calls && known.is_none() {
-        return Err(Stop::usage(
+        return Err(InstallError::usage(
             "where does the service listen? Give --port 8080, or --only-calls if nobody calls it",
         ));
     }
     if known.is_some_and(|known| *known != workload) && !force {
-        return Err(Stop::refused(format!(
+        return Err(InstallError::refused(format!(
             "the workload {name} is here already, with other settings: --force overwrites its configuration"
         )));
     }
     let others = record.workloads.iter().filter(|other| other.name != name);
     let mut taken = others.flat_map(|other| other.ports.iter().map(move |port| (port, &other.name)));
     match taken.find(|(port, _)| workload.ports.contains(port)) {
-        Some((port, other)) => Err(Stop::refused(format!(
+        Some((port, other)) => Err(InstallError::refused(format!(
             "port {port} belongs to the workload {other}: `ursactl vm remove-workload {other}`"
         ))),
         None => Ok(workload),
@@ -194,7 +195,7 @@ pub(crate) fn join(record: &mut Record, workload: Workload, credentials: Credent
     let address: IpAddr = record
         .address
         .parse()
-        .map_err(|_| Stop::refused("the address of this machine is not known: `ursactl vm install --address IP`"))?;
+        .map_err(|_| InstallError::refused("the address of this machine is not known: `ursactl vm install --address IP`"))?;
     let mut journal = Journal::default();
     let before = record.workloads.clone();
     let planned = with(record, &workload);
@@ -204,7 +205,7 @@ pub(crate) fn join(record: &mut Record, workload: Workload, credentials: Credent
     });
     match started {
         Ok(()) => {}
-        Err(why) if why.left == Left::NotReady => return Err(why),
+        Err(why) if why.left == MachineState::NotReady => return Err(why),
         Err(why) => {
             record.workloads.clone_from(&before);
             let _ = std::fs::remove_file(names(&workload).path);
@@ -250,19 +251,19 @@ fn start(
     journal.write(&File::new(workload.token_file(), credentials.token.as_str(), Reader::Proxies))?;
     let files = configuration::workload(workload, address, &system::hostname(), &record.control_planes);
     for file in &files {
-        journal.offer(file, force)?;
+        journal.write_unless_edited(file, force)?;
     }
     let paths: Vec<&Path> = files.iter().map(|file| file.path.as_path()).collect();
     let unit = workload.unit();
     journal.start(&unit, &paths)?;
     journal.start(TIMER, &[])?;
     // Nothing is redirected yet, so a slow sidecar is treated as failed and removed.
-    ready(&unit, workload.readiness_port()).map_err(|why| Stop::failed(why.to_string()))?;
+    ready(&unit, workload.readiness_port()).map_err(|why| InstallError::failed(why.to_string()))?;
     redirect_to(&with(record, workload))?;
     let expected = workload.ports.iter().filter(|port| !silent.contains(port));
     for port in expected {
         if wait_for(RESPONSE_TIMEOUT, || listens(address, *port).then_some(())).is_none() {
-            return Err(Stop::failed(format!(
+            return Err(InstallError::failed(format!(
                 "port {port} no longer answered once its traffic was redirected, so it is reached directly again"
             )));
         }
@@ -355,7 +356,7 @@ pub(crate) fn end(workload: &Workload) -> Result<()> {
     system::run("systemctl", &["disable", "--now", "--quiet", &workload.unit()])?;
     let _ = std::fs::remove_file(workload.token_file());
     let folder = format!("{WORKLOADS}/{}", workload.name);
-    std::fs::remove_dir_all(&folder).map_err(|error| Stop::because(format_args!("cannot remove {folder}"), &error))
+    std::fs::remove_dir_all(&folder).map_err(|error| InstallError::because(format_args!("cannot remove {folder}"), &error))
 }
 
 #[cfg(test)]
@@ -383,7 +384,10 @@ mod tests {
             only_calls: false,
         };
         assert_eq!(choose(&record, "web", "default", &same, false), Ok(web));
-        assert_eq!(choose(&record, "job", "default", &same, false).unwrap_err().left, Left::WrongUse);
+        assert_eq!(
+            choose(&record, "job", "default", &same, false).unwrap_err().left,
+            MachineState::WrongUse
+        );
         let job = Service { only_calls: true, ..same };
         assert_eq!(choose(&record, "job", "default", &job, false).unwrap().ports, Vec::<u16>::new());
         // A mistake must not overwrite later manual edits.
@@ -397,7 +401,7 @@ mod tests {
         for name in ["", "Web", "1a", "a-", "a/b", "zone-ingress", &"w".repeat(64)] {
             assert_eq!(
                 choose(&record, name, "default", &service(80), false).unwrap_err().left,
-                Left::WrongUse,
+                MachineState::WrongUse,
                 "{name}"
             );
         }
@@ -406,7 +410,7 @@ mod tests {
             .push(choose(&record, "web", "default", &service(8080), false).unwrap());
         assert_eq!(
             choose(&record, "api", "default", &service(8080), false).unwrap_err().left,
-            Left::Refused
+            MachineState::Refused
         );
         assert_eq!(choose(&record, "api", "default", &service(80), false).unwrap().slot, 1);
     }

@@ -9,7 +9,7 @@ use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::Result;
 
 use crate::access::Access;
-use crate::moment::short;
+use crate::durations::short;
 use crate::resource::json as as_json;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, confirm, line, note, print, print_data, width};

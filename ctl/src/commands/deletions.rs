@@ -7,7 +7,7 @@ use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::Result;
 
 use crate::access::Access;
-use crate::moment::age;
+use crate::durations::age;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, width};
 

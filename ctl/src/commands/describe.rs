@@ -9,9 +9,9 @@ use ursa_state::events::Severity;
 
 use super::{events, rollout};
 use crate::access::InMesh;
+use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::{Kinds, Target};
-use crate::moment::age;
 use crate::resource::{text, written, yaml};
 use crate::terminal::{Colour, Paint, line, print, safe, width};
 use crate::text::wrap;

@@ -7,8 +7,8 @@ use ursa_ctl_client::error::Result;
 use ursa_state::events::Severity;
 
 use crate::access::InMesh;
+use crate::durations::age;
 use crate::kinds::{Kinds, Target, part};
-use crate::moment::age;
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
 

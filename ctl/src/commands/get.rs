@@ -220,7 +220,7 @@ fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
     let row = |lost: LostProxy| {
         let health = Health::new(
             State::Offline,
-            format!("lost {} ago: {}", crate::moment::age(&lost.time), lost.message),
+            format!("lost {} ago: {}", crate::durations::age(&lost.time), lost.message),
         );
         json!({"mesh": lost.mesh, "name": lost.name, "labels": {"kuma.io/zone": lost.zone}, "health": health})
     };

@@ -2,15 +2,15 @@
 use clap::Args;
 use hyper::Method;
 use serde_json::json;
-use ursa_api::history::{Entry, RolledBack, Valued};
+use ursa_api::history::{ChangeWithValues, Entry, RolledBack};
 use ursa_ctl_client::client::typed;
 use ursa_ctl_client::error::{Error, Result};
 
 use super::apply::{selection, warnings};
 use crate::access::InMesh;
 use crate::difference;
+use crate::durations::age;
 use crate::kinds::{Kinds, part};
-use crate::moment::age;
 use crate::resource::written;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, confirm, note, print, print_step, safe, width};
@@ -119,11 +119,11 @@ impl Rollback {
         }
         let path = if self.force { "/_rollback?force=true" } else { "/_rollback" };
         let answer = client.call(Method::POST, path, Some(&body))?.body;
-        let plan: RolledBack<Valued> = typed(&answer)?;
+        let plan: RolledBack<ChangeWithValues> = typed(&answer)?;
         let paint = Paint::stdout();
         let changes = &plan.changes;
         let mut shown = String::new();
-        for Valued { named, before, after } in changes {
+        for ChangeWithValues { named, before, after } in changes {
             let [before, after] = [before, after].map(|side| side.as_ref().map(|value| written(value, None)));
             shown += &format!("{} would be {}d\n", safe(&named.resource.to_string()), named.operation);
             shown += &difference::lines(before.as_ref(), after.as_ref(), paint)?;

@@ -11,8 +11,8 @@ use super::apply::warnings;
 use ursa_model::kind::rollout::Phase;
 
 use crate::access::InMesh;
+use crate::durations::age;
 use crate::kinds::part;
-use crate::moment::age;
 use crate::resource::{self, items, text};
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, Progress, note, print, print_data, safe, warn, width};
@@ -258,7 +258,7 @@ impl Status {
     /// Lists the rollouts: active ones first, then the newest.
     fn list(&self, client: &mut Client, mesh: &str) -> Result<()> {
         let mut stored = client.list(&collection(mesh), usize::MAX)?;
-        stored.sort_by_key(|rollout| std::cmp::Reverse((is_active(rollout), crate::moment::parse(text(rollout, "/modificationTime")))));
+        stored.sort_by_key(|rollout| std::cmp::Reverse((is_active(rollout), crate::durations::parse(text(rollout, "/modificationTime")))));
         let all = stored
             .iter()
             .map(|rollout| progress(client, mesh, text(rollout, "/name")))

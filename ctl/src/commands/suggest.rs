@@ -6,8 +6,8 @@ use ursa_ctl_client::error::{Exit, Result};
 use ursa_diagnosis::suggest::{Suggestions, SuggestionsBody};
 
 use crate::access::InMesh;
+use crate::durations::in_words;
 use crate::kinds::part;
-use crate::moment::in_words;
 use crate::resource::{text, yaml};
 use crate::terminal::{line, print_data, warn};
 use crate::wait::duration;

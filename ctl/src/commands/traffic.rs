@@ -7,12 +7,12 @@ use serde_json::{Value, json};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_diagnosis::incident::{Incident, Incidents};
-use ursa_traffic::picture::{EdgeFigures, Figures, Missing, Picture, ZoneFigures};
+use ursa_traffic::picture::{EdgeFigures, Figures, Missing, TrafficSummary, ZoneFigures};
 use ursa_traffic::{alarms::percent, timeline::History};
 
 use crate::access::InMesh;
+use crate::durations::{age, in_words};
 use crate::kinds::part;
-use crate::moment::{age, in_words};
 use crate::table::{Cell, Table};
 use crate::terminal::{Colour, Paint, line, note, print, print_data, width};
 use crate::wait::duration;
@@ -68,7 +68,7 @@ enum Sort {
 }
 
 /// The API paths to request.
-struct Question {
+struct ApiPaths {
     traffic: String,
     alarms: String,
     history: Option<String>,
@@ -102,7 +102,7 @@ impl Traffic {
         print(&shown(&picture, &alarms, Paint::stdout())?)
     }
 
-    fn question(&self, mesh: &str) -> Question {
+    fn question(&self, mesh: &str) -> ApiPaths {
         let mut filters = format!("mesh={}", part(mesh));
         for (name, value) in [("zone", &self.zone), ("service", &self.service)] {
             if let Some(value) = value {
@@ -115,7 +115,7 @@ impl Traffic {
             Sort::Slowest => "slowest",
         };
         let (window, size) = (self.window.as_secs(), self.limit);
-        Question {
+        ApiPaths {
             traffic: format!("/traffic?{filters}&window={window}s&sort={sort}&size={size}"),
             alarms: format!("/traffic/alarms?{filters}"),
             history: self
@@ -149,12 +149,12 @@ fn not_counted(error: Error) -> Error {
 }
 
 /// Asks for the calls and the alarms, as JSON.
-fn ask(client: &mut Client, question: &Question) -> Result<(Value, Value)> {
+fn ask(client: &mut Client, question: &ApiPaths) -> Result<(Value, Value)> {
     Ok((client.get(&question.traffic).map_err(not_counted)?, client.get(&question.alarms)?))
 }
 
 fn shown(picture: &Value, alarms: &Value, paint: Paint) -> Result<String> {
-    let (picture, incidents): (Picture, Incidents) = (typed(picture)?, typed(alarms)?);
+    let (picture, incidents): (TrafficSummary, Incidents) = (typed(picture)?, typed(alarms)?);
     let mut out: String = incidents.alarms.iter().map(|incident| sentence(incident, paint)).collect();
     out += &missing(&picture.missing, paint);
     if picture.edges.is_empty() {

@@ -76,7 +76,7 @@ impl Forward {
         };
         let socket = UdpSocket::bind(any).await?;
         socket.connect(nameserver.address).await?;
-        let _asking = Asking::new(self, Transport::Udp, socket.local_addr()?);
+        let _asking = PendingSocket::new(self, Transport::Udp, socket.local_addr()?);
         socket.send(query).await?;
         loop {
             let mut answer = Vec::with_capacity(MAX_MESSAGE);
@@ -88,13 +88,13 @@ impl Forward {
     }
 
     /// Connects over TCP to the first nameserver that accepts.
-    pub(crate) async fn connect(&self) -> Option<(TcpStream, Asking<'_>)> {
+    pub(crate) async fn connect(&self) -> Option<(TcpStream, PendingSocket<'_>)> {
         for nameserver in self.nameservers.in_turn() {
             // A nameserver that refuses TCP may still answer over UDP, so it is not marked as failed.
             if let Ok(Ok(stream)) = within(NAMESERVER_TIMEOUT, TcpStream::connect(nameserver.address)).await
                 && let Ok(address) = stream.local_addr()
             {
-                return Some((stream, Asking::new(self, Transport::Tcp, address)));
+                return Some((stream, PendingSocket::new(self, Transport::Tcp, address)));
             }
         }
         None
@@ -107,12 +107,12 @@ fn is_answer(message: &[u8], query: &[u8]) -> bool {
 }
 
 /// Guard that registers one of our sockets as waiting for a response, until it is dropped.
-pub(crate) struct Asking<'a> {
+pub(crate) struct PendingSocket<'a> {
     forward: &'a Forward,
     socket: (Transport, SocketAddr),
 }
 
-impl<'a> Asking<'a> {
+impl<'a> PendingSocket<'a> {
     fn new(forward: &'a Forward, transport: Transport, address: SocketAddr) -> Self {
         let socket = (transport, address);
         forward.asking.lock().insert(socket);
@@ -120,7 +120,7 @@ impl<'a> Asking<'a> {
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for PendingSocket<'_> {
     fn drop(&mut self) {
         self.forward.asking.lock().remove(&self.socket);
     }

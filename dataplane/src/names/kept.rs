@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_secs(2);
 
 /// The on-disk cache of one proxy's names.
 #[derive(Clone, Debug)]
-pub(crate) struct Kept {
+pub(crate) struct NamesCache {
     path: PathBuf,
     mesh: String,
     name: String,
@@ -34,7 +34,7 @@ struct Content<N> {
     names: N,
 }
 
-impl Kept {
+impl NamesCache {
     /// Returns the proxy's cache in the folder `dir`.
     pub(crate) fn new(dir: &Path, (mesh, name): (&str, &str)) -> Self {
         Self {
@@ -124,11 +124,11 @@ mod tests {
     #[test]
     fn the_next_run_of_the_same_proxy_has_the_names() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = Kept::new(dir.path(), ("default", "web-1"));
+        let kept = NamesCache::new(dir.path(), ("default", "web-1"));
         assert_eq!(kept.read(), None);
         kept.write(&names("241.0.1.1"));
         assert_eq!(kept.read(), Some(names("241.0.1.1")));
-        assert_eq!(Kept::new(dir.path(), ("default", "web-2")).read(), None);
+        assert_eq!(NamesCache::new(dir.path(), ("default", "web-2")).read(), None);
         std::fs::write(&kept.path, "{").unwrap();
         assert_eq!(kept.read(), None);
     }
@@ -136,7 +136,7 @@ mod tests {
     #[tokio::test]
     async fn the_last_change_is_written_at_the_end() {
         let dir = tempfile::tempdir().unwrap();
-        let kept = Kept::new(dir.path(), ("default", "web-1"));
+        let kept = NamesCache::new(dir.path(), ("default", "web-1"));
         let (newest, receiver) = watch::channel(None);
         let cancel = CancellationToken::new();
         newest.send_replace(Some(Arc::new(names("241.0.1.1"))));

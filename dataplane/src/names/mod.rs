@@ -33,7 +33,7 @@ mod table;
 mod tests;
 
 use forward::Forward;
-use kept::Kept;
+use kept::NamesCache;
 use nameservers::Nameservers;
 use server::{Metrics, Resolver};
 use table::Table;
@@ -64,9 +64,9 @@ pub(crate) fn start(settings: Settings, beside: Beside) -> BoxFuture<'static, Re
         info!(addresses = ?sockets.addresses, "names of the mesh are resolved here");
         let metrics = Metrics::default();
         metrics.register(&mut beside.registry.lock());
-        let kept = beside.kept_dir.as_deref().map(|dir| Kept::new(dir, beside.names.proxy()));
+        let kept = beside.kept_dir.as_deref().map(|dir| NamesCache::new(dir, beside.names.proxy()));
         let publisher = Publisher::new(metrics.clone());
-        if let Some(names) = kept.as_ref().and_then(Kept::read) {
+        if let Some(names) = kept.as_ref().and_then(NamesCache::read) {
             publisher.publish_kept(&names);
         }
         let resolver = Arc::new(Resolver {

@@ -23,7 +23,7 @@ use ursa_runtime::lease::within;
 use ursa_runtime::throttle::Throttle;
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::forward::{Asking, Forward};
+use super::forward::{Forward, PendingSocket};
 use super::table::{self, Reply, Table, Transport};
 
 /// Maximum number of UDP queries that wait for a nameserver. Each uses a socket. Further queries are dropped, and their clients retry.
@@ -215,7 +215,7 @@ impl Resolver {
             match accepted {
                 Ok((stream, client)) => {
                     pause.reset();
-                    connections.push(Conversation::new(&self, stream, client).run().boxed());
+                    connections.push(TcpSession::new(&self, stream, client).run().boxed());
                 }
                 Err(error) => {
                     debug!(%error, "cannot accept a connection for DNS");
@@ -245,11 +245,11 @@ fn messages(stream: TcpStream) -> Messages {
 
 /// One TCP connection of a client. Queries that the table cannot answer are forwarded over a dedicated connection to a nameserver. Every message from
 /// the nameserver is relayed, because a zone transfer has several responses.
-struct Conversation<'a> {
+struct TcpSession<'a> {
     resolver: &'a Resolver,
     address: SocketAddr,
     client: Messages,
-    nameserver: Option<(Messages, Asking<'a>)>,
+    nameserver: Option<(Messages, PendingSocket<'a>)>,
     /// Queries that the nameserver has not answered.
     open: usize,
 }
@@ -259,7 +259,7 @@ enum Message {
     Answer(Option<io::Result<BytesMut>>),
 }
 
-impl<'a> Conversation<'a> {
+impl<'a> TcpSession<'a> {
     fn new(resolver: &'a Resolver, client: TcpStream, address: SocketAddr) -> Self {
         Self {
             resolver,
@@ -323,7 +323,7 @@ impl<'a> Conversation<'a> {
 }
 
 /// Returns the nameserver's next message. Waits forever if there is no connection.
-async fn next(nameserver: &mut Option<(Messages, Asking<'_>)>) -> Option<io::Result<BytesMut>> {
+async fn next(nameserver: &mut Option<(Messages, PendingSocket<'_>)>) -> Option<io::Result<BytesMut>> {
     match nameserver {
         Some((messages, _)) => messages.next().await,
         None => std::future::pending().await,

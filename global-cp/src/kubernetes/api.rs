@@ -12,7 +12,7 @@ use k8s_openapi::{
 };
 use kube::{Api, Client, Config, Error, api::PostParams, core::ObjectMeta};
 
-use super::place::PodIdentity;
+use super::identity::PodIdentity;
 
 /// Timeout for a response from the API server.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -7,7 +7,7 @@ use time::{Duration, OffsetDateTime};
 use ursa_pki::{CaMaterial, node::ClusterCa};
 use ursa_runtime::fs;
 
-use super::place::PodIdentity;
+use super::identity::PodIdentity;
 
 /// Certificate lifetime. Renewal is automatic, so it can be short.
 const LIFE: Duration = Duration::days(90);
@@ -21,7 +21,7 @@ const MADE_FOR: &str = "certificate.json";
 
 /// The inputs from which a certificate was issued.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
-struct MadeFor {
+struct CertificateInputs {
     id: u64,
     names: Vec<String>,
     /// The CA's certificate, as PEM.
@@ -30,7 +30,7 @@ struct MadeFor {
 
 #[derive(Serialize, Deserialize)]
 struct IssuedCertificate {
-    made_for: MadeFor,
+    made_for: CertificateInputs,
     /// Expiry time, in seconds since 1970.
     ends: i64,
 }
@@ -42,7 +42,7 @@ struct IssuedCertificate {
 pub(super) fn keep(place: &PodIdentity, id: u64, mut names: Vec<String>, ca: &CaMaterial, now: OffsetDateTime) -> Result<bool> {
     names.sort();
     names.dedup();
-    let made_for = MadeFor {
+    let made_for = CertificateInputs {
         id,
         names,
         ca: ca.cert_pem.clone(),
@@ -75,7 +75,7 @@ pub(super) fn keep(place: &PodIdentity, id: u64, mut names: Vec<String>, ca: &Ca
 
 #[cfg(test)]
 mod tests {
-    use super::super::place::pod;
+    use super::super::identity::pod;
     use super::*;
 
     #[test]

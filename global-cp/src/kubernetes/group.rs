@@ -11,7 +11,7 @@ use ursa_pki::{CaMaterial, node::ClusterCa};
 
 use super::{
     api::{Kubernetes, Texts, text},
-    place::PodIdentity,
+    identity::PodIdentity,
     plan::Founding,
 };
 

@@ -25,9 +25,8 @@ use super::{
     api::{Kubernetes, Texts, is_refused, text},
     certificate,
     group::Group,
-    leave,
-    place::socket,
-    plan,
+    identity::socket,
+    leave, plan,
     status::Status,
 };
 use crate::{admin, config::Config};
@@ -47,7 +46,7 @@ const ADDRESS: &str = "address";
 const ZONE_TOKEN_LIFE: &str = "87600h";
 const RENEWED_BEFORE: time::Duration = time::Duration::days(365);
 
-struct Keeper {
+struct Reconciler {
     args: Keep,
     ordinal: u64,
     kubernetes: Kubernetes,
@@ -56,7 +55,7 @@ struct Keeper {
 
 pub(super) async fn run(args: &Keep) -> Result<()> {
     let place = args.place.clone();
-    let keeper = Arc::new(Keeper {
+    let keeper = Arc::new(Reconciler {
         ordinal: place.ordinal().context("this Pod does not belong to the StatefulSet")?,
         kubernetes: Kubernetes::connect(&place)?,
         config: config::load(Some(&place.config()), json!({}))?,
@@ -77,7 +76,7 @@ pub(super) async fn run(args: &Keep) -> Result<()> {
     tasks.run(GRACE).await.exit()
 }
 
-impl Keeper {
+impl Reconciler {
     async fn look_after(&self, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(POLL_INTERVAL, &cancel);
         let (mut before, mut quiet, mut told) = (None, 0, String::new());

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use tokio::{io::AsyncReadExt, net::UnixStream};
 use ursa_runtime::lease::{Deadline, within};
 
-use super::place::socket;
+use super::identity::socket;
 
 /// Time for all Kubernetes nodes to learn that this Pod was removed from its Services. Kubernetes starts that removal when it
 /// calls this hook.

@@ -10,9 +10,9 @@
 mod api;
 mod certificate;
 mod group;
+mod identity;
 mod keep;
 mod leave;
-mod place;
 mod plan;
 mod prepare;
 mod status;
@@ -23,7 +23,7 @@ use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use futures::future::BoxFuture;
 
-use place::PodIdentity;
+use identity::PodIdentity;
 
 /// Subcommands of `global-cp kubernetes`.
 #[derive(Subcommand)]
@@ -63,7 +63,7 @@ pub struct Keep {
     #[arg(long, value_name = "HOST:PORT")]
     zone_sync: Option<String>,
     /// Port of zone sync on the load balancer of its Service
-    #[arg(long, value_name = "PORT", default_value_t = place::ZONE_SYNC)]
+    #[arg(long, value_name = "PORT", default_value_t = identity::ZONE_SYNC)]
     zone_sync_port: u16,
     /// Another name or address for the certificate. May be given several times.
     #[arg(long = "also-named", value_name = "HOST")]
@@ -73,7 +73,7 @@ pub struct Keep {
 /// Flags of `kubernetes leave`.
 #[derive(Args)]
 pub struct Leave {
-    #[arg(long, value_name = "DIR", default_value = place::RUN_DIR)]
+    #[arg(long, value_name = "DIR", default_value = identity::RUN_DIR)]
     run_dir: PathBuf,
 }
 

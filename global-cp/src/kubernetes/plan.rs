@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::place::PodIdentity;
+use super::identity::PodIdentity;
 
 /// The founding state of the group, which all Pods share.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(super) struct Founding {
 
 /// The node that a data folder belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct StoredNode {
     pub(super) id: u64,
     /// Whether the node has been a member of the group.
     pub(super) formed: bool,
@@ -49,9 +49,15 @@ pub(super) enum Start {
 }
 
 /// Decides how the node of this Pod starts. Pass `None` for `members` if the group does not respond.
-pub(super) fn start(place: &PodIdentity, ordinal: u64, founding: &Founding, folder: Option<Found>, members: Option<&[Member]>) -> Start {
+pub(super) fn start(
+    place: &PodIdentity,
+    ordinal: u64,
+    founding: &Founding,
+    folder: Option<StoredNode>,
+    members: Option<&[Member]>,
+) -> Start {
     let may_be = |id: u64| members.is_none_or(|members| members.iter().any(|member| member.id == id));
-    if let Some(Found { id, formed: true }) = folder
+    if let Some(StoredNode { id, formed: true }) = folder
         && may_be(id)
     {
         return Start::Resume { id };
@@ -82,7 +88,7 @@ pub(super) fn left_behind(place: &PodIdentity, replicas: Option<u64>, members: &
 
 #[cfg(test)]
 mod tests {
-    use super::super::place::pod;
+    use super::super::identity::pod;
     use super::*;
 
     fn member(id: u64, ordinal: u64) -> Member {
@@ -101,7 +107,7 @@ mod tests {
     }
 
     fn started(ordinal: u64, done: &[u64], folder: Option<(u64, bool)>, members: Option<&[Member]>) -> Start {
-        let folder = folder.map(|(id, formed)| Found { id, formed });
+        let folder = folder.map(|(id, formed)| StoredNode { id, formed });
         start(&pod(ordinal), ordinal, &founding(done), folder, members)
     }
 

@@ -19,9 +19,9 @@ use super::{
     api::{Kubernetes, text},
     certificate,
     group::Group,
+    identity::PodIdentity,
     keep::TOKEN,
-    place::PodIdentity,
-    plan::{self, Found, Member, Start},
+    plan::{self, Member, Start, StoredNode},
     status::Status,
 };
 use crate::{
@@ -119,7 +119,7 @@ async fn find(
 ) -> Result<Option<Node>> {
     let data_dir = place.data_dir();
     let folder = ursa_store::node_in(&data_dir).with_context(|| format!("the data folder {}", data_dir.display()))?;
-    let folder = folder.map(|(id, formed)| Found { id, formed });
+    let folder = folder.map(|(id, formed)| StoredNode { id, formed });
     let admin = admin(place, kubernetes, settings).await?;
     // An unreachable group is not an error yet. All nodes may have been stopped, so each must be able to start without the others.
     let (members, silence) = match &admin {
@@ -245,7 +245,7 @@ fn configuration(place: &PodIdentity, node: &Node, mut settings: Value) -> Value
 
 #[cfg(test)]
 mod tests {
-    use super::{super::place::pod, *};
+    use super::{super::identity::pod, *};
 
     fn addresses(of: &[(u64, u64)]) -> BTreeMap<u64, String> {
         of.iter().map(|(id, ordinal)| (*id, pod(0).node_address(*ordinal))).collect()

@@ -37,14 +37,14 @@ impl fmt::Display for Name {
 /// A change of one resource, without the resource's content.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Named {
+pub struct ChangeSummary {
     /// `create`, `update` or `delete`.
     pub operation: String,
     #[serde(flatten)]
     pub resource: Name,
 }
 
-impl Named {
+impl ChangeSummary {
     pub fn of(key: &ResourceKey, operation: Operation) -> Self {
         let operation = match operation {
             Operation::Create => "create",
@@ -60,9 +60,9 @@ impl Named {
 
 /// A change of one resource, with its content before and after. `R` lets a control plane serialize borrowed resources.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Valued<R = Value> {
+pub struct ChangeWithValues<R = Value> {
     #[serde(flatten)]
-    pub named: Named,
+    pub named: ChangeSummary,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<R>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -78,10 +78,10 @@ pub struct Entry {
     /// Who made the changes. Only administrators see this field.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub actor: String,
-    pub changes: Vec<Named>,
+    pub changes: Vec<ChangeSummary>,
 }
 
-/// The answer of `POST /_rollback`. The changes are [`Valued`] in a dry run, and otherwise [`Named`].
+/// The answer of `POST /_rollback`. The changes are [`ChangeWithValues`] in a dry run, and otherwise [`ChangeSummary`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RolledBack<T> {
@@ -95,7 +95,7 @@ pub struct RolledBack<T> {
     pub dry_run: bool,
     pub changes: Vec<T>,
     #[serde(default)]
-    pub skipped: Vec<Left>,
+    pub skipped: Vec<SkippedResource>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
     /// In a dry run with `force=true`: the rollouts that the write would abort, as `mesh/name`.
@@ -106,7 +106,7 @@ pub struct RolledBack<T> {
 /// A resource that a rollback skipped, although it differs from the target revision.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Left {
+pub struct SkippedResource {
     #[serde(flatten)]
     pub resource: Name,
     pub reason: String,

@@ -51,13 +51,13 @@ pub enum ProposeError {
 
 /// Why a changeset that was decided on a provisional view was not committed, or may not have been.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotEarly {
+pub enum ProvisionalProposeError {
     /// This node lost the leadership, so the view may have been outdated. Nothing was changed.
     #[error("this node does not lead any more")]
     Deposed,
     /// This node lost the leadership, and the changeset may still be committed.
     #[error("this node does not lead any more, and the outcome of the proposal is unknown")]
-    Doubt,
+    OutcomeUnknown,
     #[error(transparent)]
     Failed(#[from] ProposeError),
 }
@@ -94,7 +94,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Like [`Backend::propose`], but commits only if this node is still the leader in the term that [`Backend::provisional`] returned.
-    fn propose_in(&self, _term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, NotEarly>> {
+    fn propose_in(&self, _term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
         Box::pin(async move { Ok(self.propose(set).await?) })
     }
 

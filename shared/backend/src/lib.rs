@@ -9,7 +9,7 @@ pub mod fleet;
 pub mod keys;
 mod site;
 
-pub use backend::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, Unavailable};
+pub use backend::{Backend, BoxFuture, Events, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
 pub use site::Site;
 
 /// The name of the first administrator, and of the group of administrators.

@@ -6,7 +6,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 /// The characters that are percent-encoded in a path segment: all except letters, digits and `-._~`.
-const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// An administrative change. The request may be repeated. The control plane refuses a change that would lose its quorum, and gives the reason.
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ impl Change {
 
 /// Percent-encodes `text` for use as one path segment or query value.
 pub fn part(text: &str) -> String {
-    utf8_percent_encode(text, PLAIN).to_string()
+    utf8_percent_encode(text, ENCODED).to_string()
 }
 
 #[cfg(test)]

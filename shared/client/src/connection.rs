@@ -40,7 +40,7 @@ type Driver = Pin<Box<http1::Connection<TokioIo<TlsStream<TcpStream>>, Full<Byte
 pub enum Error {
     /// The node is unreachable or has closed the connection. Retry, or try another node.
     #[error("{0}")]
-    Away(String),
+    Unreachable(String),
     /// No REST API listens at this address. Use another port.
     #[error("{}", Server::Api.is_not_at(.0))]
     Port(String),
@@ -67,19 +67,19 @@ impl Connection {
         let name = server_name(address)?;
         let opening = async {
             let stream = Connector::from_environment().connect_to(address).await;
-            let stream = stream.map_err(|error| Error::Away(format!("cannot connect to {address}: {error}")))?;
+            let stream = stream.map_err(|error| Error::Unreachable(format!("cannot connect to {address}: {error}")))?;
             let stream = TlsConnector::from(tls).connect(name, stream).await.map_err(|error| {
                 let why = format!("TLS with {address}: {}", tls::reason(&error));
                 match tls::cause(&error) {
                     Cause::Protocol => Error::Port(address.to_owned()),
                     Cause::Certificate => Error::Certificate(why),
-                    Cause::Other => Error::Away(why),
+                    Cause::Other => Error::Unreachable(why),
                 }
             })?;
             let made = http1::handshake(TokioIo::new(stream)).await;
             made.map_err(|error| broken(address, &error))
         };
-        let late = |_| Err(Error::Away(format!("cannot connect to {address}: it does not answer")));
+        let late = |_| Err(Error::Unreachable(format!("cannot connect to {address}: it does not answer")));
         let (sender, driver) = within(limit, opening).await.unwrap_or_else(late)?;
         Ok(Self {
             address: address.to_owned(),
@@ -152,13 +152,13 @@ async fn drive<T>(address: &str, driver: &mut Option<Driver>, limit: Duration, w
     });
     within(limit, done)
         .await
-        .map_err(|_| Error::Away(format!("{address} does not answer")))
+        .map_err(|_| Error::Unreachable(format!("{address} does not answer")))
 }
 
 fn broken(address: &str, error: &(dyn StdError + 'static)) -> Error {
     match tls::cause(error) {
         Cause::Protocol => Error::Port(address.to_owned()),
-        _ => Error::Away(format!("{address} sent no complete response: {}", Chain(error))),
+        _ => Error::Unreachable(format!("{address} sent no complete response: {}", Chain(error))),
     }
 }
 

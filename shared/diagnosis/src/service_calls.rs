@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ursa_model::Kind;
-use ursa_traffic::{Picture, alarms::percent, detector, picture::ListOptions};
+use ursa_traffic::{TrafficSummary, alarms::percent, detector, picture::ListOptions};
 
 use crate::{
     Evidence,
@@ -60,7 +60,7 @@ pub fn of(evidence: &Evidence, incidents: &[Incident]) -> Services {
         size: usize::MAX,
         ..ListOptions::default()
     };
-    let called = Picture::of(&evidence.calls, Vec::new(), all).services.into_iter();
+    let called = TrafficSummary::of(&evidence.calls, Vec::new(), all).services.into_iter();
     let mut traffic: BTreeMap<_, _> = called.map(|one| ((one.mesh, one.service), one.figures)).collect();
     let mut by_service = BTreeMap::new();
     for incident in incidents {

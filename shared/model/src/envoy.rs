@@ -68,16 +68,16 @@ pub fn to_json(message: &DynamicMessage) -> Result<Value, String> {
 /// The message contains a type that is not known.
 pub fn to_shown_json(mut message: DynamicMessage) -> Result<Value, String> {
     to_json(&message).or_else(|_| {
-        type_empty_ones(&mut message);
+        fill_missing_any_types(&mut message);
         to_json(&message)
     })
 }
 
 /// Gives each `Any` without a type the type `google.protobuf.Empty`.
-fn type_empty_ones(message: &mut DynamicMessage) {
+fn fill_missing_any_types(message: &mut DynamicMessage) {
     fn within(field: &mut Field) {
         match field {
-            Field::Message(message) => type_empty_ones(message),
+            Field::Message(message) => fill_missing_any_types(message),
             Field::List(items) => items.iter_mut().for_each(within),
             Field::Map(entries) => entries.values_mut().for_each(within),
             _ => {}
@@ -88,7 +88,7 @@ fn type_empty_ones(message: &mut DynamicMessage) {
     } else if !message.has_field_by_name("type_url") {
         message.set_field_by_name("type_url", Field::String("type.googleapis.com/google.protobuf.Empty".to_owned()));
     } else if let Ok(mut inner) = unpack(message) {
-        type_empty_ones(&mut inner);
+        fill_missing_any_types(&mut inner);
         message.set_field_by_name("value", Field::Bytes(inner.encode_to_vec().into()));
     }
 }

@@ -151,13 +151,13 @@ pub const PLAIN: &[&str] = &[
 ];
 
 /// Commands whose argument is a header name, optionally with a fallback header: `a?b`.
-const OF_HEADERS: &[&str] = &["REQ", "RESP", "TRAILER"];
+const HEADER_COMMANDS: &[&str] = &["REQ", "RESP", "TRAILER"];
 
 /// Commands whose argument is a path of names, `a:b`.
-const OF_NAMES: &[&str] = &["DYNAMIC_METADATA", "CLUSTER_METADATA", "UPSTREAM_METADATA"];
+const METADATA_COMMANDS: &[&str] = &["DYNAMIC_METADATA", "CLUSTER_METADATA", "UPSTREAM_METADATA"];
 
 /// Commands whose optional argument is a time format.
-const OF_TIMES: &[&str] = &[
+const TIME_COMMANDS: &[&str] = &[
     "START_TIME",
     "START_TIME_LOCAL",
     "EMIT_TIME",
@@ -290,12 +290,12 @@ impl<'a> Command<'a> {
         match self.argument {
             None if self.name == "START_TIME" => self.length.is_none(),
             None => PLAIN.contains(&self.name) && self.length.is_none(),
-            Some(format) if OF_TIMES.contains(&self.name) => self.length.is_none() && is_time_format(format),
-            Some(headers) if OF_HEADERS.contains(&self.name) => {
+            Some(format) if TIME_COMMANDS.contains(&self.name) => self.length.is_none() && is_time_format(format),
+            Some(headers) if HEADER_COMMANDS.contains(&self.name) => {
                 let (first, second) = headers.split_once('?').unwrap_or((headers, headers));
                 length && header(first) && header(second)
             }
-            Some(names) if OF_NAMES.contains(&self.name) => self.length.is_none() && names.split(':').all(word),
+            Some(names) if METADATA_COMMANDS.contains(&self.name) => self.length.is_none() && names.split(':').all(word),
             Some(name) if matches!(self.name, "ENVIRONMENT" | "QUERY_PARAM") => length && word(name),
             Some(form) if self.name == "GRPC_STATUS" => self.length.is_none() && matches!(form, "CAMEL_STRING" | "SNAKE_STRING" | "NUMBER"),
             Some(object) if matches!(self.name, "FILTER_STATE" | "UPSTREAM_FILTER_STATE") => {
@@ -380,7 +380,7 @@ fn after_specifier(text: &str) -> Option<&str> {
 /// The error message for an unknown command, as reported by [`Reading::Unknown`].
 pub fn refusal(command: &str) -> String {
     let name = command.trim_matches('%').split(['(', ':']).next().unwrap_or_default();
-    if OF_TIMES.contains(&name) {
+    if TIME_COMMANDS.contains(&name) {
         return format!(
             "{command} has a time format that Envoy does not take: it knows the letters of strftime, as in %START_TIME(%d/%b/%Y:%H:%M:%S %z)%"
         );
@@ -388,7 +388,9 @@ pub fn refusal(command: &str) -> String {
     if name == "CEL" {
         return format!("{command} must read one attribute, as %CEL(request.method)% and %CEL(request.headers['x-id'])% do");
     }
-    let with_argument = [OF_HEADERS, OF_NAMES, OTHERS].iter().any(|names| names.contains(&name));
+    let with_argument = [HEADER_COMMANDS, METADATA_COMMANDS, OTHERS]
+        .iter()
+        .any(|names| names.contains(&name));
     if with_argument || PLAIN.contains(&name) {
         return format!("{command} does not match the syntax of Envoy's command operator {name}");
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwn
 use serde_json::Value;
 
 use crate::{
-    read::{self, Written},
+    read::{self, ParsedSpec},
     schema,
     validate::Violations,
 };
@@ -220,7 +220,7 @@ pub struct Descriptor {
     /// Parses and validates a spec that is already stored or comes from a peer. Returns the canonical form, with defaults filled in and unknown fields
     /// dropped. Field paths in violations are relative to the spec. For a spec that a user writes, use [`Kind::written`].
     pub canonical: fn(Value) -> Result<Value, Violations>,
-    written: fn(&Value) -> Result<Written, Violations>,
+    written: fn(&Value) -> Result<ParsedSpec, Violations>,
     /// Whether a stored spec can be read as the kind's type.
     pub readable: fn(&Value) -> Result<(), serde_json::Error>,
     pub(crate) schema: fn() -> Value,
@@ -232,7 +232,7 @@ const fn row(
     name: &'static str,
     path: &'static str,
     canonical: fn(Value) -> Result<Value, Violations>,
-    written: fn(&Value) -> Result<Written, Violations>,
+    written: fn(&Value) -> Result<ParsedSpec, Violations>,
     readable: fn(&Value) -> Result<(), serde_json::Error>,
     schema: fn() -> Value,
 ) -> Descriptor {
@@ -414,7 +414,7 @@ impl Kind {
     /// Parses a user-written spec strictly. Unlike [`Descriptor::canonical`], it rejects an unknown field, and reports its path and the closest known
     /// name. For protobuf kinds, `spec` may be the whole document: the fields that identify the resource are skipped. Field paths in violations are
     /// relative to `spec`.
-    pub fn written(self, spec: &Value) -> Result<Written, Violations> {
+    pub fn written(self, spec: &Value) -> Result<ParsedSpec, Violations> {
         (self.descriptor().written)(spec)
     }
 

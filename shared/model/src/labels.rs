@@ -22,7 +22,7 @@ pub const EFFECT: &str = "kuma.io/effect";
 pub const KDS_SYNC: &str = "kuma.io/kds-sync";
 pub const MANAGED_BY: &str = "kuma.io/managed-by";
 /// Value of [`MANAGED_BY`] on resources that a zone derives from Kubernetes Pods and Services.
-pub const OF_CLUSTER: &str = "k8s-controller";
+pub const K8S_CONTROLLER: &str = "k8s-controller";
 pub const LISTENER_ZONE_INGRESS: &str = "kuma.io/listener-zoneingress";
 pub const LISTENER_ZONE_EGRESS: &str = "kuma.io/listener-zoneegress";
 pub const K8S_NAMESPACE: &str = "k8s.kuma.io/namespace";
@@ -129,7 +129,7 @@ pub fn computed(site: Site<'_>, kind: Kind, mesh: &str, name: &str, mut labels: 
 
 /// Validates the labels of a Dataplane that a proxy on a VM submits. The proxy may not choose the labels that say where it runs. It may not set
 /// labels under `k8s.kuma.io/` either: SPIFFE ids can contain them, so only a Kubernetes control plane sets them, from the Pod.
-pub fn validate_brought(given: &Labels, zone: &str, mesh: &str, out: &mut Violations) {
+pub fn validate_proxy_labels(given: &Labels, zone: &str, mesh: &str, out: &mut Violations) {
     validate(given, out);
     for (label, want) in [(ZONE, zone), (MESH, mesh), (ENV, UNIVERSAL)] {
         if given.get(label).is_some_and(|have| have != want) {
@@ -192,7 +192,7 @@ mod tests {
         let found = |pairs: &[(&str, &str)]| {
             let given = pairs.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
             let mut found = Violations::default();
-            validate_brought(&given, "east", "default", &mut found);
+            validate_proxy_labels(&given, "east", "default", &mut found);
             found.0.into_iter().map(|v| v.field).collect::<Vec<_>>()
         };
         let own = [

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The feature that a sidecar announces if it supports destinations on demand. Such a sidecar asks the zone to resolve names, and sets [`ZONE_IS_AWAY`].
+/// The feature that a sidecar announces if it supports destinations on demand. Such a sidecar asks the zone to resolve names, and sets [`ZONE_UNREACHABLE`].
 pub const FEATURE: &str = "feature-destinations-on-demand";
 /// The runtime value by which a sidecar tells its Envoy that the zone's control plane is unreachable.
-pub const ZONE_IS_AWAY: &str = "ursa.zone_is_away";
+pub const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
 /// Maximum time that the first connection to a service waits for the proxy to load that service.
 pub const FIRST_CALL: Duration = Duration::from_secs(5);
 

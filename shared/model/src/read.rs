@@ -17,15 +17,15 @@ use crate::{
     validate::{MAX_UNREAD, Violation, Violations},
 };
 
-mod place;
+mod field_path;
 mod unknown;
 mod value;
 
 #[cfg(test)]
 mod tests;
 
-use place::{Fault, FieldPath, Step};
-use unknown::Former;
+use field_path::{Fault, FieldPath, Step};
+use unknown::RemovedFields;
 pub use unknown::{nearest, unknown_field};
 use value::{Reader, Type};
 
@@ -37,7 +37,7 @@ const IDENTITY: [&str; 7] = ["type", "mesh", "name", "labels", "creationTime", "
 
 /// The result of parsing a user-written spec: its canonical form, and warnings.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Written {
+pub struct ParsedSpec {
     pub spec: Value,
     /// Warnings about accepted fields that have no effect or a surprising one.
     pub warnings: Vec<String>,
@@ -46,26 +46,26 @@ pub struct Written {
 }
 
 /// The options and the collected state of one parse.
-struct Notes<'de> {
+struct ParseContext<'de> {
     /// Whether the document is in protobuf's JSON form. In that form, numbers may be quoted, field names may be in snake case, and `null` means absent.
     is_proto: bool,
     is_strict: bool,
     /// The paths at which a blank replaces the value.
     blanks: Vec<Vec<Step<'de>>>,
-    passed: RefCell<Passed>,
+    passed: RefCell<SkippedFields>,
     /// Records what a type requests. Set only for schema discovery, which has no document.
     tracer: Option<&'de Tracer<'de>>,
 }
 
 /// The fields that were skipped during a strict read.
 #[derive(Default)]
-struct Passed {
+struct SkippedFields {
     refused: Violations,
     /// The ignored Kuma 2 fields, each with the path of its first occurrence.
-    ignored: Vec<(&'static Former, String)>,
+    ignored: Vec<(&'static RemovedFields, String)>,
 }
 
-impl<'de> Notes<'de> {
+impl<'de> ParseContext<'de> {
     fn new(is_proto: bool, is_strict: bool) -> Self {
         Self {
             is_proto,
@@ -116,7 +116,7 @@ impl<'de> Notes<'de> {
             Some(former) if former.is_ignored => {
                 let ignored = &mut self.passed.borrow_mut().ignored;
                 if !ignored.iter().any(|(told, _)| std::ptr::eq(*told, former)) {
-                    ignored.push((former, place::text(&place.below(Step::Field(key)).steps())));
+                    ignored.push((former, field_path::text(&place.below(Step::Field(key)).steps())));
                 }
             }
             Some(former) => self.refuse(place, key, former.refusal()),
@@ -131,7 +131,7 @@ impl<'de> Notes<'de> {
     fn refuse(&self, place: &FieldPath<'_, 'de>, name: &'de str, reason: String) {
         let refused = &mut self.passed.borrow_mut().refused;
         if refused.0.len() < MAX_UNKNOWN {
-            refused.add(place::text(&place.below(Step::Field(name)).steps()), reason);
+            refused.add(field_path::text(&place.below(Step::Field(name)).steps()), reason);
         }
     }
 }
@@ -155,13 +155,13 @@ pub(crate) fn canonical<T: Spec>(kind: Kind, spec: &Value) -> Result<Value, Viol
 }
 
 /// Parses a spec that a user wrote. See [`Kind::written`].
-pub(crate) fn written<T: Spec>(kind: Kind, spec: &Value) -> Result<Written, Violations> {
+pub(crate) fn written<T: Spec>(kind: Kind, spec: &Value) -> Result<ParsedSpec, Violations> {
     read::<T>(kind, spec, true)
 }
 
 /// Parses a stored spec, without validation.
 pub(crate) fn stored<T: Spec>(spec: &Value) -> Result<T, serde_json::Error> {
-    let (document, notes) = (FieldPath::default(), Notes::new(false, false));
+    let (document, notes) = (FieldPath::default(), ParseContext::new(false, false));
     let read = T::deserialize(Reader {
         value: Some(spec),
         place: &document,
@@ -169,13 +169,13 @@ pub(crate) fn stored<T: Spec>(spec: &Value) -> Result<T, serde_json::Error> {
     });
     read.map_err(|fault| {
         let fault = fault.at(&document);
-        de::Error::custom(format!("{}: {fault}", place::text(fault.place())))
+        de::Error::custom(format!("{}: {fault}", field_path::text(fault.place())))
     })
 }
 
 /// Runs `T`'s deserializer so that `tracer` records what it requests.
 pub(crate) fn ask<T: Spec>(tracer: &Tracer<'_>) {
-    let (document, mut notes) = (FieldPath::default(), Notes::new(false, false));
+    let (document, mut notes) = (FieldPath::default(), ParseContext::new(false, false));
     notes.tracer = Some(tracer);
     // Ignore the error: the tracer always ends deserialization with an error after it has recorded a request.
     let _ = T::deserialize(Reader {
@@ -185,8 +185,8 @@ pub(crate) fn ask<T: Spec>(tracer: &Tracer<'_>) {
     });
 }
 
-fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<Written, Violations> {
-    let mut reading = Reading::new(kind, is_strict);
+fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<ParsedSpec, Violations> {
+    let mut reading = ParseAttempt::new(kind, is_strict);
     let document = FieldPath::default();
     loop {
         let reader = Reader {
@@ -211,7 +211,7 @@ fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<Written, V
                 return Ok(written);
             }
             Err(fault) => {
-                if !reading.goes_on(fault.at(&document)) {
+                if !reading.record_and_retry(fault.at(&document)) {
                     return Err(reading.found);
                 }
             }
@@ -220,32 +220,32 @@ fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<Written, V
 }
 
 /// The state of parsing one document, across repeated attempts.
-struct Reading<'de> {
-    notes: Notes<'de>,
+struct ParseAttempt<'de> {
+    notes: ParseContext<'de>,
     found: Violations,
     /// The paths at which validation results are unreliable, because of blanks.
-    unjudged: Vec<String>,
+    unvalidated_paths: Vec<String>,
 }
 
-impl<'de> Reading<'de> {
+impl<'de> ParseAttempt<'de> {
     fn new(kind: Kind, is_strict: bool) -> Self {
         Self {
-            notes: Notes::new(matches!(kind.descriptor().encoding, Encoding::Proto(_)), is_strict),
+            notes: ParseContext::new(matches!(kind.descriptor().encoding, Encoding::Proto(_)), is_strict),
             found: Violations::default(),
-            unjudged: Vec::new(),
+            unvalidated_paths: Vec::new(),
         }
     }
 
     /// Records an invalid value and returns whether to try again. Stops if a blank is invalid there too, or after `MAX_UNREAD` errors.
-    fn goes_on(&mut self, fault: Fault<'de>) -> bool {
+    fn record_and_retry(&mut self, fault: Fault<'de>) -> bool {
         let place = fault.place().to_vec();
         if self.notes.blanks.contains(&place) || self.notes.blanks.len() == MAX_UNREAD {
             return false;
         }
-        self.found.add(place::text(&place), fault.to_string());
-        self.unjudged.push(place::text(fault.extent()));
+        self.found.add(field_path::text(&place), fault.to_string());
+        self.unvalidated_paths.push(field_path::text(fault.extent()));
         self.notes.blanks.push(place);
-        *self.notes.passed.get_mut() = Passed::default();
+        *self.notes.passed.get_mut() = SkippedFields::default();
         true
     }
 
@@ -256,13 +256,18 @@ impl<'de> Reading<'de> {
     }
 
     fn add_judged(&mut self, judged: Vec<Violation>) {
-        let is_judged = |field: &str| !self.unjudged.iter().any(|place| is_within(field, place) || is_within(place, field));
+        let is_judged = |field: &str| {
+            !self
+                .unvalidated_paths
+                .iter()
+                .any(|place| is_within(field, place) || is_within(place, field))
+        };
         let judged = judged.into_iter().filter(|violation| is_judged(&violation.field));
         self.found.0.extend(judged);
     }
 
-    fn end(mut self, harmful: Violations, spec: &dyn Fn() -> serde_json::Result<Value>) -> Result<Written, Violations> {
-        let Passed { refused, ignored } = self.notes.passed.take();
+    fn end(mut self, harmful: Violations, spec: &dyn Fn() -> serde_json::Result<Value>) -> Result<ParsedSpec, Violations> {
+        let SkippedFields { refused, ignored } = self.notes.passed.take();
         for violation in refused.0 {
             if !self.found.0.iter().any(|known| known.field == violation.field) {
                 self.found.0.push(violation);
@@ -278,7 +283,7 @@ impl<'de> Reading<'de> {
             return Err(self.found);
         };
         let warnings = ignored.iter().map(|(former, at)| former.warning(at)).collect();
-        Ok(Written { spec, warnings, harmful })
+        Ok(ParsedSpec { spec, warnings, harmful })
     }
 }
 

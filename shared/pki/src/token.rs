@@ -28,7 +28,7 @@ mod verifier;
 
 pub use claims::{Claims, DataplaneClaims, UserClaims, ZoneClaims};
 pub use key::{KeyError, SigningKey, VerifyingKey};
-pub use stored::{Family, Known};
+pub use stored::{Family, KeysAndRevocations};
 pub use verifier::{Verifier, Verifiers, Version};
 
 /// Maximum token size. A token with every tag of a large workload is far smaller.
@@ -206,7 +206,7 @@ pub fn validate<C: Claims>(token: &str, keys: &KeySet, revoked: &Revocations, no
     }
     let key_id = key_id(token)?;
     let key = keys.get(&key_id).ok_or_else(|| Error::UnknownKey(key_id.clone()))?;
-    let claims = Folded::new(verify(token, key)?)?;
+    let claims = LowercaseClaims::new(verify(token, key)?)?;
     let expires_at = expiry(&claims, now)?;
     let jti = claims
         .text("jti")?
@@ -231,7 +231,7 @@ pub fn visible_fault<C: Claims>(token: &str, now: OffsetDateTime) -> Option<Erro
         key_id(token)?;
         let payload = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
         let claims = payload.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let claims = Folded::new(claims.ok_or(Error::Malformed("payload is not a JSON object"))?)?;
+        let claims = LowercaseClaims::new(claims.ok_or(Error::Malformed("payload is not a JSON object"))?)?;
         expiry(&claims, now)?;
         C::from_claims(&claims)
     };
@@ -240,7 +240,7 @@ pub fn visible_fault<C: Claims>(token: &str, now: OffsetDateTime) -> Option<Erro
 
 /// The unverified claims of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claimed {
+pub struct UnverifiedClaims {
     pub kind: Kind,
     /// The mesh, if it is a dataplane token.
     pub mesh: String,
@@ -248,11 +248,11 @@ pub struct Claimed {
     pub life: std::time::Duration,
 }
 
-impl Claimed {
+impl UnverifiedClaims {
     /// Reads the claims without verifying them. Returns `None` unless it is a zone or dataplane token.
     pub fn of(token: &str) -> Option<Self> {
         let payload = token.split('.').nth(1).filter(|part| part.len() <= MAX_TOKEN_BYTES)?;
-        let claims = Folded::new(serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?).ok()?;
+        let claims = LowercaseClaims::new(serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()?).ok()?;
         let (begin, end) = (claims.time("iat").ok()?.or(claims.time("nbf").ok()?)?, claims.time("exp").ok()??);
         let kind = match (ZoneClaims::from_claims(&claims), DataplaneClaims::from_claims(&claims)) {
             (Ok(_), _) => Kind::Zone,
@@ -268,7 +268,7 @@ impl Claimed {
 }
 
 /// Checks that the token is valid at `now`, and returns its expiry.
-fn expiry(claims: &Folded, now: OffsetDateTime) -> Result<OffsetDateTime, Error> {
+fn expiry(claims: &LowercaseClaims, now: OffsetDateTime) -> Result<OffsetDateTime, Error> {
     let (expires, begins) = (claims.time("exp")?, claims.time("nbf")?);
     let issued = claims.time("iat")?;
     let expires_at = expires.ok_or(Error::Malformed("it has no exp"))?;
@@ -329,9 +329,9 @@ fn verify(token: &str, key: &VerifyingKey) -> Result<Map<String, Value>, Error> 
 }
 
 /// A token's claims, by lower-case name. Kuma reads claims with Go's JSON decoder, which ignores the case of names.
-pub struct Folded(BTreeMap<String, Value>);
+pub struct LowercaseClaims(BTreeMap<String, Value>);
 
-impl Folded {
+impl LowercaseClaims {
     fn new(claims: Map<String, Value>) -> Result<Self, Error> {
         let count = claims.len();
         let folded: BTreeMap<_, _> = claims.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();

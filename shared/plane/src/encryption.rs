@@ -14,7 +14,7 @@ use serde::Deserialize;
 use tracing::info;
 use ursa_api::cluster::EncryptionView;
 use ursa_rest::{Access, Caller, Error};
-use ursa_runtime::{lease::within, serve::Ending};
+use ursa_runtime::{lease::within, serve::ShutdownSignal};
 use ursa_store::{EncryptionStatus, Store, seal};
 
 const ACCESS: &str = "the encryption of the control plane's data";
@@ -60,7 +60,7 @@ fn allowed(caller: &Caller) -> Result<(), Error> {
 async fn show(
     State(store): State<Store>,
     Extension(caller): Extension<Caller>,
-    Extension(Ending(ending)): Extension<Ending>,
+    Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>,
     Query(wanted): Query<StatusQuery>,
 ) -> Result<Json<EncryptionView>, Error> {
     allowed(&caller)?;

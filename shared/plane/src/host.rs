@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tracing::{info, warn};
 use ursa_backend::{Backend, Site, bootstrap};
 use ursa_model::Kind;
-use ursa_rest::{Api, Entrance, GuiFiles, Info, oidc::Provider};
+use ursa_rest::{Api, EnrolmentEndpoint, GuiFiles, Info, oidc::Provider};
 use ursa_runtime::{
     Backoff, CancellationToken, Readiness, ReadinessGuard, SharedRegistry, Stages, descriptors,
     diagnostics::{self, new_registry_of},
@@ -207,7 +207,7 @@ impl Host {
         diagnostics_address: SocketAddr,
     ) -> BoxFuture<'static, Result<(Self, ReadinessGuard)>> {
         Box::pin(async move {
-            descriptors::take_all();
+            descriptors::raise_open_file_limit();
             let phases = ShutdownPhases::new();
             let tasks = phases.front.clone();
             let readiness = Readiness::until(phases.process.cancel_token());
@@ -389,7 +389,7 @@ impl Host {
                 based_on_kuma: Some(BASED_ON_KUMA.to_owned()),
             };
             let mut api = Api::new(site, Arc::new(self.plane.clone()), info, config, self.stages.clone());
-            api.entrance = Some(Entrance {
+            api.entrance = Some(EnrolmentEndpoint {
                 ca_pem: self.tls.ca_pem().into(),
                 port: entrance,
             });

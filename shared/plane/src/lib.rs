@@ -37,4 +37,4 @@ const _: () = assert!(
 
 pub use end::exit_code;
 pub use host::{Host, HostConfig};
-pub use plane::{Copies, Plane};
+pub use plane::{Plane, SecondaryStore};

@@ -62,7 +62,7 @@ impl Owner {
     /// # Errors
     /// The resources belong to another control plane, or the file cannot be written.
     pub(crate) fn claim(&self, dir: &Path, view: &View) -> Result<()> {
-        if let Some(found) = self.stranger(view) {
+        if let Some(found) = self.other_owner(view) {
             self.compare(found, dir)?;
         }
         let path = dir.join(FILE);
@@ -72,7 +72,7 @@ impl Owner {
 
     /// Returns the owner of the stored resources, if that is another control plane. Two kinds of resource show the owner: the Zone that a zone control plane
     /// creates for itself, and the user token keys, which are never synced.
-    fn stranger(&self, view: &View) -> Option<Self> {
+    fn other_owner(&self, view: &View) -> Option<Self> {
         let zones = view.list(Kind::Zone).filter(|zone| Origin::of(&zone.labels) == Some(Origin::Zone));
         let zones: Vec<Self> = zones.map(|zone| Self::Zone(zone.name().to_owned())).collect();
         if zones.contains(self) {
@@ -164,7 +164,7 @@ mod tests {
             stored(labels::Site::Zone("alpha"), &["alpha"]),
             stored(labels::Site::Global, &["alpha"]),
         );
-        for (owner, view, stranger) in [
+        for (owner, view, other_owner) in [
             (zone("alpha"), &of_alpha, None),
             (zone("beta"), &of_alpha, Some(zone("alpha"))),
             (Owner::Global, &of_alpha, Some(zone("alpha"))),
@@ -172,18 +172,18 @@ mod tests {
             (zone("alpha"), &of_global, Some(Owner::Global)),
             (zone("alpha"), &View::default(), None),
         ] {
-            assert_eq!(owner.stranger(view), stranger, "{owner}");
+            assert_eq!(owner.other_owner(view), other_owner, "{owner}");
             let dir = tempfile::tempdir().unwrap();
-            assert_eq!(owner.claim(dir.path(), view).is_ok(), stranger.is_none());
+            assert_eq!(owner.claim(dir.path(), view).is_ok(), other_owner.is_none());
             assert_eq!(
                 owner.check(dir.path()).unwrap(),
-                stranger.is_none(),
+                other_owner.is_none(),
                 "a refused folder is not changed"
             );
         }
         // A folder that was used under two names can be opened under either.
         assert_eq!(
-            zone("beta").stranger(&stored(labels::Site::Zone("alpha"), &["alpha", "beta"])),
+            zone("beta").other_owner(&stored(labels::Site::Zone("alpha"), &["alpha", "beta"])),
             None
         );
     }

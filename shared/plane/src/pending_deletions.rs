@@ -28,7 +28,7 @@ use ursa_runtime::lease::within;
 use ursa_state::{Changeset, Expect, Op, Put, RequestId, Role};
 use ursa_sync::{
     Deletions,
-    deletions::{self, GLOBAL, KEEP, KEEP_LABEL, Listed},
+    deletions::{self, GLOBAL, KEEP, KEEP_LABEL, PendingDeletionInfo},
     receiver::Wait,
 };
 
@@ -42,7 +42,7 @@ const MAX_NAMES: usize = 100;
 const RACES: usize = 5;
 const ACCESS: &str = "pending deletions";
 
-fn view(listed: Listed, node: u64, kept: bool) -> DeletionsView {
+fn view(listed: PendingDeletionInfo, node: u64, kept: bool) -> DeletionsView {
     let kept = kept || listed.kept;
     let name = |key: &ResourceKey| match key.mesh() {
         "" => key.name().to_owned(),

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
-use ursa_backend::{Backend, BoxFuture, Events, Freshness, NotEarly, ProposeError, Unavailable};
+use ursa_backend::{Backend, BoxFuture, Events, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
 use ursa_model::{Kind, Resource, ResourceKey, ZoneName};
 use ursa_runtime::{CancellationToken, Tasks};
 use ursa_state::{
@@ -20,7 +20,7 @@ use ursa_sync::{Sink, SinkError, Source};
 type Status = dyn Fn(&Resource) -> Option<Value> + Send + Sync;
 
 /// A second storage for resources besides the store: in Kubernetes, the API server.
-pub trait Copies: Send + Sync + 'static {
+pub trait SecondaryStore: Send + Sync + 'static {
     /// Waits until this storage has the resources with these keys, as of `revision`.
     fn hold(&self, keys: Vec<ResourceKey>, revision: Revision) -> BoxFuture<'_, Result<(), String>>;
 }
@@ -35,7 +35,7 @@ pub struct Plane {
     /// Owns the tasks of clients that watch lists.
     clients: Option<Tasks>,
     status: Arc<OnceLock<Box<Status>>>,
-    copies: Arc<OnceLock<Box<dyn Copies>>>,
+    copies: Arc<OnceLock<Box<dyn SecondaryStore>>>,
     respondent: Arc<OnceLock<Arc<dyn Respondent>>>,
     /// The newest view of the observed tier, as readers see it.
     shown: Arc<Mutex<ReaderViews>>,
@@ -65,7 +65,7 @@ impl Plane {
 
     /// Makes client writes wait until `copies` has them too. Writes from the global do not wait, because they are sent again if a copy lacks them.
     /// Only the first call counts.
-    pub fn keep_copies(&self, copies: impl Copies) {
+    pub fn keep_copies(&self, copies: impl SecondaryStore) {
         let _is_first = self.copies.set(Box::new(copies)).is_ok();
     }
 
@@ -121,7 +121,7 @@ impl Plane {
         Box::pin(async move { self.store.propose(set).await.or_else(rejected) })
     }
 
-    /// Proposes a changeset, and waits until the [`Copies`] have it too, if there are any.
+    /// Proposes a changeset, and waits until the [`SecondaryStore`] has it too, if there is one.
     ///
     /// # Errors
     /// As [`Plane::propose`]. [`Error::Unknown`] if the copies fail, although the change is in effect here.
@@ -250,13 +250,15 @@ impl Backend for Plane {
         self.store.refusing().map(|why| Error::NoSpace(why).to_string())
     }
 
-    fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, NotEarly>> {
+    fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
         Box::pin(async move {
             match self.store.propose_in(term, set).await {
                 Ok(applied) => Ok(applied),
-                Err(ursa_store::NotEarly::Deposed) => Err(NotEarly::Deposed),
-                Err(ursa_store::NotEarly::Doubt(_)) => Err(NotEarly::Doubt),
-                Err(ursa_store::NotEarly::Failed(error)) => rejected(error).map_err(|error| NotEarly::Failed(not_proposed(error))),
+                Err(ursa_store::LeaderWriteError::Deposed) => Err(ProvisionalProposeError::Deposed),
+                Err(ursa_store::LeaderWriteError::OutcomeUnknown(_)) => Err(ProvisionalProposeError::OutcomeUnknown),
+                Err(ursa_store::LeaderWriteError::Failed(error)) => {
+                    rejected(error).map_err(|error| ProvisionalProposeError::Failed(not_proposed(error)))
+                }
             }
         })
     }

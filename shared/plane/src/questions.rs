@@ -15,12 +15,12 @@ use tonic::Status;
 use ursa_model::{Kind, Resource, ZoneName, labels};
 use ursa_proto::peer::{ZoneAnswer, ZoneQuestion, observed_client::ObservedClient, zone_answer::Result as Outcome};
 use ursa_runtime::lease::within;
-use ursa_state::question::{self, Answer, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Respondent, ZONE_PATIENCE};
+use ursa_state::question::{self, Answer, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Respondent, ZONE_TIMEOUT};
 use ursa_state::{Catalog, ObservedView, Role};
 use ursa_store::Store;
 use ursa_sync::{
     mapping,
-    server::{NameInZone, ZoneLines},
+    server::{NameInZone, QuestionStreams},
 };
 use ursa_traffic::{Query, Window, picture::Missing};
 
@@ -50,7 +50,7 @@ pub(crate) struct ZoneQuestions {
     traffic: Arc<Mutex<Vec<(Instant, Query, Asked)>>>,
     /// Zones that returned no traffic, with the time and the reason.
     silent: Arc<Mutex<BTreeMap<String, (Instant, Missing)>>>,
-    lines: ZoneLines,
+    lines: QuestionStreams,
     store: Store,
     places: Arc<Semaphore>,
 }
@@ -68,7 +68,7 @@ fn name_in_zone(dataplane: &Resource) -> NameInZone {
 }
 
 impl ZoneQuestions {
-    pub(crate) fn new(lines: ZoneLines, store: Store) -> Self {
+    pub(crate) fn new(lines: QuestionStreams, store: Store) -> Self {
         Self {
             traffic: Arc::default(),
             silent: Arc::default(),
@@ -96,7 +96,7 @@ impl ZoneQuestions {
             .map(|(id, channel)| {
                 let mut client = ObservedClient::new(channel).max_decoding_message_size(MAX_ANSWER + REST);
                 let request = request.clone();
-                async move { (id, within(ZONE_PATIENCE, client.ask_zone(request)).await) }
+                async move { (id, within(ZONE_TIMEOUT, client.ask_zone(request)).await) }
             })
             .collect();
         let mut silent = Vec::new();

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::{FutureExt, future::join_all};
 use tracing::{debug, info, warn};
-use ursa_backend::{Backend, NotEarly, ProposeError};
+use ursa_backend::{Backend, ProposeError, ProvisionalProposeError};
 use ursa_model::{Resource, ResourceKey, Timestamp, kind::ca_rotation::CaRotation};
 use ursa_rollout::{
     Active, Step, Supervisor, ca,
@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 type Lead = (Catalog, u64);
 
 /// Waits until there is work, the next check is due, and this node is the leader. Returns `None` at shutdown.
-async fn next_look(plane: &Plane, ticker: &mut heartbeat::Ticker, has_work: fn(&View) -> bool) -> Option<Lead> {
+async fn next_pass(plane: &Plane, ticker: &mut heartbeat::Ticker, has_work: fn(&View) -> bool) -> Option<Lead> {
     let mut views = plane.store.subscribe();
     while views.wait_for(has_work).await.is_ok() && ticker.tick().await {
         if let Some(lead) = plane.provisional().await {
@@ -39,7 +39,7 @@ async fn next_look(plane: &Plane, ticker: &mut heartbeat::Ticker, has_work: fn(&
 pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     let rollouts = async {
         let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
-        while let Some(lead) = next_look(&plane, &mut ticker, |view| Active::all(view).next().is_some()).await {
+        while let Some(lead) = next_pass(&plane, &mut ticker, |view| Active::all(view).next().is_some()).await {
             // A new leader begins the bake time of each wave again.
             if std::mem::replace(&mut term, lead.1) != lead.1 {
                 supervisors.clear();
@@ -54,7 +54,7 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     };
     let rotations = async {
         let mut ticker = heartbeat::every(POLL_INTERVAL, &cancel);
-        while let Some(lead) = next_look(&plane, &mut ticker, |view| ca::active(view).next().is_some()).await {
+        while let Some(lead) = next_pass(&plane, &mut ticker, |view| ca::active(view).next().is_some()).await {
             let looks: Vec<_> = ca::active(&lead.0.durable)
                 .map(|(stored, rotation)| rotate(&plane, &lead, stored, rotation))
                 .collect();
@@ -63,7 +63,7 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     };
     let drains = async {
         let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
-        while let Some(lead) = next_look(&plane, &mut ticker, |view| active_drains(view).next().is_some()).await {
+        while let Some(lead) = next_pass(&plane, &mut ticker, |view| active_drains(view).next().is_some()).await {
             // A new leader watches each step again.
             if std::mem::replace(&mut term, lead.1) != lead.1 {
                 supervisors.clear();
@@ -139,7 +139,7 @@ async fn commit(plane: &Plane, term: u64, of: &ResourceKey, step: &str, ops: Vec
     match plane.propose_in(term, set).await {
         Ok(applied) if applied.rejected.is_none() => info!(%of, step, revision = applied.revision, "a step is committed"),
         Ok(_) => debug!(%of, step, "the rollout was changed concurrently"),
-        Err(NotEarly::Failed(error @ ProposeError::NoSpace(_))) => warn!(%of, step, %error, "a step cannot be stored"),
+        Err(ProvisionalProposeError::Failed(error @ ProposeError::NoSpace(_))) => warn!(%of, step, %error, "a step cannot be stored"),
         Err(error) => debug!(%of, step, %error, "a step is not committed"),
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     merge::merge_confs,
     outbound::RuleOrigin,
     policy::Policy,
-    typed::{self, Conf, Typed},
+    typed::{self, Conf, ParsedConfCache},
 };
 
 /// One item of a policy's `rules`, for one of its matches.
@@ -45,7 +45,7 @@ pub struct InboundRules {
     rules: Vec<InboundRule>,
     /// Cache of the merged configuration for all traffic.
     #[serde(skip)]
-    for_all: Typed,
+    for_all: ParsedConfCache,
 }
 
 impl InboundRules {
@@ -74,7 +74,7 @@ impl InboundRules {
         rules.sort_by_key(|r| specificity(r.matching.as_ref()));
         Self {
             rules,
-            for_all: Typed::default(),
+            for_all: ParsedConfCache::default(),
         }
     }
 
@@ -107,7 +107,7 @@ impl InboundRules {
     /// Specializes the rules for traffic that always has this SNI. Rules for other SNIs are dropped, and rules for this SNI override those without
     /// one.
     #[must_use]
-    pub fn asking_for(self: &Arc<Self>, sni: &str) -> Arc<Self> {
+    pub fn for_fixed_sni(self: &Arc<Self>, sni: &str) -> Arc<Self> {
         let asked = |rule: &InboundRule| rule.matching.as_ref().and_then(|m| m.sni.clone());
         if !self.rules.iter().any(|rule| asked(rule).is_some()) {
             return self.clone();
@@ -122,7 +122,7 @@ impl InboundRules {
         rules.sort_by_key(|(names_sni, rule)| (specificity(rule.matching.as_ref()), *names_sni));
         Arc::new(Self {
             rules: rules.into_iter().map(|(_, rule)| rule).collect(),
-            for_all: Typed::default(),
+            for_all: ParsedConfCache::default(),
         })
     }
 

@@ -26,7 +26,7 @@ use crate::{
     order::Rank,
     policy::{Policies, Policy, ToItem},
     text,
-    typed::{self, Conf, Typed},
+    typed::{self, Conf, ParsedConfCache},
 };
 
 /// Where a piece of configuration comes from.
@@ -49,7 +49,7 @@ pub struct ResourceRule {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub of_rules: Vec<RuleOrigin>,
     #[serde(skip)]
-    typed: Typed,
+    typed: ParsedConfCache,
 }
 
 impl ResourceRule {
@@ -201,7 +201,7 @@ fn fields(items: &[&Item<'_>]) -> Option<ResourceRule> {
         conf: merge_confs(items.iter().map(|i| &i.item.conf))?,
         origins: items.iter().map(|i| i.origin()).collect(),
         of_rules: Vec::new(),
-        typed: Typed::default(),
+        typed: ParsedConfCache::default(),
     })
 }
 
@@ -231,7 +231,7 @@ fn routes(items: &[&Item<'_>]) -> Option<ResourceRule> {
         conf: Arc::new(json!({ "rules": rules })),
         origins: items.iter().map(|i| i.origin()).collect(),
         of_rules,
-        typed: Typed::default(),
+        typed: ParsedConfCache::default(),
     })
 }
 
@@ -256,7 +256,7 @@ fn gateway_routes(mut items: Vec<&Item<'_>>) -> ResourceRule {
         conf: Arc::new(json!({ "rules": rules })),
         origins,
         of_rules,
-        typed: Typed::default(),
+        typed: ParsedConfCache::default(),
     }
 }
 

@@ -21,14 +21,14 @@ use crate::{
 };
 
 /// Policies of one kind, as indexes into their list in rising precedence.
-type Chosen = Vec<u32>;
+type PolicyIndexes = Vec<u32>;
 
 /// Caches merged rules for proxies to which the same policies apply. Create a new one when the policies or destinations change.
 #[derive(Debug, Default)]
 pub struct SharedRules {
     sorted: OnceLock<BTreeMap<Kind, Sorted>>,
-    inbound: Mutex<HashMap<(Kind, Chosen), Arc<InboundRules>>>,
-    outbound: Mutex<HashMap<(Kind, Chosen), Arc<ResourceRules>>>,
+    inbound: Mutex<HashMap<(Kind, PolicyIndexes), Arc<InboundRules>>>,
+    outbound: Mutex<HashMap<(Kind, PolicyIndexes), Arc<ResourceRules>>>,
 }
 
 /// The policies of one kind.
@@ -37,9 +37,9 @@ struct Sorted {
     /// The policies, in rising precedence.
     all: Vec<Arc<Policy>>,
     /// Indexes of the policies that target a single workload, by workload. In a large mesh, most policies do.
-    by_workload: HashMap<String, Chosen>,
+    by_workload: HashMap<String, PolicyIndexes>,
     /// Indexes of all other policies.
-    others: Chosen,
+    others: PolicyIndexes,
 }
 
 impl Sorted {
@@ -72,7 +72,7 @@ impl SharedRules {
         };
         let workload = dataplane.label(labels::WORKLOAD).unwrap_or_default();
         let own = sorted.by_workload.get(workload).into_iter().flatten();
-        let mut places: Chosen = own.chain(&sorted.others).copied().collect();
+        let mut places: PolicyIndexes = own.chain(&sorted.others).copied().collect();
         places.sort_unstable();
         let at = |place: u32| Some((place, sorted.all.get(usize::try_from(place).ok()?)?.as_ref()));
         places.into_iter().filter_map(at).collect()
@@ -91,7 +91,12 @@ impl SharedRules {
     }
 }
 
-fn once<T>(known: &Mutex<HashMap<(Kind, Chosen), Arc<T>>>, kind: Kind, chosen: &[(u32, &Policy)], build: impl FnOnce() -> T) -> Arc<T> {
+fn once<T>(
+    known: &Mutex<HashMap<(Kind, PolicyIndexes), Arc<T>>>,
+    kind: Kind,
+    chosen: &[(u32, &Policy)],
+    build: impl FnOnce() -> T,
+) -> Arc<T> {
     let key = (kind, chosen.iter().map(|(place, _)| *place).collect());
     if let Some(rules) = known.lock().get(&key) {
         return rules.clone();

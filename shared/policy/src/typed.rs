@@ -16,9 +16,9 @@ impl<C: DeserializeOwned + Clone + Send + Sync + 'static> Conf for C {}
 
 /// A cache for one parsed configuration. It holds only derived data, so all instances compare equal.
 #[derive(Clone, Default)]
-pub(crate) struct Typed(OnceLock<Option<Arc<dyn Any + Send + Sync>>>);
+pub(crate) struct ParsedConfCache(OnceLock<Option<Arc<dyn Any + Send + Sync>>>);
 
-impl Typed {
+impl ParsedConfCache {
     /// Returns the cached value, calling `read` on first use. Only the first requested type is cached; other types are read each time.
     pub(crate) fn get<C: Conf>(&self, read: impl Fn() -> Option<C>) -> Option<C> {
         let first = self
@@ -31,13 +31,13 @@ impl Typed {
     }
 }
 
-impl fmt::Debug for Typed {
+impl fmt::Debug for ParsedConfCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Typed")
+        f.write_str("ParsedConfCache")
     }
 }
 
-impl PartialEq for Typed {
+impl PartialEq for ParsedConfCache {
     fn eq(&self, _: &Self) -> bool {
         true
     }
@@ -56,13 +56,13 @@ mod tests {
 
     #[test]
     fn it_is_read_once_as_its_kinds_type_and_again_as_any_other() {
-        let (typed, conf) = (Typed::default(), json!({"a": 1}));
+        let (typed, conf) = (ParsedConfCache::default(), json!({"a": 1}));
         let first: Option<std::collections::BTreeMap<String, u32>> = typed.get(|| read(&conf));
         assert_eq!(first.unwrap()["a"], 1);
         let again: Option<std::collections::BTreeMap<String, u32>> = typed.get(|| panic!("read again"));
         assert_eq!(again.unwrap()["a"], 1);
         assert_eq!(typed.get::<Value>(|| read(&conf)), Some(conf));
-        let none = Typed::default();
+        let none = ParsedConfCache::default();
         assert_eq!(none.get::<u32>(|| read(&json!("x"))), None);
     }
 }

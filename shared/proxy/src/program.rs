@@ -20,7 +20,7 @@ use ursa_runtime::{
 };
 
 use crate::app_probes;
-use crate::bootstrap::{self, Client, NamesFeed, Questions, Retry, Traffic};
+use crate::bootstrap::{self, AdminRelay, Client, NamesFeed, Retry, Traffic};
 use crate::config::{Loaded, ProxyConfig};
 use crate::envoy::leftover::TEMPORARY;
 use crate::envoy::{self, KillSwitch};
@@ -166,7 +166,7 @@ pub fn run(
         };
         let client = Client::new(control_planes, &trusted_ca, retry, metrics.bootstrap_retries.clone())?;
         if let Some(file) = &config.account_token_file {
-            token = Some(change_token(&client, &spec, file).await?);
+            token = Some(exchange_token(&client, &spec, file).await?);
         }
         let folder = Folder::open(config.work_dir.as_deref())?;
         let token = Token::new(token);
@@ -195,7 +195,7 @@ pub fn run(
             phases,
             readiness: [readiness.clone(), beside],
         };
-        let questions = Questions::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
+        let questions = AdminRelay::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
         let traffic = Traffic::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
         start_reports(&beside, (questions, traffic), spec.transparent_proxy.is_some());
         if let Some(start) = companion {
@@ -232,20 +232,20 @@ pub fn run(
 }
 
 /// Exchanges the Pod's ServiceAccount token for a dataplane token. SIGTERM cancels it.
-async fn change_token(client: &Client, spec: &ProxySpec, file: &Path) -> Result<config::Secret<String>, Error> {
+async fn exchange_token(client: &Client, spec: &ProxySpec, file: &Path) -> Result<config::Secret<String>, Error> {
     // PID 1 of a container receives only the signals for which it has a handler.
     let mut stop = signal(SignalKind::terminate()).map_err(Error::Runtime)?;
     let never = CancellationToken::new();
     let given = tokio::select! {
         biased;
         _ = stop.recv() => Err(bootstrap::Error::Cancelled),
-        given = client.change_token(&spec.mesh, &spec.name, file, &never) => given,
+        given = client.exchange_token(&spec.mesh, &spec.name, file, &never) => given,
     };
     given.map_err(Error::Bootstrap)
 }
 
 /// Starts the tasks that export metrics, report traffic and answer the control plane's admin queries.
-fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), redirected: bool) {
+fn start_reports(beside: &Beside, (questions, traffic): (AdminRelay, Traffic), redirected: bool) {
     let Beside {
         tasks,
         registry,
@@ -253,7 +253,7 @@ fn start_reports(beside: &Beside, (questions, traffic): (Questions, Traffic), re
         phases,
         ..
     } = beside;
-    mesh_metric::start(mesh_metric::Site {
+    mesh_metric::start(mesh_metric::MetricsContext {
         tasks: tasks.clone(),
         registry: registry.clone(),
         feed: names.clone(),

@@ -10,7 +10,7 @@ use ursa_runtime::error::Chain;
 
 use crate::config::{Config, IpFamilyMode};
 use crate::firewall;
-use crate::host::{Ended, Error, Host};
+use crate::host::{Error, Host, UninstallResult};
 use crate::persist::Files;
 use crate::plan;
 use crate::ruleset::Settings;
@@ -407,8 +407,8 @@ impl UninstallArgs {
             return Ok(());
         }
         match host.uninstall(self.now)? {
-            Ended::Removed => println!("Nothing is redirected on this machine any more."),
-            Ended::Draining(open) => println!(
+            UninstallResult::Removed => println!("Nothing is redirected on this machine any more."),
+            UninstallResult::Draining(open) => println!(
                 "New connections are not redirected any more. {open} old ones still run through the sidecar, so keep it running.\n\
                 When they have ended, or the sidecar was stopped, `uninstall` removes the rest; `uninstall --now` does it at once and breaks them."
             ),

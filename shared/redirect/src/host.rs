@@ -31,7 +31,7 @@ pub enum Error {
 
 /// The result of an `uninstall`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum UninstallResult {
     /// The table and the routes were removed.
     Removed,
     /// New connections are not redirected, but the table stays for those that are still open through the sidecar. Contains their number.
@@ -214,7 +214,7 @@ impl Host {
     ///
     /// # Errors
     /// The redirection is still installed, or the files for the next boot could not be removed.
-    pub fn uninstall(&self, now: bool) -> Result<Ended, Error> {
+    pub fn uninstall(&self, now: bool) -> Result<UninstallResult, Error> {
         self.check_rights()?;
         self.run(&self.files.stop(self.machine.has_systemd()))?;
         if let Some(table) = self.table()?.filter(|_| !now) {
@@ -225,12 +225,12 @@ impl Host {
             let open = self.machine.connections(&sidecars);
             if open > 0 {
                 self.run(&self.without_files())?;
-                return Ok(Ended::Draining(open));
+                return Ok(UninstallResult::Draining(open));
             }
         }
         self.run(&self.removal())?;
         self.run(&self.without_files())?;
-        Ok(Ended::Removed)
+        Ok(UninstallResult::Removed)
     }
 
     /// Redirects DNS queries to the resolver. Returns whether its port has a listener.

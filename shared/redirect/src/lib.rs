@@ -11,11 +11,11 @@
 
 mod command;
 pub mod config;
+mod conflicts;
 mod firewall;
 mod host;
 mod keep;
 pub mod machine;
-mod others;
 mod persist;
 pub mod plan;
 pub mod ruleset;
@@ -26,7 +26,7 @@ pub mod values;
 
 pub use command::Command;
 pub use config::Config;
-pub use host::{Ended, Error, Host};
+pub use host::{Error, Host, UninstallResult};
 pub use machine::Machine;
 pub use persist::Files;
 pub use ruleset::Settings;

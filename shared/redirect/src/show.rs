@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::Serialize;
 
+use crate::conflicts;
 use crate::firewall::{self, Closed};
 use crate::host::{Error, Host};
-use crate::others;
 use crate::ruleset::{VIRTUAL_IPS, note};
 use crate::table::Table;
 use crate::values::{Network, Ports};
@@ -149,7 +149,7 @@ impl Report {
         let captured: Vec<Ports> = self.inbound.keys().filter_map(|ports| ports.parse().ok()).collect();
         if is_in_force {
             let sidecars = self.inbound.values().copied().collect();
-            problems.extend(others::find(&host.tools, &host.machine, &captured));
+            problems.extend(conflicts::find(&host.tools, &host.machine, &captured));
             let closed = firewall::closed(&host.tools, &host.machine, &BTreeSet::new(), &sidecars);
             problems.extend(closed.into_iter().map(|Closed { port, place, remedy }| {
                 format!(

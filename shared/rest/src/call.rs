@@ -21,7 +21,7 @@ use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::access_role::{Access, Action},
 };
-use ursa_runtime::serve::Ending;
+use ursa_runtime::serve::ShutdownSignal;
 use ursa_state::{Catalog, RequestId, Revision};
 
 use crate::{
@@ -66,13 +66,13 @@ pub(crate) struct Context {
 
 /// A call whose view may be provisional, that is, not confirmed by a quorum. Use it only for writes that are planned again if they are not committed in that
 /// view's term.
-pub(crate) struct Early(pub(crate) Call);
+pub(crate) struct ProvisionalCall(pub(crate) Call);
 
 /// One request as the handlers see it.
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,
     pub(crate) catalog: Catalog,
-    /// The term of a provisional view, see [`Context::term`]. It is set only if the call was extracted as [`Early`].
+    /// The term of a provisional view, see [`Context::term`]. It is set only if the call was extracted as [`ProvisionalCall`].
     pub(crate) term: Option<u64>,
     pub(crate) caller: Caller,
     pub(crate) query: Query,
@@ -81,7 +81,7 @@ pub(crate) struct Call {
     pub(crate) headers: HeaderMap,
     /// Pattern of the route, such as `/meshes/{mesh}/dataplanes`.
     pub(crate) route: String,
-    pub(crate) ending: Ending,
+    pub(crate) ending: ShutdownSignal,
     https: bool,
     params: BTreeMap<String, String>,
     /// The caller's roles, read from `catalog` on first use.
@@ -92,13 +92,13 @@ impl FromRequestParts<Arc<Shared>> for Call {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Error> {
-        let Early(mut call) = Early::from_request_parts(parts, shared).await?;
+        let ProvisionalCall(mut call) = ProvisionalCall::from_request_parts(parts, shared).await?;
         call.refresh().await?;
         Ok(call)
     }
 }
 
-impl FromRequestParts<Arc<Shared>> for Early {
+impl FromRequestParts<Arc<Shared>> for ProvisionalCall {
     type Rejection = Error;
 
     async fn from_request_parts(parts: &mut Parts, shared: &Arc<Shared>) -> Result<Self, Error> {

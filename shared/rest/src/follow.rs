@@ -29,7 +29,7 @@ use ursa_model::{
     Kind,
     kind::access_role::{Access, Action},
 };
-use ursa_runtime::{CancellationToken, Tasks, heartbeat, lease::within, serve::Ending, tasks::OnExit};
+use ursa_runtime::{CancellationToken, Tasks, heartbeat, lease::within, serve::ShutdownSignal, tasks::OnExit};
 use ursa_state::{Catalog, ObservedView, Role};
 
 use crate::{query::Query, roles::Roles, shared::Shared};
@@ -116,7 +116,7 @@ pub(crate) struct Follower {
     /// The concurrency permit, held until the stream ends.
     pub(crate) place: OwnedSemaphorePermit,
     pub(crate) tasks: Tasks,
-    pub(crate) ending: Ending,
+    pub(crate) ending: ShutdownSignal,
     pub(crate) content_type: &'static str,
 }
 

@@ -119,7 +119,7 @@ pub struct Api {
     /// Whether all writes over REST are refused, like Kuma's `apiServer.readOnly`.
     pub read_only: bool,
     /// Connection details for enrolled machines. `None` disables enrolment.
-    pub entrance: Option<Entrance>,
+    pub entrance: Option<EnrolmentEndpoint>,
     /// Records events for denied access and issued tokens.
     pub events: Recorder,
     /// The OpenID Connect provider for user authentication. With `None`, only this control plane's own tokens are accepted.
@@ -130,7 +130,7 @@ pub struct Api {
 
 /// How a machine that has enrolled reaches this control plane.
 #[derive(Clone, Debug)]
-pub struct Entrance {
+pub struct EnrolmentEndpoint {
     /// The CA of this control plane's server certificates, PEM.
     pub ca_pem: Arc<str>,
     /// The port for zones (at a global control plane) or for proxies (at a zone).

@@ -125,7 +125,7 @@ fn refusal(rollout: &Active, op: &Op) -> Error {
         true => format!(". The rollout makes the same change: `ursactl rollout promote {name} --all --mesh {mesh}` finishes it now"),
         false => String::new(),
     };
-    let why = rollout.in_the_way_of(op.key());
+    let why = rollout.conflict_message(op.key());
     Error::conflict(format_args!(
         "{why}. With --force (force=true at the API) this write aborts it{promote}"
     ))

@@ -16,7 +16,7 @@ use ursa_model::{
         secret::Secret,
     },
     labels, name,
-    read::{Written, unknown_field},
+    read::{ParsedSpec, unknown_field},
 };
 use ursa_pki::token::Family;
 
@@ -127,7 +127,7 @@ impl Document {
 
     fn take_spec(&mut self, kind: Kind, spec: Value, at: &str) {
         match kind.written(&spec) {
-            Ok(Written { spec, warnings, harmful }) => {
+            Ok(ParsedSpec { spec, warnings, harmful }) => {
                 self.spec = spec;
                 self.warnings = warnings.into_iter().map(|warning| below(at, &warning)).collect();
                 self.add(at, harmful);

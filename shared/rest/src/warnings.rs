@@ -16,7 +16,7 @@ use ursa_model::{
         mesh_service::MeshService,
         zone_insight::ZoneInsight,
     },
-    read::Written,
+    read::ParsedSpec,
     request_rules::{self, Fallback},
     sni::sni,
     validate::Violation,
@@ -111,7 +111,7 @@ pub fn of_stored(stored: &Resource, catalog: &Catalog) -> Vec<String> {
     }
     // A resource from a peer may break the rules for user writes and still work.
     let written = kind.written(&stored.spec).ok();
-    let of_spec = written.into_iter().flat_map(|Written { warnings, harmful, .. }| {
+    let of_spec = written.into_iter().flat_map(|ParsedSpec { warnings, harmful, .. }| {
         let harmful = harmful
             .0
             .into_iter()

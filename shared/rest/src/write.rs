@@ -21,7 +21,7 @@ use crate::{
     rollout_guard::Aborts,
     wait::{self, APPLIED_HEADER, Wait},
 };
-use ursa_backend::{Freshness, NotEarly, ProposeError};
+use ursa_backend::{Freshness, ProposeError, ProvisionalProposeError};
 
 /// Answer to a write.
 #[derive(Serialize)]
@@ -92,20 +92,20 @@ pub(crate) struct Decision {
 }
 
 /// A request to change one resource.
-pub(crate) trait Decide: Sync {
+pub(crate) trait PlanWrite: Sync {
     /// Plans the write from the state in `call`. `repeat` says that this may be a retry of a request that was already applied.
     fn decide(&self, call: &Call, repeat: bool) -> impl Future<Output = Result<Decision, Error>> + Send;
 }
 
 /// The error that says that a write was planned on a possibly outdated view, and must be planned again.
-pub(crate) struct Again {
+pub(crate) struct Replan {
     /// Whether the first proposal may still be committed.
     doubt: bool,
 }
 
 /// Plans a write, proposes it, and builds the response. If it was planned on a provisional view and not committed in that term, it is planned again on the
 /// newest view.
-pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl Decide) -> Result<Response, Error> {
+pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl PlanWrite) -> Result<Response, Error> {
     // The subject of an earlier proposal whose outcome is unknown, if there was one.
     let mut doubtful: Option<String> = None;
     if call.term.is_some() {
@@ -145,7 +145,7 @@ fn unknown(call: &Call, subject: &str, id: WriteId) -> Error {
     Error::outcome_unknown(id.client)
 }
 
-async fn commit(call: &Call, decision: Decision, doubt: bool) -> Result<Response, Again> {
+async fn commit(call: &Call, decision: Decision, doubt: bool) -> Result<Response, Replan> {
     let Decision { write, subject, title } = decision;
     try_commit(call, write, doubt, |applied, _, warnings| {
         answer(applied, &subject, warnings, title)
@@ -172,7 +172,7 @@ async fn try_commit(
     write: Write,
     doubt: bool,
     answer: impl Fn(&Applied, Option<&Catalog>, Vec<String>) -> Response,
-) -> Result<Response, Again> {
+) -> Result<Response, Replan> {
     let Write {
         subject,
         mut ops,
@@ -184,7 +184,7 @@ async fn try_commit(
     let (forced, aborts) = match ownership::check(call, &ops).and_then(|forced| Ok((forced, Aborts::of(call, &ops)?))) {
         Ok(checked) => checked,
         // Try again on the newest view, in which the conflicting rollout may have ended.
-        Err(_) if call.term.is_some() => return Err(Again { doubt: false }),
+        Err(_) if call.term.is_some() => return Err(Replan { doubt: false }),
         Err(_) if doubt => return Ok(unknown(call, &subject, id).into_response()),
         Err(error) => return Ok(error.into_response()),
     };
@@ -197,9 +197,9 @@ async fn try_commit(
         None => backend.propose(set).await,
         Some(term) => match backend.propose_in(term, set).await {
             Ok(applied) => Ok(applied),
-            Err(NotEarly::Failed(error)) => Err(error),
-            Err(NotEarly::Deposed) => return Err(Again { doubt: false }),
-            Err(NotEarly::Doubt) => return Err(Again { doubt: true }),
+            Err(ProvisionalProposeError::Failed(error)) => Err(error),
+            Err(ProvisionalProposeError::Deposed) => return Err(Replan { doubt: false }),
+            Err(ProvisionalProposeError::OutcomeUnknown) => return Err(Replan { doubt: true }),
         },
     };
     let committed_ns = now_ns();

@@ -79,7 +79,7 @@ impl Proxies {
         let see = "see `ursactl events --reason ConfigRefused`";
         match (with.is_empty(), without.is_empty()) {
             (true, _) => None,
-            (_, true) => Some(Step::TakeBack(format!("{refused}; {see}"))),
+            (_, true) => Some(Step::RollBack(format!("{refused}; {see}"))),
             _ => (status.phase == Phase::Running)
                 .then(|| Step::Pause(format!("{refused}, and without the changes that of {}; {see}", names(&without)))),
         }

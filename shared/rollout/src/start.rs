@@ -61,7 +61,7 @@ pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp
     // Check all writes for conflicts, even those that equal the stored resource. Such a write still contradicts a rollout that is changing the resource.
     for other in Active::all(&catalog.durable) {
         if let Some(key) = writes.iter().map(Op::key).find(|key| other.changes(key)) {
-            return Err(Error::Conflict(other.in_the_way_of(key)));
+            return Err(Error::Conflict(other.conflict_message(key)));
         }
     }
     let mut found = Violations::default();

@@ -40,7 +40,7 @@ pub enum Step {
     Advance(String),
     /// The changes are stored, and all zones get them.
     Commit(String),
-    TakeBack(String),
+    RollBack(String),
     Abort(String),
 }
 
@@ -67,7 +67,7 @@ impl Active {
     }
 
     /// The error message for a write to a resource that this rollout is changing.
-    pub fn in_the_way_of(&self, key: &ResourceKey) -> String {
+    pub fn conflict_message(&self, key: &ResourceKey) -> String {
         let (mesh, name) = (self.resource.mesh(), self.resource.name());
         format!("rollout {name} is changing {key}: wait for its end, or end it with `ursactl rollout abort {name} --mesh {mesh}`")
     }
@@ -98,7 +98,7 @@ impl Active {
             return Some(format!("{key} was changed by somebody else"));
         }
         let mut older = Self::all(view).filter(|other| other.resource.create_revision < self.resource.create_revision);
-        older.find_map(|other| Some(other.in_the_way_of(&self.keys().find(|key| other.changes(key))?)))
+        older.find_map(|other| Some(other.conflict_message(&self.keys().find(|key| other.changes(key))?)))
     }
 
     /// Zones of the wave that do not have the changes yet. An offline zone counts only if the wave names it.
@@ -148,7 +148,7 @@ impl Active {
                 None => return self.ops(&Step::Commit(why.clone()), catalog, now),
             },
             Step::Commit(why) => with(Phase::Succeeded, format!("the changes are stored for all zones: {why}")),
-            Step::TakeBack(why) => {
+            Step::RollBack(why) => {
                 let seconds = now.0.saturating_sub(self.status.wave_started().0) / 1000;
                 with(Phase::TakenBack, format!("rolled back after {seconds} s of wave {wave}: {why}"))
             }

@@ -89,7 +89,7 @@ impl Supervisor {
             };
         }
         if let Some(why) = rollout.overtaken(&catalog.durable) {
-            return Some(Step::TakeBack(why));
+            return Some(Step::RollBack(why));
         }
         let is_running = rollout.status.phase == Phase::Running;
         let watched_since = rollout.status.watched_since().filter(|since| Some(*since) == self.watched_since);
@@ -140,7 +140,7 @@ impl Supervisor {
         let mut findings = self.findings(&scope, &sample, &gates(rollout, &sample, now));
         let is_undecided = pause(rollout) == 0 && Box::pin(self.excuse_stall(rollout, &scope, &mut findings, zones, now)).await;
         if let Some(finding) = self.confirm(rollout, &scope, &findings, zones, now).await {
-            return Some(Step::TakeBack(finding.text.clone()));
+            return Some(Step::RollBack(finding.text.clone()));
         }
         let watched_since = rollout.status.watched_since().filter(|_| rollout.status.phase == Phase::Running);
         if scope.is_empty_wave() && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {

@@ -4,7 +4,7 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Raises the soft limit on open files to the hard limit. Control planes need this, because each proxy has several connections.
-pub fn take_all() {
+pub fn raise_open_file_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if current == maximum {
         return;
@@ -21,7 +21,7 @@ mod tests {
 
     #[test]
     fn the_limit_is_the_hard_one() {
-        take_all();
+        raise_open_file_limit();
         let limit = getrlimit(Resource::Nofile);
         assert_eq!(limit.current, limit.maximum);
     }

@@ -158,7 +158,7 @@ pub struct ConnectionInfo {
 /// A request extension that is cancelled when the server begins to shut down. Running requests then have [`Limits::drain_timeout`] left, so a handler
 /// that may wait longer should respond with what it has.
 #[derive(Clone, Debug, Default)]
-pub struct Ending(pub CancellationToken);
+pub struct ShutdownSignal(pub CancellationToken);
 
 /// Facts about the peer from the TLS handshake.
 #[derive(Clone, Debug, Default)]

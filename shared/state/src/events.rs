@@ -208,7 +208,7 @@ impl Subject {
     }
 
     /// Whether the subject was synced from another control plane, where it is called `name`. Zone sync appends a hash to the name.
-    fn was_made_as(&self, name: &str) -> bool {
+    fn has_original_name(&self, name: &str) -> bool {
         is_hashed_from(&self.name, name) && self.kind.parse::<Kind>().is_ok_and(|kind| kind.descriptor().hashed)
     }
 }
@@ -275,12 +275,12 @@ impl Report {
     }
 
     /// A hash of reason, subject, zone and message. Repeated reports of the same thing have the same hash.
-    pub fn likeness(&self) -> u64 {
-        likeness(self.reason.name(), &self.subject, &self.zone, &self.message)
+    pub fn dedup_hash(&self) -> u64 {
+        dedup_hash(self.reason.name(), &self.subject, &self.zone, &self.message)
     }
 }
 
-fn likeness(reason: &str, subject: &Subject, zone: &str, message: &str) -> u64 {
+fn dedup_hash(reason: &str, subject: &Subject, zone: &str, message: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     (reason, subject, zone, message).hash(&mut hasher);
     hasher.finish()
@@ -311,9 +311,9 @@ pub struct Event {
 }
 
 impl Event {
-    /// The hash that [`Report::likeness`] gives for the reports of this event.
-    pub fn likeness(&self) -> u64 {
-        likeness(&self.reason, &self.subject, &self.zone, &self.message)
+    /// The hash that [`Report::dedup_hash`] gives for the reports of this event.
+    pub fn dedup_hash(&self) -> u64 {
+        dedup_hash(&self.reason, &self.subject, &self.zone, &self.message)
     }
 }
 
@@ -341,7 +341,7 @@ impl Filter {
         let any = |wanted: &str, is: &str| wanted.is_empty() || wanted == is;
         let itself = |kind: Kind, wanted: &str| event.subject.kind == kind.name() && event.subject.name == wanted;
         any(&self.kind, &event.subject.kind)
-            && (any(&self.name, &event.subject.name) || event.subject.was_made_as(&self.name))
+            && (any(&self.name, &event.subject.name) || event.subject.has_original_name(&self.name))
             && (any(&self.mesh, &event.subject.mesh) || itself(Kind::Mesh, &self.mesh))
             && (any(&self.zone, &event.zone) || itself(Kind::Zone, &self.zone))
             && any(&self.reason, &event.reason)
@@ -457,7 +457,7 @@ mod tests {
         let report = Report::new(Reason::ProxyRefused, proxy, "x".repeat(5_000)).in_zone("east");
         assert_eq!(report.message.len(), MAX_MESSAGE);
         let event = event(&report);
-        assert_eq!(event.likeness(), report.likeness());
+        assert_eq!(event.dedup_hash(), report.dedup_hash());
         let text = |text: &str| text.to_owned();
         let all = Filter::default();
         let time = event.time;

@@ -43,9 +43,9 @@ pub use change::{
     Applied, Change, Changeset, Command, Expect, GlobalRevision, HistoryId, Mode, Op, OpError, OpResult, Put, RequestId, Revision,
     RevisionChanges, pieces,
 };
-pub use history::{Kept, MAX_BYTES, MAX_REVISIONS, RECENT};
+pub use history::{HistorySize, MAX_BYTES, MAX_REVISIONS, RECENT};
 pub use observed::{Authority, Observed, ObservedView};
-pub use origin::{By, HistoryOrigin};
+pub use origin::{HistoryOrigin, OriginKind};
 pub use past::{KeyFilter, LogEntry, Operation, Past, PastError, Retention};
 pub use recovery::{GAP, RecoveryOrigin};
 pub use requests::{MAX_REQUESTS, MIN_REQUESTS, REQUEST_MILLIS};

@@ -8,14 +8,14 @@ use crate::change::{HistoryId, Revision};
 /// The operation that started a new history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum By {
+pub enum OriginKind {
     /// A restore from a backup.
     Restore,
     /// A recovery from the data of one node, after the majority was lost.
     Recover,
 }
 
-impl By {
+impl OriginKind {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Restore => "restore",
@@ -28,7 +28,7 @@ impl By {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryOrigin {
-    pub by: By,
+    pub by: OriginKind,
     /// The id of the old history. `revision` is its last revision that the new history contains.
     pub history: HistoryId,
     pub revision: Revision,

@@ -14,10 +14,10 @@ use ursa_traffic::{Query, Window, picture::Missing};
 /// Maximum size of an answer, in bytes. The configuration of an Envoy with 1,000 clusters and their endpoints takes about a third of this.
 pub const MAX_ANSWER: usize = 32 * 1024 * 1024;
 /// How long a zone's control plane waits for a proxy. An Envoy answers in milliseconds, for a large configuration in a second.
-pub const PROXY_PATIENCE: Duration = Duration::from_secs(5);
+pub const PROXY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a global control plane waits for a zone. It is longer than the zone's own timeout, so that the zone's error can arrive. Kuma's
 /// zones need at most 10 s.
-pub const ZONE_PATIENCE: Duration = Duration::from_secs(11);
+pub const ZONE_TIMEOUT: Duration = Duration::from_secs(11);
 /// Maximum number of concurrent questions at a control plane. Further ones are refused, because each answer may take [`MAX_ANSWER`] bytes.
 pub const MAX_QUESTIONS: usize = 8;
 /// Maximum length of a logger name. Envoy's longest name is half as long.
@@ -152,7 +152,7 @@ impl fmt::Display for LogLevel {
 
 /// The error for an invalid log level or logger name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotLogging {
+pub enum InvalidLogSetting {
     #[error("must be trace, debug, info, warning, error, critical or off")]
     Level,
     #[error("must be the name of one of Envoy's loggers, such as http or upstream")]
@@ -160,11 +160,11 @@ pub enum NotLogging {
 }
 
 impl FromStr for LogLevel {
-    type Err = NotLogging;
+    type Err = InvalidLogSetting;
 
-    fn from_str(text: &str) -> Result<Self, NotLogging> {
+    fn from_str(text: &str) -> Result<Self, InvalidLogSetting> {
         let found = Self::ALL.iter().find(|(_, name)| *name == text);
-        found.map(|(level, _)| *level).ok_or(NotLogging::Level)
+        found.map(|(level, _)| *level).ok_or(InvalidLogSetting::Level)
     }
 }
 
@@ -174,15 +174,15 @@ impl FromStr for LogLevel {
 pub struct Logger(String);
 
 impl TryFrom<String> for Logger {
-    type Error = NotLogging;
+    type Error = InvalidLogSetting;
 
-    fn try_from(name: String) -> Result<Self, NotLogging> {
+    fn try_from(name: String) -> Result<Self, InvalidLogSetting> {
         let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
         // These are other query parameters of `/logging`, not loggers.
         let is_parameter = matches!(name.as_str(), "level" | "paths" | "group");
         match (1..=MAX_LOGGER).contains(&name.len()) && name.bytes().all(is_word) && !is_parameter {
             true => Ok(Self(name)),
-            false => Err(NotLogging::Logger),
+            false => Err(InvalidLogSetting::Logger),
         }
     }
 }
@@ -264,7 +264,7 @@ mod tests {
         for bad in ["", "level", "paths", "http&level", "http=off", "HTTP", &"a".repeat(65)] {
             Logger::try_from(bad.to_owned()).unwrap_err();
         }
-        assert_eq!("warn".parse::<LogLevel>(), Err(NotLogging::Level));
+        assert_eq!("warn".parse::<LogLevel>(), Err(InvalidLogSetting::Level));
     }
 
     #[test]

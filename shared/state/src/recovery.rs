@@ -8,7 +8,7 @@ use ursa_model::{ResourceKey, Timestamp};
 
 use crate::{
     change::{Change, Changeset, HistoryId},
-    origin::{By, HistoryOrigin},
+    origin::{HistoryOrigin, OriginKind},
     state::State,
 };
 
@@ -19,7 +19,7 @@ pub const GAP: u64 = 1_000_000_000;
 /// Parameters of [`State::begin_anew`].
 #[derive(Clone, Debug)]
 pub struct RecoveryOrigin {
-    pub by: By,
+    pub by: OriginKind,
     /// The new history.
     pub history: HistoryId,
     /// The log index at which the new history starts. It is larger than any index that the state has applied.
@@ -106,7 +106,7 @@ mod tests {
 
     fn anew(index: u64) -> RecoveryOrigin {
         RecoveryOrigin {
-            by: By::Restore,
+            by: OriginKind::Restore,
             history: HistoryId(8),
             index,
             gap: GAP,

@@ -144,7 +144,7 @@ impl View {
                     }
                 }
             }
-            view.history.take_back(changes.revision);
+            view.history.remove_newest(changes.revision);
         }
         match view.history.newest() {
             Some((newest, at)) => (view.revision, view.time) = (newest, at),

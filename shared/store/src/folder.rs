@@ -298,7 +298,7 @@ impl Folder {
     }
 
     /// Whether the node has stored who the other members are. From then on `peers.json` must be there.
-    pub fn has_place(&self) -> bool {
+    pub fn is_admitted(&self) -> bool {
         self.node.formed
     }
 
@@ -321,7 +321,7 @@ impl Folder {
     ///
     /// # Errors
     /// `node.json` cannot be written.
-    pub fn used_for(&mut self, history: HistoryId) -> std::io::Result<()> {
+    pub fn set_history(&mut self, history: HistoryId) -> std::io::Result<()> {
         if self.node.history == Some(history) {
             return Ok(());
         }
@@ -395,7 +395,7 @@ mod tests {
         let disk = disk.power_loss();
         let error = open(&disk, 2).unwrap_err();
         assert!(error.to_string().contains("belongs to node 1"), "{error}");
-        open(&disk, 1).unwrap().used_for(HistoryId(5)).unwrap();
+        open(&disk, 1).unwrap().set_history(HistoryId(5)).unwrap();
         assert!(open(&disk.power_loss(), 1).unwrap().is_used());
     }
 

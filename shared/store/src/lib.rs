@@ -60,6 +60,6 @@ pub use level::Levels;
 pub use net::{ClusterConfig, NodeTls, PeerNode, PeerStatus, Peers, QuorumContact, Refusal, lease_for};
 pub use raft::Timings;
 pub use seal::{Encryption, Kek, KeyId};
-pub use store::early::NotEarly;
+pub use store::leader_write::LeaderWriteError;
 pub use store::members::{MemberChange, MemberDone, MemberError, Objection};
 pub use store::{EncryptionStatus, FirstStart, Role, Store, StoreConfig, StoreStatus};

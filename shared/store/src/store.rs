@@ -4,12 +4,12 @@
 //! the same node.
 mod close;
 mod cluster;
-pub mod early;
+mod coalesce;
+pub(crate) mod disk_space;
 pub(crate) mod encryption;
 mod forward;
+pub mod leader_write;
 pub mod members;
-pub(crate) mod room;
-mod share;
 pub(crate) mod size;
 mod stored;
 mod submit;
@@ -199,7 +199,7 @@ pub struct Store {
     inner: Arc<Inner>,
 }
 
-type Barriers = BTreeMap<(u64, u64), Arc<share::Share<Barrier>>>;
+type Barriers = BTreeMap<(u64, u64), Arc<coalesce::Coalescer<Barrier>>>;
 
 pub(crate) struct Inner {
     pub(crate) config: StoreConfig,
@@ -409,7 +409,7 @@ impl Store {
         }
         let folder = self.inner.folder.clone();
         let path = folder.lock().part("node.json");
-        let noted = crate::disk::run(&*self.inner.disk, move || folder.lock().used_for(history)).await;
+        let noted = crate::disk::run(&*self.inner.disk, move || folder.lock().set_history(history)).await;
         noted.map_err(|source| OpenError::Io {
             action: "write",
             path,

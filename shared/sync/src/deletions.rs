@@ -46,13 +46,13 @@ struct PeerState {
     /// Whether the current stream has reported at least one kind.
     noted: bool,
     kept: bool,
-    kinds: BTreeMap<Kind, OfKind>,
+    kinds: BTreeMap<Kind, KindDeletions>,
     confirmed: BTreeSet<Option<Kind>>,
     wake: Arc<Notify>,
 }
 
 #[derive(Debug)]
-struct OfKind {
+struct KindDeletions {
     wait: Wait,
     keys: BTreeMap<ResourceKey, Deletion>,
 }
@@ -68,7 +68,7 @@ struct Deletion {
 
 /// Pending deletions of one kind for one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct PendingDeletionInfo {
     /// The name of the peer. At the global this is the zone's name, and in a zone it is [`GLOBAL`].
     pub peer: Arc<str>,
     pub kind: Kind,
@@ -95,14 +95,14 @@ pub enum NotConfirmed {
 
 impl Deletions {
     /// All pending deletions, by peer and kind.
-    pub fn list(&self) -> Vec<Listed> {
+    pub fn list(&self) -> Vec<PendingDeletionInfo> {
         let all = self.0.lock();
         let of = |(name, peer): (&Arc<str>, &PeerState)| {
             let (name, connected, kept) = (name.clone(), peer.open, peer.kept);
             let listed = peer.kinds.iter().map(move |(kind, of)| {
                 let ends = of.keys.values().filter_map(|h| h.ends).min();
                 let ends = ends.filter(|_| of.wait == Wait::Grace).map(|ends| after(ends.remaining()));
-                Listed {
+                PendingDeletionInfo {
                     peer: name.clone(),
                     kind: *kind,
                     keys: of.keys.keys().cloned().collect(),
@@ -246,7 +246,7 @@ impl Stream {
             if !keys.is_empty() {
                 peer.kinds.insert(
                     kind,
-                    OfKind {
+                    KindDeletions {
                         wait: deletions.wait,
                         keys,
                     },

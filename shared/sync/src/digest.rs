@@ -81,10 +81,10 @@ fn feed(hasher: &mut Sha256, value: &Value) {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
     total: Hash,
-    /// The number of resources that an Ursa receiver refuses. `as_they_stand` sums their hashes, because a receiver that accepted them earlier
+    /// The number of resources that an Ursa receiver refuses. `refused_sum` sums their hashes, because a receiver that accepted them earlier
     /// may still have them.
     refused: usize,
-    as_they_stand: Hash,
+    refused_sum: Hash,
 }
 
 impl Sum {
@@ -93,7 +93,7 @@ impl Sum {
             Stored::Taken(hash) => self.total = self.total.wrapping_add(hash),
             Stored::Refused(hash) => {
                 self.refused += 1;
-                self.as_they_stand = self.as_they_stand.wrapping_add(hash);
+                self.refused_sum = self.refused_sum.wrapping_add(hash);
             }
         }
     }
@@ -103,7 +103,7 @@ impl Sum {
             Stored::Taken(hash) => self.total = self.total.wrapping_sub(hash),
             Stored::Refused(hash) => {
                 self.refused = self.refused.saturating_sub(1);
-                self.as_they_stand = self.as_they_stand.wrapping_sub(hash);
+                self.refused_sum = self.refused_sum.wrapping_sub(hash);
             }
         }
     }
@@ -114,7 +114,7 @@ impl Sum {
         Self {
             total: self.total.wrapping_add(other.total),
             refused: self.refused + other.refused,
-            as_they_stand: self.as_they_stand.wrapping_add(other.as_they_stand),
+            refused_sum: self.refused_sum.wrapping_add(other.refused_sum),
         }
     }
 
@@ -124,7 +124,7 @@ impl Sum {
         Self {
             total: self.total.wrapping_sub(part.total),
             refused: self.refused.saturating_sub(part.refused),
-            as_they_stand: self.as_they_stand.wrapping_sub(part.as_they_stand),
+            refused_sum: self.refused_sum.wrapping_sub(part.refused_sum),
         }
     }
 
@@ -137,7 +137,7 @@ impl Sum {
     /// Whether a receiver with the digest `sum` is in sync. It must have every resource that it does not refuse. It must also have either none of
     /// the refused resources, or all of them unchanged from before it began to refuse them.
     pub(crate) fn is_held_by(self, sum: Hash) -> bool {
-        sum == self.total || sum == self.total.wrapping_add(self.as_they_stand)
+        sum == self.total || sum == self.total.wrapping_add(self.refused_sum)
     }
 
     pub(crate) fn has_refused(self) -> bool {
@@ -168,13 +168,13 @@ pub(crate) fn parse(text: &str) -> Option<Hash> {
 
 /// Digests of what a store has from one peer, kept up to date with its changes.
 #[derive(Clone, Debug)]
-pub struct Tally {
+pub struct StoredDigests {
     site: Site,
     at: Option<(HistoryId, Revision)>,
     sums: BTreeMap<Kind, Sum>,
 }
 
-impl Tally {
+impl StoredDigests {
     pub fn new(site: Site) -> Self {
         Self {
             site,
@@ -263,7 +263,7 @@ mod tests {
         #[test]
         fn a_tally_is_a_function_of_the_store(steps in proptest::collection::vec((0..6_usize, 0..3_u8, any::<bool>(), any::<bool>()), 1..40)) {
             let memory = Memory::new(Role::Zone, 1);
-            let mut tally = Tally::new(Site::Zone);
+            let mut tally = StoredDigests::new(Site::Zone);
             for (slot, variant, delete, look) in steps {
                 let name = format!("a{slot}");
                 if delete {
@@ -278,7 +278,7 @@ mod tests {
                 }
             }
             tally.update(&memory.catalog());
-            let mut fresh = Tally::new(Site::Zone);
+            let mut fresh = StoredDigests::new(Site::Zone);
             fresh.update(&memory.catalog());
             prop_assert_eq!(tally.sum(Kind::MeshZoneAddress), fresh.sum(Kind::MeshZoneAddress));
             memory.delete(Kind::MeshZoneAddress, "default", "a0");

@@ -37,6 +37,7 @@ pub mod client;
 pub mod deletions;
 pub mod digest;
 pub mod distribution;
+mod driver;
 pub mod events;
 pub mod mapping;
 pub mod metrics;
@@ -49,7 +50,6 @@ mod revision;
 pub mod scope;
 pub mod sender;
 pub mod server;
-mod shell;
 mod storing;
 #[cfg(test)]
 mod testing;

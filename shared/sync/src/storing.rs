@@ -15,8 +15,8 @@ use ursa_runtime::{
 use ursa_state::{Applied, Changeset, GlobalRevision, Mode, Op, OpResult, RequestId};
 
 use crate::{
+    driver::Outcome,
     ports::{Sink, SinkError},
-    shell::Outcome,
 };
 
 /// Initial and maximum backoff before a changeset is proposed again.

@@ -10,9 +10,9 @@ use crate::cause::{self, Affected, Cause, Change, Others};
 use crate::counts::Counts;
 use crate::detector::{Health, Kind, Level};
 use crate::edge::{Callee, Caller, Edge};
-use crate::findings::{Findings, Noticed};
+use crate::findings::{DegradedEdge, Findings};
 use crate::ledger::Window;
-use crate::lookout::MINUTE;
+use crate::monitor::MINUTE;
 use crate::reason::Reason;
 
 /// Maximum number of callers listed in an alarm.
@@ -134,7 +134,7 @@ pub fn percent(share: f64) -> String {
 
 /// Whether an edge's 95th percentile is at least 25% and 5 ms above the usual one. This filters out small rises that the detector finds but nobody
 /// would notice.
-fn is_noticeably_slow(noticed: &Noticed) -> bool {
+fn is_noticeably_slow(noticed: &DegradedEdge) -> bool {
     let now = noticed.counts.latency.quantile(0.95).filter(|_| noticed.counts.timeouts == 0);
     now.zip(noticed.usual_p95)
         .is_none_or(|(now, usual)| now >= (usual * 1.25).max(usual + 5.0))
@@ -143,7 +143,7 @@ fn is_noticeably_slow(noticed: &Noticed) -> bool {
 /// Builds the alarms from the findings in these zones' windows.
 pub fn of(zones: &[Window]) -> Vec<Alarm> {
     let zones: Vec<&Findings> = zones.iter().filter_map(|zone| zone.findings.as_ref()).collect();
-    let edges: Vec<&Noticed> = zones.iter().flat_map(|zone| &zone.edges).collect();
+    let edges: Vec<&DegradedEdge> = zones.iter().flat_map(|zone| &zone.edges).collect();
     let causes = causes(&edges, &changes(&zones, &edges));
     let mut groups: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
     for (at, noticed) in edges.iter().enumerate() {
@@ -180,7 +180,7 @@ fn in_effect(at: u64, health: Health) -> u64 {
 }
 
 /// The changes of all zones, with the indexes of the degraded edges that they touched.
-fn changes(zones: &[&Findings], edges: &[&Noticed]) -> Vec<Change<usize>> {
+fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
     let mut by_service: HashMap<(&str, Callee), Vec<usize>> = HashMap::new();
     for (at, noticed) in edges.iter().enumerate() {
         by_service
@@ -223,11 +223,11 @@ fn changes(zones: &[&Findings], edges: &[&Noticed]) -> Vec<Change<usize>> {
 }
 
 /// The likely causes for each edge, best first. Each service is explained alone, because several changes can break several services at once.
-fn causes(edges: &[&Noticed], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
+fn causes(edges: &[&DegradedEdge], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
     let health = |edge: &usize| -> Option<Health> { edges.get(*edge).map(|noticed| noticed.health) };
     let service = |edge: usize| (&edges[edge].edge.mesh, edges[edge].edge.to.without_port());
     let mut services: BTreeMap<_, (Vec<_>, Vec<Change<usize>>)> = BTreeMap::new();
-    for (at, Noticed { edge, .. }) in edges.iter().enumerate() {
+    for (at, DegradedEdge { edge, .. }) in edges.iter().enumerate() {
         services.entry(service(at)).or_default().0.push(Affected {
             edge: at,
             caller: (&edge.from.zone, &edge.from.namespace, &edge.from.workload),
@@ -255,7 +255,7 @@ fn causes(edges: &[&Noticed], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
     causes
 }
 
-fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&Noticed], causes: &[Vec<Cause>]) -> Alarm {
+fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge], causes: &[Vec<Cause>]) -> Alarm {
     let mut counts = Counts::default();
     let mut callers = BTreeSet::new();
     let (mut certain, mut since) = (false, u64::MAX);
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
     use crate::cause::Revision;
     use crate::ledger::{Ledger, Source};
-    use crate::lookout::{Lookout, STEP, Touch};
+    use crate::monitor::{Monitor, STEP, Touch};
     use crate::report::{Cluster, Report};
 
     const BEGAN: u64 = 1_800_000_000;
@@ -364,7 +364,7 @@ mod tests {
     }
 
     /// Simulates a zone in which `web` calls `payments` and `stock` 100 times per step. From step `bad` on, half of the calls to `payments` fail.
-    fn look(lookout: &mut Lookout, steps: std::ops::Range<u64>, bad: u64) {
+    fn look(lookout: &mut Monitor, steps: std::ops::Range<u64>, bad: u64) {
         for step in steps {
             let counts = |failed| Counts {
                 requests: 100,
@@ -380,7 +380,7 @@ mod tests {
         }
     }
 
-    fn told(lookout: &Lookout) -> Window {
+    fn told(lookout: &Monitor) -> Window {
         Window {
             findings: Some(lookout.findings(BEGAN, &Ledger::default(), |_| true, |_, workload| vec![service(workload)])),
             ..Window::default()
@@ -389,7 +389,7 @@ mod tests {
 
     #[test]
     fn an_alarm_names_the_change_before_it() {
-        let mut east = Lookout::default();
+        let mut east = Monitor::default();
         look(&mut east, 0..60, 60);
         assert!(of(&[told(&east)]).is_empty());
         assert_eq!(told(&east).findings.unwrap().new_edges, 0);
@@ -423,7 +423,7 @@ mod tests {
 
     #[test]
     fn two_changes_nine_seconds_apart_are_each_named_by_their_own_alarm() {
-        let mut east = Lookout::default();
+        let mut east = Monitor::default();
         let services = ["payments", "stock", "search", "mail"];
         for step in 0..80 {
             let counts = |index: u64| Counts {
@@ -463,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_change_is_found_although_its_proxies_came_from_different_revisions() {
-        let (mut east, callers) = (Lookout::default(), ["a", "b", "c"]);
+        let (mut east, callers) = (Monitor::default(), ["a", "b", "c"]);
         for step in 0..80 {
             let counts = Counts {
                 requests: 100,
@@ -492,7 +492,7 @@ mod tests {
     #[test]
     fn one_change_raises_its_alarms_one_after_the_other_and_then_explains_both() {
         const CHANGE: u64 = 201;
-        let (mut ledger, mut east, mut seen) = (Ledger::default(), Lookout::default(), Vec::new());
+        let (mut ledger, mut east, mut seen) = (Ledger::default(), Monitor::default(), Vec::new());
         let source = Source {
             caller: caller("east", "web"),
             ..Source::default()
@@ -545,7 +545,7 @@ mod tests {
 
     #[test]
     fn a_change_at_the_service_is_found_from_another_zone() {
-        let (mut east, mut west) = (Lookout::default(), Lookout::default());
+        let (mut east, mut west) = (Monitor::default(), Monitor::default());
         look(&mut east, 0..60, 60);
         let touch = Touch {
             mesh: "default".to_owned(),

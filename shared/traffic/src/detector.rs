@@ -108,7 +108,7 @@ pub struct Step {
 
 /// The mean shares of bad calls in a mesh. Edges with few calls are compared with them.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Usual {
+pub struct MeanShares {
     pub failed: f64,
     pub refused: f64,
     pub slow: f64,
@@ -241,7 +241,7 @@ impl Watch {
     }
 
     /// Adds the counts of the `seconds` before `now`. Call it even without calls: trouble ends after five idle minutes.
-    pub fn count(&mut self, now: u64, seconds: u64, counts: &Counts, usual: &Usual) {
+    pub fn count(&mut self, now: u64, seconds: u64, counts: &Counts, usual: &MeanShares) {
         if self.tests.iter().all(|test| test.kind != Kind::Slow || test.evidence <= 0.0) {
             self.p95_before = self.latency.usual();
         }
@@ -264,7 +264,7 @@ impl Watch {
     pub fn recall(&mut self, seconds: u64, counts: &Counts) {
         let step = self.step(0, seconds, counts);
         for test in &mut self.tests {
-            let (tally, mean) = test.kind.tally(&step, &Usual::default());
+            let (tally, mean) = test.kind.tally(&step, &MeanShares::default());
             if tally.calls > 0 {
                 test.learn(seconds, tally, mean);
             }
@@ -289,7 +289,7 @@ impl Watch {
     }
 
     /// Like [`Watch::count`], for a caller that has already classified the slow calls.
-    pub fn take(&mut self, step: &Step, usual: &Usual) {
+    pub fn take(&mut self, step: &Step, usual: &MeanShares) {
         if step.seconds > LONGEST_STEP {
             return;
         }
@@ -328,7 +328,7 @@ impl Watch {
     }
 }
 
-impl Usual {
+impl MeanShares {
     /// Computes the mean shares of bad calls over the history of these edges. Recompute them every few minutes.
     pub fn of<'a>(watches: impl IntoIterator<Item = &'a Watch>) -> Self {
         let start = Self::default();
@@ -347,7 +347,7 @@ impl Usual {
 }
 
 /// The shares assumed for a mesh without history.
-impl Default for Usual {
+impl Default for MeanShares {
     fn default() -> Self {
         Self {
             failed: 0.005,
@@ -386,7 +386,7 @@ impl Tally {
 
 impl Kind {
     /// Returns the step's tally for this kind of trouble, and the mesh's mean share of such bad calls.
-    fn tally(self, step: &Step, usual: &Usual) -> (Tally, f64) {
+    fn tally(self, step: &Step, usual: &MeanShares) -> (Tally, f64) {
         match self {
             Self::Failed => (Tally::new(step.failed, step.calls), usual.failed),
             Self::Refused => (Tally::new(step.refused, step.calls), usual.refused),
@@ -569,7 +569,7 @@ mod tests {
         let level = |minutes: usize| {
             let mut watch = Watch::default();
             (0..minutes).for_each(|_| watch.recall(60, &counts(600, 0)));
-            (1..=18).for_each(|step| watch.count(1_800_000_000 + 10 * step, 10, &counts(100, 40), &Usual::default()));
+            (1..=18).for_each(|step| watch.count(1_800_000_000 + 10 * step, 10, &counts(100, 40), &MeanShares::default()));
             watch.troubles().next().map(|trouble| trouble.level)
         };
         assert_eq!((level(0), level(60)), (None, Some(Level::Alarm)));

@@ -1,4 +1,4 @@
-//! A zone's report of its degraded edges. [`crate::lookout`] writes it, and [`crate::alarms`] reads the findings of all zones.
+//! A zone's report of its degraded edges. [`crate::monitor`] writes it, and [`crate::alarms`] reads the findings of all zones.
 use serde::{Deserialize, Serialize};
 
 use crate::cause::{Others, Revision};
@@ -10,9 +10,9 @@ use crate::edge::{Callee, Edge};
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Findings {
-    pub edges: Vec<Noticed>,
+    pub edges: Vec<DegradedEdge>,
     #[serde(default)]
-    pub changes: Vec<Touched>,
+    pub changes: Vec<ChangeImpact>,
     /// Number of edges that have calls but no baseline yet.
     #[serde(default)]
     pub new_edges: usize,
@@ -24,7 +24,7 @@ pub struct Findings {
 /// A degraded edge.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Noticed {
+pub struct DegradedEdge {
     #[serde(flatten)]
     pub edge: Edge,
     pub troubles: Vec<Trouble>,
@@ -41,7 +41,7 @@ pub struct Noticed {
 
 /// A change, and the edges and services that it touched in a zone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Touched {
+pub struct ChangeImpact {
     #[serde(flatten)]
     pub revision: Revision,
     /// The degraded edges that the change touched. Each entry is an index into [`Findings::edges`] and the time of the change.

@@ -2,8 +2,8 @@
 //! caused it. The crate is pure: it uses no clock and does no I/O.
 //!
 //! ```text
-//! Envoy's counters -> [`outcome`] -> [`Report`] of one proxy -> [`Ledger`] of a zone -> [`Window`] -> [`Picture`] that users see
-//!                                                              |-> [`history`] of minutes and hours -> [`Window`] -> [`Picture`], [`timeline`]
+//! Envoy's counters -> [`outcome`] -> [`Report`] of one proxy -> [`Ledger`] of a zone -> [`Window`] -> [`TrafficSummary`] that users see
+//!                                                              |-> [`history`] of minutes and hours -> [`Window`] -> [`TrafficSummary`], [`timeline`]
 //!                          [`detector`], [`outage`] per edge <-+-> [`Findings`] -> [`alarms`] that users see, with their [`cause`]
 //! ```
 //! Calls are counted at the caller: only the caller sees failed connections, and its proxy's token proves its identity.
@@ -17,7 +17,7 @@ pub mod findings;
 pub mod history;
 pub mod latency;
 pub mod ledger;
-pub mod lookout;
+pub mod monitor;
 pub mod outage;
 pub mod outcome;
 pub mod picture;
@@ -30,6 +30,6 @@ pub use edge::{Callee, Caller, Edge};
 pub use findings::Findings;
 pub use latency::Latency;
 pub use ledger::{Ledger, Window};
-pub use picture::{Picture, Query};
+pub use picture::{Query, TrafficSummary};
 pub use reason::Reason;
 pub use report::Report;

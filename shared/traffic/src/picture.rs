@@ -101,7 +101,7 @@ pub enum Sort {
     Slowest,
 }
 
-/// The order and length of the lists in a [`Picture`].
+/// The order and length of the lists in a [`TrafficSummary`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListOptions {
     pub sort: Sort,
@@ -121,7 +121,7 @@ impl Default for ListOptions {
 /// The response of `GET /traffic`: figures in total, and per edge, service and pair of zones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Picture {
+pub struct TrafficSummary {
     /// Seconds that the numbers cover.
     pub seconds: u64,
     /// The sum of all traffic that matches the query.
@@ -341,7 +341,7 @@ fn sorted<T>(mut all: Vec<T>, options: ListOptions, figures: impl Fn(&T) -> &Fig
     all
 }
 
-impl Picture {
+impl TrafficSummary {
     pub fn of(windows: &[Window], missing: Vec<Missing>, options: ListOptions) -> Self {
         let seconds = windows.iter().map(|window| window.seconds).max().unwrap_or(0);
         let flows = || windows.iter().flat_map(|window| &window.flows);
@@ -443,7 +443,7 @@ mod tests {
 
     #[test]
     fn the_worst_comes_first_and_services_have_all_their_calls() {
-        let picture = Picture::of(&[window()], Vec::new(), ListOptions::default());
+        let picture = TrafficSummary::of(&[window()], Vec::new(), ListOptions::default());
         let names: Vec<&str> = picture.edges.iter().map(|edge| edge.edge.to.name.as_str()).collect();
         assert_eq!(names, ["payments", "shop", "payments"]);
         let payments = &picture.services[0];
@@ -458,7 +458,7 @@ mod tests {
             sort: Sort::Calls,
             size: 1,
         };
-        let most = Picture::of(&[window()], Vec::new(), shown);
+        let most = TrafficSummary::of(&[window()], Vec::new(), shown);
         assert_eq!(
             (most.edges[0].edge.to.name.as_str(), most.edges.len(), most.edge_count),
             ("shop", 1, 3)
@@ -473,7 +473,7 @@ mod tests {
         both.counts.add_tries("east", Tries { calls: 20, failed: 0 });
         both.counts.add_tries("west", Tries { calls: 10, failed: 1 });
         window.flows.push(both);
-        let picture = Picture::of(&[window], Vec::new(), ListOptions::default());
+        let picture = TrafficSummary::of(&[window], Vec::new(), ListOptions::default());
         let zones: Vec<_> = picture
             .zones
             .iter()
@@ -518,7 +518,7 @@ mod tests {
         window.seconds = 60;
         window.flows.truncate(1);
         window.flows[0].seconds = Some(20);
-        let picture = Picture::of(&[window], Vec::new(), ListOptions::default());
+        let picture = TrafficSummary::of(&[window], Vec::new(), ListOptions::default());
         let rates =
             [&picture.edges[0].figures, &picture.services[0].figures, &picture.total].map(|figures| figures.calls_per_second.round());
         assert_eq!(rates, [50.0; 3]);
@@ -526,7 +526,7 @@ mod tests {
 
     #[test]
     fn the_json_is_flat() {
-        let picture = Picture::of(&[window()], Vec::new(), ListOptions::default());
+        let picture = TrafficSummary::of(&[window()], Vec::new(), ListOptions::default());
         let json = serde_json::to_value(&picture.edges[0]).unwrap();
         assert_eq!(json["from"]["workload"], "web");
         assert_eq!((&json["to"]["type"], &json["failed"]), (&"MeshService".into(), &5.into()));

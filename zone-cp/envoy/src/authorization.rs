@@ -43,7 +43,7 @@ impl Entrance<'_> {
             Self::Inbound(inbound) => service.destination.members().iter().any(|member| {
                 let mut ports = member.spec.ports.iter().filter(|port| port.port == service.port.port);
                 is_behind(&member.resource, &member.spec.selector, &builder.dataplane.resource)
-                    && ports.any(|port| endpoints::stands_for(inbound, &port.target()))
+                    && ports.any(|port| endpoints::serves_port(inbound, &port.target()))
             }),
         }
     }

@@ -11,7 +11,7 @@ use ursa_zone_world::world::World;
 
 use crate::{
     encode::{self, EncodingCache},
-    outbound::{ForAll, SharedParts},
+    outbound::{MeshCache, SharedParts},
     plan::Plan,
     policy::proxy_patch,
     snapshot::{ProxySnapshot, Resources},
@@ -22,7 +22,7 @@ use crate::{
 #[derive(Default)]
 pub struct Encoder {
     cache: EncodingCache,
-    meshes: Mutex<HashMap<Arc<str>, Arc<ForAll>>>,
+    meshes: Mutex<HashMap<Arc<str>, Arc<MeshCache>>>,
 }
 
 impl fmt::Debug for Encoder {
@@ -33,7 +33,7 @@ impl fmt::Debug for Encoder {
 
 impl Encoder {
     /// Returns the cache of endpoints and outbounds that the proxies of a mesh share. Creates it on first use.
-    pub(super) fn for_all(&self, world: &World, mesh: &Arc<str>) -> Arc<ForAll> {
+    pub(super) fn for_all(&self, world: &World, mesh: &Arc<str>) -> Arc<MeshCache> {
         let mut meshes = self.meshes.lock();
         if let Some(known) = meshes.get(mesh) {
             return known.clone();
@@ -78,6 +78,6 @@ impl Encoder {
 }
 
 /// Adds a listener that serves the snapshot's hostnames and metrics settings, if it has any. `workdir` is the work directory of `kuma-dp`.
-pub fn tell_program(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &str) {
+pub fn add_dynamic_config_listener(encoder: &Encoder, snapshot: &mut ProxySnapshot, workdir: &str) {
     encode::add_documents(&encoder.cache, snapshot, workdir);
 }

@@ -20,7 +20,7 @@ use ursa_model::{
 };
 use ursa_policy::{Backend, Parsed};
 use ursa_zone_world::{
-    addresses::{Names, Silent},
+    addresses::{Names, UnreachableIngresses},
     instances,
     phase::{self, Phase},
     services::{is_local, takes_tls},
@@ -89,7 +89,7 @@ struct Basis {
     proxies: Vec<Option<List<Dataplane>>>,
     addresses: List<MeshZoneAddress>,
     /// Unreachable ingresses. Set for a service in other zones.
-    silent: Option<Arc<Silent>>,
+    silent: Option<Arc<UnreachableIngresses>>,
     offline: OfflineZones,
     /// This zone's egresses. Set for an external service.
     egresses: Option<Arc<Egresses>>,
@@ -226,7 +226,7 @@ impl CachedEndpoints {
         let last_resorts = groups.range((SILENT_PRIORITY, String::new())..);
         let unusable = last_resorts.flat_map(|((_, zone), hosts)| hosts.values().map(|host| (zone.clone(), host.socket.clone())));
         let unusable = unusable.collect();
-        call_silent_ones_too(&mut groups);
+        promote_unreachable_ingresses(&mut groups);
         let groups = groups.into_iter().filter(|(_, hosts)| !hosts.is_empty());
         let endpoints = Endpoints {
             groups: groups
@@ -268,7 +268,7 @@ fn local(
     let lanes: BTreeMap<&str, String> = lanes.collect();
     for dataplane in behind.into_iter().flat_map(|list| list.iter()) {
         let inbounds = dataplane.spec.networking.inbound.iter();
-        for inbound in inbounds.filter(|i| i.is_ready() && stands_for(i, &target)) {
+        for inbound in inbounds.filter(|i| i.is_ready() && serves_port(i, &target)) {
             let Some(socket) = inbound_socket(mesh, dataplane, inbound) else {
                 warnings.push(unresolved(dataplane));
                 continue;
@@ -293,7 +293,7 @@ fn local(
 }
 
 /// If no ingress responds, gives the unreachable ones the normal priority. A lower priority would gain nothing.
-fn call_silent_ones_too(groups: &mut Groups) {
+fn promote_unreachable_ingresses(groups: &mut Groups) {
     if !groups
         .iter()
         .any(|((priority, _), hosts)| *priority == REMOTE_PRIORITY && !hosts.is_empty())
@@ -342,7 +342,7 @@ fn egresses(mesh: &MeshWorld, groups: &mut Groups, warnings: &mut Vec<String>) {
 }
 
 /// Whether an inbound serves a service port with this `targetPort`.
-pub(super) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
+pub(super) fn serves_port(inbound: &Inbound, target: &TargetPort) -> bool {
     match target {
         TargetPort::Number(port) => inbound.port == *port,
         TargetPort::Name(name) => !name.is_empty() && inbound.name == *name,

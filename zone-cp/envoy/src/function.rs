@@ -29,7 +29,7 @@ use envoy_types::{
 use serde::Serialize;
 use ursa_model::kind::{function::Cloud, mesh_external_service::MeshExternalService};
 use ursa_policy::Parsed;
-use ursa_zone_world::{changes::Topic, given::SecretText, world::Credentials};
+use ursa_zone_world::{changes::Topic, external_sources::SecretText, world::Credentials};
 
 use super::{
     Builder,

@@ -19,7 +19,7 @@ use ursa_zone_world::phase;
 use self::backends::Backends;
 use super::{
     Builder, CONNECT_TIMEOUT, endpoints,
-    inbound::{self, Way},
+    inbound::{self, InboundTarget},
     names, outbound,
     plan::{
         Cluster, Listener, Secret, Socket,
@@ -249,7 +249,7 @@ fn check_token(builder: &Builder<'_>, gateway: &Parsed<MeshGateway>) -> Result<(
 
 /// Applies the `rules` of policies to a listener. The result has no routes yet.
 fn with_policies(builder: &Builder<'_>, listener: &ModelListener, name: &str) -> policy::Inbound {
-    let way = Way {
+    let way = InboundTarget {
         name: name.to_owned(),
         protocol: (listener.protocol != Protocol::Tls).then_some(HttpProtocol::Http1),
         tls: None,

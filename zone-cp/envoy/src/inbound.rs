@@ -111,7 +111,7 @@ pub(super) fn made(
     tls: Option<DownstreamTls>,
     application: Socket,
 ) -> policy::Inbound {
-    let way = Way {
+    let way = InboundTarget {
         name: names::inbound(section),
         protocol,
         tls,
@@ -125,7 +125,7 @@ pub(super) fn made(
 }
 
 /// The upstream of an inbound or egress chain, before policies apply.
-pub(super) struct Way {
+pub(super) struct InboundTarget {
     /// Name of the cluster, the routes and the statistics.
     pub(super) name: String,
     pub(super) protocol: Option<HttpProtocol>,
@@ -137,8 +137,8 @@ pub(super) struct Way {
 }
 
 /// Applies the policies of a section to an inbound or egress chain.
-pub(super) fn made_for(matched: &Matched, section: &str, way: Way) -> policy::Inbound {
-    let Way {
+pub(super) fn made_for(matched: &Matched, section: &str, way: InboundTarget) -> policy::Inbound {
+    let InboundTarget {
         name,
         protocol,
         tls,
@@ -158,7 +158,7 @@ pub(super) fn made_for(matched: &Matched, section: &str, way: Way) -> policy::In
         None => Handler::Tcp(TcpProxy::to(&name)),
     };
     let kinds = matched.inbound.get(section).map(|kinds| match &sni {
-        Some(sni) => Cow::Owned(kinds.iter().map(|(kind, rules)| (*kind, rules.asking_for(sni))).collect()),
+        Some(sni) => Cow::Owned(kinds.iter().map(|(kind, rules)| (*kind, rules.for_fixed_sni(sni))).collect()),
         None => Cow::Borrowed(kinds),
     });
     let of_callers = kinds.as_deref().filter(|_| tls.is_some());

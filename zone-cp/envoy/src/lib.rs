@@ -42,8 +42,8 @@ mod transparent;
 mod zone_egress;
 mod zone_ingress;
 
-pub use encoder::{Encoder, tell_program};
-use outbound::ForAll;
+pub use encoder::{Encoder, add_dynamic_config_listener};
+use outbound::MeshCache;
 pub use outbound::{CalledPort, SharedParts};
 pub use plan::Plan;
 use plan::{
@@ -95,8 +95,8 @@ impl Generator for Encoder {
         Box::new(Self::default())
     }
 
-    fn tell_program(&self, snapshot: &mut ProxySnapshot, workdir: &str) {
-        tell_program(self, snapshot, workdir);
+    fn add_dynamic_config_listener(&self, snapshot: &mut ProxySnapshot, workdir: &str) {
+        add_dynamic_config_listener(self, snapshot, workdir);
     }
 
     fn inbound_warnings(&self, dataplane: &Dataplane) -> Vec<String> {
@@ -205,7 +205,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
 /// A plan under construction, with its inputs.
 struct Builder<'a> {
     mesh: &'a MeshWorld,
-    for_all: &'a Arc<ForAll>,
+    for_all: &'a Arc<MeshCache>,
     dataplane: &'a Parsed<Dataplane>,
     destinations: &'a Destinations,
     matched: &'a Matched,

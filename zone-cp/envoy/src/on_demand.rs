@@ -15,7 +15,7 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
-use ursa_model::on_demand::{FIRST_CALL, ZONE_IS_AWAY};
+use ursa_model::on_demand::{FIRST_CALL, ZONE_UNREACHABLE};
 use ursa_model::{Kind, kind::mesh_circuit_breaker::ConnectionLimits};
 use ursa_zone_world::{
     changes::Topic,
@@ -56,7 +56,7 @@ const LIMITS: [Limit; 2] = [
         burst: 1_000,
         more: 1,
         interval: Duration::from_secs(3600),
-        only_while: Some(ZONE_IS_AWAY),
+        only_while: Some(ZONE_UNREACHABLE),
     },
 ];
 

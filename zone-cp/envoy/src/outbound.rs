@@ -33,8 +33,8 @@ use super::{
 };
 
 mod all;
+mod cross_zone;
 mod eds;
-mod far;
 mod ports;
 mod shared;
 mod virtual_ips;
@@ -42,7 +42,7 @@ mod virtual_ips;
 pub(super) use eds::{EdsCluster, add_endpoints};
 pub use ports::CalledPort;
 pub(super) use ports::Ports;
-pub(super) use shared::ForAll;
+pub(super) use shared::MeshCache;
 pub use shared::SharedParts;
 pub(super) use virtual_ips::own_address;
 
@@ -277,9 +277,9 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
         slow_start: service_labels::slow_start(backend.destination.service_labels()),
         ..Cluster::new(Members::Eds, CONNECT_TIMEOUT)
     };
-    far::set_defaults(builder.mesh, backend, &mut cluster);
+    cross_zone::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
-    far::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
+    cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
     builder.plan.clusters.insert(name.clone(), cluster);
     builder.eds_clusters.push(Arc::new(EdsCluster::new(name, backend, reach, order)));

@@ -172,7 +172,7 @@ fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Datap
     };
     let name = chosen.resource.display_name();
     match mesh.authority(chosen) {
-        Authority::Unwanted => Security::None,
+        Authority::NotNeeded => Security::None,
         Authority::Missing(_) | Authority::Untrusted(_) => Security::Broken(format!("MeshIdentity {name} is about to get another CA")),
         Authority::Ready(_) | Authority::Spire => {
             Security::Broken(format!("MeshIdentity {name} selects it, and no certificate is issued to it"))
@@ -185,7 +185,7 @@ fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Datap
 /// identity has its CA.
 fn asks_for_tls(mesh: &MeshWorld, identity: &Parsed<MeshIdentity>) -> bool {
     match mesh.authority(identity) {
-        Authority::Unwanted => false,
+        Authority::NotNeeded => false,
         Authority::Missing(_) | Authority::Untrusted(_) => identity::was_ready(&identity.resource),
         Authority::Ready(_) | Authority::Spire | Authority::Failed(_) => true,
     }

@@ -22,7 +22,7 @@ use super::{
     Builder, CONNECT_TIMEOUT,
     authorization::{self, Entrance},
     function,
-    inbound::{self, Way},
+    inbound::{self, InboundTarget},
     names, outside,
     plan::{
         Cluster, Listener,
@@ -134,7 +134,7 @@ fn chain(
         _ => 0,
     };
     let protocol = HttpProtocol::parse(&service.spec.matching.protocol);
-    let way = Way {
+    let way = InboundTarget {
         name: name.to_owned(),
         protocol,
         tls: Some(tls.clone()),

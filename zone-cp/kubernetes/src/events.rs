@@ -34,7 +34,7 @@ const DEFAULT: &str = "default";
 
 /// The Kubernetes object that an event is about.
 #[derive(Debug, PartialEq)]
-struct About {
+struct InvolvedObject {
     resource: ApiResource,
     namespace: Option<String>,
     name: String,
@@ -42,7 +42,7 @@ struct About {
     is_source: bool,
 }
 
-impl About {
+impl InvolvedObject {
     fn new(resource: ApiResource, namespace: &str, name: &str) -> Self {
         Self {
             resource,
@@ -53,11 +53,11 @@ impl About {
     }
 }
 
-fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> {
+fn about(subject: &Subject, view: &View, place: &Installation) -> Option<InvolvedObject> {
     let kind: Kind = subject.kind.parse().ok()?;
     // The event is about an object that could not be parsed.
     if let Some((namespace, name)) = subject.name.split_once('/') {
-        return Some(About::new(objects::api_resource(kind), namespace, name));
+        return Some(InvolvedObject::new(objects::api_resource(kind), namespace, name));
     }
     let key = ResourceKey::new(kind, &subject.mesh, &subject.name).ok()?;
     let stored = view.get(&key);
@@ -74,13 +74,13 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> 
             .filter(|_| kind == Kind::MeshService)
             .and_then(|r| r.label(services::NAME))
             .unwrap_or(name);
-        return Some(About {
+        return Some(InvolvedObject {
             is_source: true,
-            ..About::new(resource, namespace, name)
+            ..InvolvedObject::new(resource, namespace, name)
         });
     }
     let at = objects::address(stored?, place);
-    Some(About {
+    Some(InvolvedObject {
         resource: objects::api_resource(kind),
         namespace: at.namespace,
         name: at.name,
@@ -89,7 +89,7 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<About> 
 }
 
 /// Attaches events about the zone's webhooks or global objects to the control plane's Service. The objects themselves may have been deleted.
-fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<About> {
+fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<InvolvedObject> {
     let reasons = [
         Reason::WebhooksRestored,
         Reason::WebhooksMissing,
@@ -97,7 +97,7 @@ fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<Abou
         Reason::GlobalResourcesKept,
     ]
     .map(Reason::name);
-    let about = || About::new(ApiResource::erase::<Service>(&()), &place.namespace, service);
+    let about = || InvolvedObject::new(ApiResource::erase::<Service>(&()), &place.namespace, service);
     reasons.contains(&event.reason.as_str()).then(about)
 }
 
@@ -112,7 +112,7 @@ pub(super) fn start(client: &Client, place: Installation, service: String, host:
 
 fn tell(
     events: Arc<dyn Events>,
-    about: impl Fn(&Event) -> Option<About> + Send + 'static,
+    about: impl Fn(&Event) -> Option<InvolvedObject> + Send + 'static,
     client: Client,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
@@ -158,7 +158,7 @@ fn tell(
 }
 
 /// Creates an event, or updates its count.
-async fn post(client: &Client, about: &About, event: &Event) -> Result<(), Error> {
+async fn post(client: &Client, about: &InvolvedObject, event: &Event) -> Result<(), Error> {
     let objects: Api<DynamicObject> = match &about.namespace {
         Some(namespace) => Api::namespaced_with(client.clone(), namespace, &about.resource),
         None => Api::all_with(client.clone(), &about.resource),
@@ -172,7 +172,7 @@ async fn post(client: &Client, about: &About, event: &Event) -> Result<(), Error
     };
     let namespace = about.namespace.as_deref().unwrap_or(DEFAULT);
     let short: String = about.name.chars().take(200).collect();
-    let name = format!("{short}.{:016x}", event.likeness());
+    let name = format!("{short}.{:016x}", event.dedup_hash());
     let written = json!({
         "apiVersion": "v1",
         "kind": "Event",
@@ -210,13 +210,16 @@ mod tests {
         };
         let state = State::default();
         let of = |kind, name| about(&Subject::named(kind, "default", name), state.view(), &place);
-        let pod = About {
+        let pod = InvolvedObject {
             is_source: true,
-            ..About::new(ApiResource::erase::<Pod>(&()), "shop", "web.1")
+            ..InvolvedObject::new(ApiResource::erase::<Pod>(&()), "shop", "web.1")
         };
         assert_eq!(of(Kind::Dataplane, "web.1.shop"), Some(pod));
         let timeout = objects::api_resource(Kind::MeshTimeout);
-        assert_eq!(of(Kind::MeshTimeout, "shop/slow"), Some(About::new(timeout, "shop", "slow")));
+        assert_eq!(
+            of(Kind::MeshTimeout, "shop/slow"),
+            Some(InvolvedObject::new(timeout, "shop", "slow"))
+        );
         assert_eq!(of(Kind::MeshTimeout, "gone"), None);
     }
 }

@@ -33,7 +33,7 @@ use ursa_runtime::{Backoff, CancellationToken, error::Chain, tasks::OnExit};
 use ursa_state::{Change, View, events::Recorder};
 
 use self::{
-    inventory::{Inventory, News, Type},
+    inventory::{Inventory, InventoryUpdate, Type},
     translate::{Gateway, Zone},
 };
 use super::{
@@ -58,7 +58,7 @@ pub(super) fn start(client: &Client, namespaces: &[String], place: Installation,
     }
     let (to, news) = mpsc::channel(256);
     let inventory = Inventory::follow(client, namespaces, &to, host);
-    let keeper = Keeper {
+    let keeper = Reconciler {
         client: client.clone(),
         plane: host.plane.clone(),
         events: host.events.clone(),
@@ -73,7 +73,7 @@ pub(super) fn start(client: &Client, namespaces: &[String], place: Installation,
         .spawn("gateways", OnExit::Shutdown, |cancel| keeper.run(inventory, news, cancel));
 }
 
-struct Keeper {
+struct Reconciler {
     client: Client,
     plane: Plane,
     events: Recorder,
@@ -93,8 +93,13 @@ fn concerns(change: &Change) -> bool {
         || (change.key.kind() == Kind::MeshService && service_routes::concerns(change))
 }
 
-impl Keeper {
-    fn run(mut self, mut inventory: Inventory, mut news: mpsc::Receiver<News>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+impl Reconciler {
+    fn run(
+        mut self,
+        mut inventory: Inventory,
+        mut news: mpsc::Receiver<InventoryUpdate>,
+        cancel: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut views = self.plane.store.subscribe();
             let (mut looked, mut is_stale) = (views.borrow().revision(), false);

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use tracing::warn;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
-    labels::{self, OF_CLUSTER, Site, computed, is_label_value},
+    labels::{self, K8S_CONTROLLER, Site, computed, is_label_value},
 };
 use ursa_plane::Plane;
 use ursa_state::{
@@ -42,7 +42,7 @@ pub(super) fn labels_of(
         (labels::ENV, "kubernetes"),
         (labels::ZONE, &place.zone),
         (labels::K8S_NAMESPACE, namespace),
-        (labels::MANAGED_BY, OF_CLUSTER),
+        (labels::MANAGED_BY, K8S_CONTROLLER),
     ];
     given.extend(
         fixed
@@ -56,7 +56,7 @@ pub(super) fn labels_of(
 
 /// Whether this zone generated the resource from a Pod or Service.
 pub(super) fn is_ours(resource: &Resource, place: &Installation) -> bool {
-    resource.label(labels::MANAGED_BY) == Some(OF_CLUSTER) && resource.zone() == Some(&place.zone)
+    resource.label(labels::MANAGED_BY) == Some(K8S_CONTROLLER) && resource.zone() == Some(&place.zone)
 }
 
 /// Returns the ops that turn the existing generated resources into the desired ones.

@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
-use ursa_plane::{Copies, Host, Plane};
+use ursa_plane::{Host, Plane, SecondaryStore};
 use ursa_runtime::{
     Backoff, CancellationToken,
     error::Chain,
@@ -55,7 +55,7 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 const WRITE: Duration = Duration::from_secs(10);
 
 /// A watch event with the kind of its object.
-type Heard = (Kind, Update<DynamicObject>);
+type WatchEvent = (Kind, Update<DynamicObject>);
 
 /// The revision of the store up to which the cluster is current, and the writes that it rejected.
 #[derive(Clone, Default)]
@@ -66,7 +66,7 @@ struct Progress {
 
 struct InCluster(watch::Receiver<Progress>);
 
-impl Copies for InCluster {
+impl SecondaryStore for InCluster {
     fn hold(&self, keys: Vec<ResourceKey>, revision: Revision) -> BoxFuture<'_, Result<(), String>> {
         // These kinds are generated again from the proxies, so losing one is harmless.
         let returns = |key: &ResourceKey| matches!(key.kind(), Kind::Dataplane | Kind::MeshService | Kind::MeshZoneAddress);
@@ -103,7 +103,7 @@ pub(super) async fn start(
     until: Option<watch::Receiver<Deadline>>,
     host: &Host,
 ) -> Result<watch::Receiver<UserObjects>> {
-    let (to, mut told) = mpsc::channel::<Heard>(WAITING);
+    let (to, mut told) = mpsc::channel::<WatchEvent>(WAITING);
     let kinds: Vec<Kind> = objects::kinds().collect();
     for kind in kinds.iter().copied() {
         let resource = objects::api_resource(kind);
@@ -205,7 +205,7 @@ enum Done {
 impl Mirror {
     fn run(
         mut self,
-        mut told: mpsc::Receiver<Heard>,
+        mut told: mpsc::Receiver<WatchEvent>,
         progress: watch::Sender<Progress>,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {

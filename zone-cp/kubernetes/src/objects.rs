@@ -13,7 +13,7 @@ use kube::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use ursa_model::labels::OF_CLUSTER;
+use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Violations,
     hash::hashed,
@@ -128,7 +128,7 @@ pub(super) fn content(labels: &Labels, spec: &Value, status: Option<&Value>) -> 
 
 /// Whether this control plane generated the resource from a Pod or Service, in that object's namespace.
 pub(super) fn is_made(labels: &Labels) -> bool {
-    labels.get(labels::MANAGED_BY).is_some_and(|by| by == OF_CLUSTER)
+    labels.get(labels::MANAGED_BY).is_some_and(|by| by == K8S_CONTROLLER)
 }
 
 /// Returns the namespace and name of a resource's object.

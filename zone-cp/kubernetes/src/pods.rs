@@ -75,7 +75,7 @@ struct NamespaceChanges {
     wrong: BTreeMap<ResourceKey, (Reason, String)>,
 }
 
-enum Heard {
+enum WatchEvent {
     Pods(Update<Pod>),
     Services(Update<Service>),
     Exports(Update<DynamicObject>),
@@ -92,12 +92,12 @@ struct Complete {
 }
 
 impl Complete {
-    fn note(&mut self, heard: &Heard) {
+    fn note(&mut self, heard: &WatchEvent) {
         match heard {
-            Heard::Pods(told) => self.pods |= matches!(told, Update::Listed(..)),
-            Heard::Services(told) => self.services |= matches!(told, Update::Listed(..)),
-            Heard::Exports(told) => self.exports |= matches!(told, Update::Listed(..)),
-            Heard::Nodes(told) => self.nodes |= matches!(told, Update::Listed(..)),
+            WatchEvent::Pods(told) => self.pods |= matches!(told, Update::Listed(..)),
+            WatchEvent::Services(told) => self.services |= matches!(told, Update::Listed(..)),
+            WatchEvent::Exports(told) => self.exports |= matches!(told, Update::Listed(..)),
+            WatchEvent::Nodes(told) => self.nodes |= matches!(told, Update::Listed(..)),
         }
     }
 
@@ -141,12 +141,12 @@ fn of_namespace<'a, K>(all: &'a BTreeMap<Name, K>, namespace: &str) -> impl Iter
 }
 
 impl Cluster {
-    fn hear(&mut self, heard: Heard) -> BTreeSet<String> {
+    fn hear(&mut self, heard: WatchEvent) -> BTreeSet<String> {
         match heard {
-            Heard::Pods(told) => hear(&mut self.pods, told),
-            Heard::Services(told) => hear(&mut self.services, told),
-            Heard::Exports(told) => hear(&mut self.exports, told),
-            Heard::Nodes(told) => self.hear_of_nodes(told),
+            WatchEvent::Pods(told) => hear(&mut self.pods, told),
+            WatchEvent::Services(told) => hear(&mut self.services, told),
+            WatchEvent::Exports(told) => hear(&mut self.exports, told),
+            WatchEvent::Nodes(told) => self.hear_of_nodes(told),
         }
     }
 
@@ -419,15 +419,15 @@ pub(super) fn start(client: &Client, place: Installation, addresses: &[String], 
     };
     let (also, of_nodes, of_exports) = (to.clone(), to.clone(), to.clone());
     host.tasks.spawn("kubernetes-exports", OnExit::Ignore, |cancel| {
-        exports.run(of_exports, Heard::Exports, cancel)
+        exports.run(of_exports, WatchEvent::Exports, cancel)
     });
     host.tasks.spawn("kubernetes-nodes", OnExit::Ignore, |cancel| {
-        nodes.run(of_nodes, Heard::Nodes, cancel)
+        nodes.run(of_nodes, WatchEvent::Nodes, cancel)
     });
     host.tasks
-        .spawn("kubernetes-pods", OnExit::Ignore, |cancel| pods.run(to, Heard::Pods, cancel));
+        .spawn("kubernetes-pods", OnExit::Ignore, |cancel| pods.run(to, WatchEvent::Pods, cancel));
     host.tasks.spawn("kubernetes-services", OnExit::Ignore, |cancel| {
-        services.run(also, Heard::Services, cancel)
+        services.run(also, WatchEvent::Services, cancel)
     });
     let (plane, events) = (host.plane.clone(), host.events.clone());
     let cluster = Cluster {
@@ -444,7 +444,7 @@ fn keep(
     plane: Plane,
     events: Recorder,
     place: Installation,
-    mut heard: mpsc::Receiver<Heard>,
+    mut heard: mpsc::Receiver<WatchEvent>,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {

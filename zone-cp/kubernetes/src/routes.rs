@@ -7,18 +7,18 @@
 mod filters;
 mod grants;
 mod matches;
+mod precedence;
 pub(super) mod rules;
 mod services;
 pub(super) mod status;
 #[cfg(test)]
 mod tests;
-mod together;
 
 use std::collections::BTreeMap;
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
-use ursa_model::labels::OF_CLUSTER;
+use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
     Kind, ResourceKey,
     hash::hashed,
@@ -30,9 +30,9 @@ use ursa_state::{Expect, Put};
 use self::rules::{GRPC_ROUTE, ParentKind, Reader, Rules, UNSUPPORTED};
 pub(super) use self::{
     grants::{Grants, Referrer},
+    precedence::settle,
     services::Services,
-    status::{Parent, Why},
-    together::settle,
+    status::{ConditionFailure, Parent},
 };
 use super::{
     gateway_api::{self, GATEWAY_API, Reference, route::RouteParents},
@@ -114,10 +114,10 @@ fn attach(
     services: &Services<'_>,
     rules: &[Value],
     found: &mut BTreeMap<String, (ResourceKey, Value)>,
-) -> Result<(), Why> {
+) -> Result<(), ConditionFailure> {
     let own = route.namespace().unwrap_or_default();
     let namespace = named.namespace.clone().unwrap_or_else(|| own.clone());
-    let no = |why: String| Why("NoMatchingParent", why);
+    let no = |why: String| ConditionFailure("NoMatchingParent", why);
     let called = format!("{} {namespace}/{}", named.kind.as_deref().unwrap_or_default(), named.name);
     let service = services.find(&namespace, named).ok_or_else(|| {
         no(format!(
@@ -136,7 +136,7 @@ fn attach(
         let mut rules = rules.to_vec();
         // Add the 404 rule only to a port that is declared as HTTP. Any other port is treated as HTTP only while some rule has a backend.
         if service.takes_http(&section) {
-            rules.push(together::unmatched());
+            rules.push(precedence::unmatched());
         }
         let to = json!({"kind": "MeshService", "labels": service.labels(), "sectionName": section});
         json!({"targetRef": to, "rules": rules})
@@ -150,7 +150,7 @@ fn attach(
         _ if name.len() > MAX_NAME => hashed("", &name, &[]),
         _ => name,
     };
-    let unusable = |why: String| Why(UNSUPPORTED, why);
+    let unusable = |why: String| ConditionFailure(UNSUPPORTED, why);
     let key = ResourceKey::new(Kind::MeshHTTPRoute, service.resource.key.mesh(), &name).map_err(|error| unusable(error.to_string()))?;
     // The route may name several ports of one service.
     let mut spec = found
@@ -171,7 +171,7 @@ pub(super) fn put(key: ResourceKey, spec: Value, marks: &[(&str, &str)], place: 
         (labels::MESH, key.mesh()),
         (labels::ENV, KUBERNETES),
         (labels::ZONE, &place.zone),
-        (labels::MANAGED_BY, OF_CLUSTER),
+        (labels::MANAGED_BY, K8S_CONTROLLER),
     ];
     let role = key.kind().descriptor().policy.map(|_| (labels::POLICY_ROLE, role::SYSTEM));
     // A resource that is in no mesh has no mesh label.

@@ -34,7 +34,7 @@ const GONE: u16 = 404;
 
 type Objects = BTreeMap<(String, String), DynamicObject>;
 
-enum Heard {
+enum WatchEvent {
     HttpRoutes(Update<DynamicObject>),
     GrpcRoutes(Update<DynamicObject>),
     Grants(Update<DynamicObject>),
@@ -58,11 +58,11 @@ fn route_resource(kind: &str) -> ApiResource {
 }
 
 impl Gateway {
-    fn hear(&mut self, heard: Heard) {
+    fn hear(&mut self, heard: WatchEvent) {
         let (all, told) = match heard {
-            Heard::HttpRoutes(told) => (&mut self.http_routes, told),
-            Heard::GrpcRoutes(told) => (&mut self.grpc_routes, told),
-            Heard::Grants(told) => (&mut self.grants, told),
+            WatchEvent::HttpRoutes(told) => (&mut self.http_routes, told),
+            WatchEvent::GrpcRoutes(told) => (&mut self.grpc_routes, told),
+            WatchEvent::Grants(told) => (&mut self.grants, told),
         };
         let all = all.get_or_insert_default();
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
@@ -103,7 +103,7 @@ impl Gateway {
 /// Starts to follow the routes of the cluster.
 pub(super) fn start(client: &Client, place: Installation, host: &Host) {
     let (to, heard) = mpsc::channel(256);
-    let follow = |task: &'static str, resource: ApiResource, tell: fn(Update<DynamicObject>) -> Heard| {
+    let follow = |task: &'static str, resource: ApiResource, tell: fn(Update<DynamicObject>) -> WatchEvent| {
         let watch = Watch::<DynamicObject> {
             what: resource.kind.clone(),
             api: Api::all_with(client.clone(), &resource),
@@ -114,14 +114,14 @@ pub(super) fn start(client: &Client, place: Installation, host: &Host) {
         let to = to.clone();
         host.tasks.spawn(task, OnExit::Ignore, move |cancel| watch.run(to, tell, cancel));
     };
-    follow("gateway-routes", route_resource(HTTP_ROUTE), Heard::HttpRoutes);
-    follow("gateway-grpc-routes", route_resource(GRPC_ROUTE), Heard::GrpcRoutes);
+    follow("gateway-routes", route_resource(HTTP_ROUTE), WatchEvent::HttpRoutes);
+    follow("gateway-grpc-routes", route_resource(GRPC_ROUTE), WatchEvent::GrpcRoutes);
     follow(
         "gateway-grants",
         resource("v1beta1", "ReferenceGrant", "referencegrants"),
-        Heard::Grants,
+        WatchEvent::Grants,
     );
-    let keeper = Keeper {
+    let keeper = Reconciler {
         client: client.clone(),
         plane: host.plane.clone(),
         events: host.events.clone(),
@@ -131,7 +131,7 @@ pub(super) fn start(client: &Client, place: Installation, host: &Host) {
         .spawn("gateway-mesh", OnExit::Shutdown, |cancel| keeper.run(heard, cancel));
 }
 
-struct Keeper {
+struct Reconciler {
     client: Client,
     plane: Plane,
     events: Recorder,
@@ -152,8 +152,8 @@ pub(super) fn concerns(change: &Change) -> bool {
     }
 }
 
-impl Keeper {
-    fn run(self, mut heard: mpsc::Receiver<Heard>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+impl Reconciler {
+    fn run(self, mut heard: mpsc::Receiver<WatchEvent>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (mut gateway, mut is_stale) = (Gateway::default(), false);
             let mut views = self.plane.store.subscribe();

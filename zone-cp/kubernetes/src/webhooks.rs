@@ -49,7 +49,7 @@ const CALM: Duration = Duration::from_secs(120);
 /// Registers the webhooks, and keeps them registered. `lease` is the deadline until which this Pod may write, or `None` for no limit.
 pub(super) fn start(client: &Client, config: &Config, zone: &ZoneName, lease: Option<watch::Receiver<Deadline>>, host: &Host) {
     for (kind, wanted) in admission::registrations(config, host.tls.ca_pem()) {
-        let keeper = Keeper::new(client, kind, wanted, zone.as_str(), lease.clone(), host.events.clone());
+        let keeper = Reconciler::new(client, kind, wanted, zone.as_str(), lease.clone(), host.events.clone());
         // Delay readiness: users create Pods as soon as this Pod is ready, and those need sidecars.
         let starting = host.readiness.guard("webhooks");
         host.tasks
@@ -58,7 +58,7 @@ pub(super) fn start(client: &Client, config: &Config, zone: &ZoneName, lease: Op
 }
 
 /// Keeps one webhook configuration registered.
-struct Keeper {
+struct Reconciler {
     api: Api<DynamicObject>,
     kind: &'static str,
     name: String,
@@ -99,7 +99,7 @@ fn is_refused(error: &Error) -> bool {
     matches!(error, Error::Api(status) if matches!(status.code, 400 | 401 | 403 | 404 | 422))
 }
 
-impl Keeper {
+impl Reconciler {
     fn new(
         client: &Client,
         kind: &'static str,

@@ -38,7 +38,7 @@ use crate::{
         load::LoadServer,
         lookup::{self, Lookup},
         names::{self, Names},
-        questions::{self, Desk, Questions},
+        questions::{self, AdminRequestBroker, Questions},
         traffic::{self as reports, Reports},
         zone_acks::OtherZones,
     },
@@ -183,7 +183,7 @@ async fn serve(
     };
     host.tasks.spawn("reconcile", OnExit::Shutdown, |cancel| reconciler.run(cancel));
     host.tasks.spawn("ingress-probes", OnExit::Shutdown, |cancel| prober.run(cancel));
-    let desk = Desk::default();
+    let desk = AdminRequestBroker::default();
     let traffic = count_traffic(host, &zone, &config.traffic, world_views.clone())?;
     let inspection = Arc::new(Inspection::new(
         world_views.clone(),
@@ -273,7 +273,7 @@ struct Proxies {
     worlds: watch::Receiver<Arc<World>>,
     generator: Arc<dyn Generator>,
     /// Passes admin requests to the proxies' Envoys.
-    desk: Desk,
+    desk: AdminRequestBroker,
     /// Receives the proxies' traffic reports.
     traffic: Traffic,
     zone_acks: Option<Arc<dyn OtherZones>>,

@@ -22,7 +22,7 @@ use ursa_model::{
 };
 use ursa_runtime::{Backoff, error::Chain, lease::Deadline, tls, web::Web};
 use ursa_zone_world::{
-    given::{IdTokens, SecretText},
+    external_sources::{IdTokens, SecretText},
     world::{Credentials, ServiceAccount, World},
 };
 

@@ -1,7 +1,8 @@
 //! Probes the ingresses of other zones, so that a failed zone does not break calls from this zone.
 //! The global control plane cannot tell whether a zone has failed, because a zone keeps working
 //! without it.
-//! In: the worlds, and which zones' endpoints the connected proxies have. Out: [`Silent`] and [`Distances`] for the next world, an event and a metric.
+//! In: the worlds, and which zones' endpoints the connected proxies have.
+//! Out: [`UnreachableIngresses`] and [`Distances`] for the next world, an event and a metric.
 //! A probe opens a TCP connection to the address that proxies use, and sends nothing. A probe of a hidden zone also crosses its tunnel.
 //! `zone-cp/envoy/src/endpoints/remote.rs` uses the result.
 
@@ -34,7 +35,7 @@ use ursa_runtime::{
 };
 use ursa_state::events::{Reason, Recorder, Report, Subject};
 use ursa_zone_world::{
-    addresses::{Distance, Distances, IngressKey, Silent, authority},
+    addresses::{Distance, Distances, IngressKey, UnreachableIngresses, authority},
     changes::Topic,
     world::{MeshWorld, World},
 };
@@ -53,7 +54,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The unreachable ingresses of other zones, and the distance to each zone.
 #[derive(Clone, Debug, Default)]
 pub struct ProbeResults {
-    pub silent: Arc<Silent>,
+    pub silent: Arc<UnreachableIngresses>,
     pub distances: Arc<Distances>,
 }
 
@@ -67,7 +68,7 @@ impl Reachability {
     }
 
     /// Publishes new results, and returns whether they changed. An unchanged part keeps its `Arc`.
-    fn publish(&self, silent: Silent, distances: Distances) -> bool {
+    fn publish(&self, silent: UnreachableIngresses, distances: Distances) -> bool {
         fn update<T: PartialEq>(known: &mut Arc<T>, now: T) -> bool {
             let differs = **known != now;
             if differs {

@@ -231,7 +231,7 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Desired
         return DesiredSvid::Nothing;
     };
     let ca = match mesh.authority(chosen) {
-        Authority::Unwanted | Authority::Spire => return DesiredSvid::Nothing,
+        Authority::NotNeeded | Authority::Spire => return DesiredSvid::Nothing,
         // The change that makes the CA ready triggers another pass.
         Authority::Missing(_) | Authority::Untrusted(_) | Authority::Failed(_) => return DesiredSvid::Same,
         Authority::Ready(ca) => ca,

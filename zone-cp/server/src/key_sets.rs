@@ -26,7 +26,7 @@ use ursa_model::{
     kind::mesh_jwt::{self, ClientAuth, Conf, DISCOVERY, LoginEndpoints},
 };
 use ursa_runtime::{error::Chain, fs, lease::Deadline, tls, web::Web};
-use ursa_zone_world::{given::KeySets, world::World};
+use ursa_zone_world::{external_sources::KeySets, world::World};
 
 /// Polling interval. It is short because some issuers (Keycloak) sign with a new key immediately,
 /// and those tokens get 401 until the key is fetched. Polling is needed because Envoy does not

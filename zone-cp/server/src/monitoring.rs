@@ -28,7 +28,7 @@ use ursa_model::{
 use ursa_policy::Mesh;
 use ursa_runtime::{
     lease::{Deadline, within},
-    serve::Ending,
+    serve::ShutdownSignal,
 };
 use ursa_zone_world::world::World;
 
@@ -74,7 +74,7 @@ struct Wait {
 async fn handle(
     State(worlds): State<watch::Receiver<Arc<World>>>,
     Query(wait): Query<Wait>,
-    Extension(Ending(ending)): Extension<Ending>,
+    Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>,
     body: Bytes,
 ) -> Response {
     let request: Request = match serde_json::from_slice(&body) {

@@ -38,7 +38,7 @@ use crate::dp::ads::Registrar;
 
 pub mod stock;
 
-use stock::{Stocks, Verdict};
+use stock::{Allowances, Verdict};
 
 /// How long the global may take to answer. Envoy waits for twice as long ([`PATIENCE`]).
 const GLOBAL_PATIENCE: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ struct Inner {
     /// The client for quotas at the global control plane. It is `None` if the zone has no global.
     global: Option<Arc<dyn Quotas>>,
     began: Instant,
-    stocks: Mutex<Stocks>,
+    stocks: Mutex<Allowances>,
     /// Notified when a quota needs more from the global.
     needed: Notify,
     /// Notified when the global has answered or failed.
@@ -101,7 +101,7 @@ impl Drop for Waiting<'_> {
 
 impl RateLimiter {
     pub fn new(registrar: Registrar, global: Option<Arc<dyn Quotas>>) -> Self {
-        let stocks = Mutex::new(Stocks::new(global.is_some()));
+        let stocks = Mutex::new(Allowances::new(global.is_some()));
         Self {
             inner: Arc::new(Inner {
                 registrar,

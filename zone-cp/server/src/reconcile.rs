@@ -23,7 +23,7 @@ use ursa_zone_world::{
 use crate::{
     aging::Aging,
     connections::{Connected, Connections},
-    derive::{called, given, pending::Pending},
+    derive::{called, external_sources, pending::Pending},
     dp::zone_acks::OtherZones,
     id_tokens::{self, Renewer},
     ingresses::{ProbeResults, Reachability},
@@ -88,7 +88,7 @@ impl Reconciler {
             let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
             let mut known_problems: Vec<String> = Vec::new();
             let mut resolver = Resolver::default();
-            let mut given = given::Reader::default();
+            let mut given = external_sources::Reader::default();
             let mut key_sets = Fetcher::new(by_https(), self.issuer_keys.clone());
             let mut id_tokens = Renewer::new(id_tokens::by_https());
             let mut signing = Signing::new(self.sign.clone()).waiting_for(self.other_zones.clone());

@@ -29,7 +29,7 @@ use ursa_traffic::{
     detector::Watch,
     history::Tier,
     ledger::{Flow, MAX_EDGES, Source},
-    lookout::{self, Lookout, MINUTE, Touch},
+    monitor::{self, MINUTE, Monitor, Touch},
     outage,
     picture::Missing,
 };
@@ -65,7 +65,7 @@ const MAX_FOLLOWED: usize = 64;
 pub struct Traffic {
     zone: ZoneName,
     ledger: Arc<Mutex<Ledger>>,
-    lookout: Arc<Mutex<Lookout>>,
+    lookout: Arc<Mutex<Monitor>>,
     archive: Arc<Archive>,
     is_enabled: bool,
     /// Set at shutdown while the last minutes are saved. Reports are then refused, because they would be lost.
@@ -342,7 +342,7 @@ impl Traffic {
         cancel.run_until_cancelled(self.recall()).await;
         let mut ticker = heartbeat::every(Duration::from_secs(outage::STEP), &cancel);
         let mut told: BTreeMap<Key, Alarm> = BTreeMap::new();
-        let mut ticks = (0..lookout::STEP / outage::STEP).cycle();
+        let mut ticks = (0..monitor::STEP / outage::STEP).cycle();
         while ticker.tick().await {
             let (now, is_step) = (seconds(), ticks.next() == Some(0));
             let counted = is_step.then(|| {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use ursa_model::{Kind, labels};
 use ursa_zone_envoy::{
     Plan,
-    plan::{cluster::Members, metrics::Way},
+    plan::{cluster::Members, metrics::MetricsListener},
 };
 use ursa_zone_world::proxy::Files;
 
@@ -62,7 +62,7 @@ fn prometheus_asks_the_program_through_envoy() {
         "system_meshmetric_prometheus_main-one",
     );
     assert_eq!(names(&plan), [first, second]);
-    let Way::Scraped { socket, path, tls } = &plan.metrics.as_ref().unwrap().listeners[second] else {
+    let MetricsListener::Scraped { socket, path, tls } = &plan.metrics.as_ref().unwrap().listeners[second] else {
         panic!("it is asked")
     };
     assert_eq!((socket.to_string().as_str(), path.as_str(), tls), ("127.0.1.10:5671", "/p", &None));

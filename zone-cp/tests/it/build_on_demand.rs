@@ -55,7 +55,7 @@ fn put_service(zone: &mut Zone, name: &str, address: &str, is_pod: bool) {
         (labels::DISPLAY_NAME, name),
         (labels::ORIGIN, "zone"),
         (labels::ZONE, "east"),
-        (labels::MANAGED_BY, labels::OF_CLUSTER),
+        (labels::MANAGED_BY, labels::K8S_CONTROLLER),
         (HEADLESS, if is_pod { "true" } else { "false" }),
     ]);
     let spec = json!({"ports": [{"port": 80, "name": "http", "appProtocol": "http"}], "selector": {}});

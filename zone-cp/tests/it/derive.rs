@@ -351,7 +351,10 @@ fn a_service_that_lost_its_proxies_becomes_unavailable_and_goes_after_the_grace(
 fn a_service_that_lost_its_last_proxy_counts_none_on_machines_and_in_a_cluster() {
     let mut z = Zone::new();
     let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "backend"}}}, "ports": [{"port": 8080}]});
-    let of_cluster = [("kuma.io/origin", "zone"), ("kuma.io/managed-by", ursa_model::labels::OF_CLUSTER)];
+    let of_cluster = [
+        ("kuma.io/origin", "zone"),
+        ("kuma.io/managed-by", ursa_model::labels::K8S_CONTROLLER),
+    ];
     z.apply(vec![put(Kind::MeshService, "of-pods", spec, &of_cluster)]);
     for (op, count) in [
         (backend("backend-1", "127.0.2.10"), 1),

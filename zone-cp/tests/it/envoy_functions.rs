@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use ursa_model::{Kind, ResourceKey, hash::hashed};
 use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::{Encoder, snapshot::XdsType};
-use ursa_zone_world::given::SecretText;
+use ursa_zone_world::external_sources::SecretText;
 
 use crate::{
     ads::Ads,

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::net::UnixStream;
 use ursa_model::{Kind, kind::hostname_generator};
 use ursa_test_kit::network;
-use ursa_zone_envoy::{Encoder, tell_program};
+use ursa_zone_envoy::{Encoder, add_dynamic_config_listener};
 
 use crate::{
     ads::Ads,
@@ -35,7 +35,7 @@ async fn a_stock_program_is_told_the_names_by_its_envoy() {
     let dir = tempfile::tempdir().unwrap();
     let encoder = Encoder::default();
     let mut snapshot = zone.snapshot("frontend-1", &encoder);
-    tell_program(&encoder, &mut snapshot, dir.path().to_str().unwrap());
+    add_dynamic_config_listener(&encoder, &mut snapshot, dir.path().to_str().unwrap());
     let ads = Ads::start().await;
     ads.serve("default.frontend-1", snapshot.clone());
     let envoy = Envoy::start(&binary, "default.frontend-1", ads.address);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tower::ServiceExt;
 use ursa_model::Kind;
-use ursa_runtime::serve::Ending;
+use ursa_runtime::serve::ShutdownSignal;
 use ursa_zone_cp::monitoring;
 use ursa_zone_world::world::World;
 
@@ -18,7 +18,7 @@ use crate::support::{Addresses, Zone, east};
 async fn ask(router: &Router, client: &str, version: &str, wait: &str) -> (u16, Value) {
     let body = json!({"version_info": version, "node": {"id": client}, "resource_names": [], "type_url": "t", "response_nonce": version});
     let request = Request::post(format!("/v3/discovery:monitoringassignments?fetch-timeout={wait}"))
-        .extension(Ending::default())
+        .extension(ShutdownSignal::default())
         .body(Body::from(body.to_string()))
         .unwrap();
     let answer = router.clone().oneshot(request).await.unwrap();

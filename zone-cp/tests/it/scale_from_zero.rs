@@ -36,7 +36,7 @@ fn put_web(zone: &mut Zone, state: &str, deployment: &str) {
         (label::ORIGIN, "zone"),
         (label::ZONE, "east"),
         (label::K8S_NAMESPACE, "shop"),
-        (label::MANAGED_BY, label::OF_CLUSTER),
+        (label::MANAGED_BY, label::K8S_CONTROLLER),
         ("ursa.io/scale-from-zero", deployment),
     ]);
     let spec = json!({"state": state, "selector": {"dataplaneLabels": {"matchLabels": {"app": "web"}}}, "ports": [{"port": 80, "appProtocol": "http"}]});

@@ -46,7 +46,7 @@ impl From<Socket> for IngressKey {
 }
 
 /// The ingresses of other zones that do not respond.
-pub type Silent = BTreeSet<IngressKey>;
+pub type UnreachableIngresses = BTreeSet<IngressKey>;
 
 /// The distance class of another zone, by round-trip time. There are few classes, because a change
 /// of class replaces Envoy's clusters.

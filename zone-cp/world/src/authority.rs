@@ -26,7 +26,7 @@ use ursa_policy::Parsed;
 use ursa_state::View;
 
 use crate::{
-    given::{Given, Source},
+    external_sources::{ExternalData, Source},
     identity,
     services::is_local,
     trusted::Trusted,
@@ -36,7 +36,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub enum Authority {
     /// The identity needs no CA, because it only assigns SPIFFE IDs and issues no certificates.
-    Unwanted,
+    NotNeeded,
     /// This zone is about to generate the CA, for this trust domain.
     Missing(TrustDomain),
     /// The CA can issue as soon as this zone has stored its MeshTrust.
@@ -60,7 +60,7 @@ impl Authority {
     /// Whether two states are equivalent, both for proxies and for the issuer.
     pub fn same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Unwanted, Self::Unwanted) | (Self::Spire, Self::Spire) => true,
+            (Self::NotNeeded, Self::NotNeeded) | (Self::Spire, Self::Spire) => true,
             (Self::Missing(a), Self::Missing(b)) => a == b,
             (Self::Untrusted(a), Self::Untrusted(b)) | (Self::Ready(a), Self::Ready(b)) => Arc::ptr_eq(a, b),
             (Self::Failed(a), Self::Failed(b)) => a == b,
@@ -92,7 +92,7 @@ pub enum Step {
 impl Failure {
     /// The reason while Vault or cert-manager has not signed the first CA.
     pub const NOT_SIGNED: &str = "CaNotSigned";
-    /// The reason for an identity that stays inactive after an upgrade until its spec changes. See [`Known::next`].
+    /// The reason for an identity that stays inactive after an upgrade until its spec changes. See [`ResolvedAuthority::next`].
     pub const DORMANT: &str = "Dormant";
 
     pub fn provider(message: impl Into<String>) -> Self {
@@ -120,18 +120,18 @@ impl fmt::Display for Failure {
 
 /// An identity's authority, with the inputs from which it was resolved.
 #[derive(Clone, Debug)]
-pub struct Known {
+pub struct ResolvedAuthority {
     pub authority: Authority,
     identity: Arc<Resource>,
-    found: Found,
+    found: LoadedCa,
     trusted: Arc<Trusted>,
 }
 
 /// The inputs of an authority other than its identity.
-pub struct Surroundings<'a> {
+pub struct AuthorityInputs<'a> {
     pub zone: &'a str,
     pub view: &'a View,
-    pub given: &'a Given,
+    pub given: &'a ExternalData,
     pub trusts: &'a [Arc<Parsed<MeshTrust>>],
     /// The CA certificates of all `trusts`, merged by trust domain.
     pub trusted: &'a Arc<Trusted>,
@@ -139,7 +139,7 @@ pub struct Surroundings<'a> {
 
 /// The result of loading a CA. It is cached until the certificate or key changes, because checking a key is slow.
 #[derive(Clone, Debug)]
-enum Found {
+enum LoadedCa {
     /// The identity needs no CA, or none exists yet.
     Nothing,
     Failed(Failure),
@@ -150,22 +150,22 @@ enum Found {
     },
 }
 
-impl Known {
+impl ResolvedAuthority {
     /// Resolves an identity's authority. `old` is the previous result, which is reused if nothing changed.
     ///
     /// If an earlier release did not support the identity's provider, the identity stays inactive
     /// until its spec changes. Otherwise an upgrade would block traffic to the selected proxies
     /// that have no SPIRE agent.
-    pub fn next(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, old: Option<&Self>) -> Self {
+    pub fn next(identity: &Parsed<MeshIdentity>, around: &AuthorityInputs<'_>, old: Option<&Self>) -> Self {
         let is_unchanged = |old: &Self| old.authority.is_dormant() && old.identity.spec == identity.resource.spec;
         let found = match old.is_none_or(is_unchanged) && identity::lacked_provider(&identity.resource) {
-            true => Found::Failed(Failure {
+            true => LoadedCa::Failed(Failure {
                 reason: Failure::DORMANT,
                 ..Failure::provider(
                     "an earlier Ursa did not have its provider; to use it now, change its spec, or delete and apply it again",
                 )
             }),
-            false => Found::next(identity, around, old.map(|old| &old.found)),
+            false => LoadedCa::next(identity, around, old.map(|old| &old.found)),
         };
         if let Some(old) = old
             && Arc::ptr_eq(&old.identity, &identity.resource)
@@ -183,8 +183,8 @@ impl Known {
     }
 }
 
-impl Found {
-    fn next(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, old: Option<&Self>) -> Self {
+impl LoadedCa {
+    fn next(identity: &Parsed<MeshIdentity>, around: &AuthorityInputs<'_>, old: Option<&Self>) -> Self {
         let (certificate, key) = match material(identity, around) {
             Ok(Some(found)) => found,
             Ok(None) => return Self::Nothing,
@@ -222,7 +222,7 @@ impl Found {
 type Material = (Vec<u8>, Vec<u8>);
 
 /// Reads the certificate and key of an identity's CA. Returns `None` if it needs none, or this zone has not generated it yet.
-fn material(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>) -> Result<Option<Material>, Failure> {
+fn material(identity: &Parsed<MeshIdentity>, around: &AuthorityInputs<'_>) -> Result<Option<Material>, Failure> {
     let Some(provider) = &identity.spec.provider else { return Ok(None) };
     let bundled = match (provider.kind, &provider.bundled) {
         (ProviderType::Bundled, Some(bundled)) => bundled,
@@ -270,7 +270,7 @@ fn generated(identity: &Parsed<MeshIdentity>, view: &View) -> Result<Option<Mate
 }
 
 /// Reads the certificate and key of a CA that the operator supplied.
-fn given(identity: &Parsed<MeshIdentity>, ca: &Ca, around: &Surroundings<'_>) -> Result<(Vec<u8>, Vec<u8>), Failure> {
+fn given(identity: &Parsed<MeshIdentity>, ca: &Ca, around: &AuthorityInputs<'_>) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     let read = |field: &str, source: &Option<SecureDataSource>| {
         source
             .as_ref()
@@ -285,7 +285,7 @@ fn given(identity: &Parsed<MeshIdentity>, ca: &Ca, around: &Surroundings<'_>) ->
 }
 
 /// Reads a data source for a resource of this mesh.
-pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &View, given: &Given) -> Result<Vec<u8>, String> {
+pub(crate) fn content(source: &SecureDataSource, mesh: &str, view: &View, given: &ExternalData) -> Result<Vec<u8>, String> {
     match source.kind {
         DataSourceKind::InsecureInline => {
             let inline = source.insecure_inline.as_ref().ok_or("it is empty")?;
@@ -318,14 +318,14 @@ pub(crate) fn secret_text(name: &str, mesh: &str, view: &View) -> Result<String,
     Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
 
-fn authority(identity: &Parsed<MeshIdentity>, around: &Surroundings<'_>, found: &Found) -> Result<Authority, Failure> {
+fn authority(identity: &Parsed<MeshIdentity>, around: &AuthorityInputs<'_>, found: &LoadedCa) -> Result<Authority, Failure> {
     let Some(provider) = &identity.spec.provider else {
-        return Ok(Authority::Unwanted);
+        return Ok(Authority::NotNeeded);
     };
     let ca = match found {
-        Found::Failed(failure) => return Err(failure.clone()),
-        Found::Nothing => None,
-        Found::Loaded { loaded, .. } => Some(loaded.clone()?),
+        LoadedCa::Failed(failure) => return Err(failure.clone()),
+        LoadedCa::Nothing => None,
+        LoadedCa::Loaded { loaded, .. } => Some(loaded.clone()?),
     };
     let domain = identity::trust_domain(identity, around.zone).map_err(|why| Failure::provider(why.to_string()))?;
     let allowed = match provider.kind {

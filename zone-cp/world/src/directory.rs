@@ -14,7 +14,7 @@ use std::{
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use sha2::{Digest, Sha256};
-use ursa_model::labels::OF_CLUSTER;
+use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
     Kind, Kri, Origin, Resource, Timestamp,
     kind::{
@@ -313,7 +313,7 @@ impl Directory {
 /// Returns the cluster IP of a Service in this zone's Kubernetes cluster. It is used as the virtual
 /// IP, because applications already call that address.
 fn of_cluster(resource: &Resource) -> Option<Ipv4Addr> {
-    let is_ours = resource.label(labels::MANAGED_BY) == Some(OF_CLUSTER) && is_local(resource);
+    let is_ours = resource.label(labels::MANAGED_BY) == Some(K8S_CONTROLLER) && is_local(resource);
     let status: MeshServiceStatus = resource.status().ok().filter(|_| is_ours)?;
     status.vips.first()?.ip.parse().ok()
 }

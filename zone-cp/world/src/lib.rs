@@ -12,7 +12,7 @@ pub mod changes;
 pub mod demand;
 pub mod directory;
 pub mod drains;
-pub mod given;
+pub mod external_sources;
 pub mod identity;
 pub mod instances;
 pub mod phase;

@@ -15,7 +15,7 @@ const SCALE_FROM_ZERO: &str = "ursa.io/scale-from-zero";
 
 /// Returns the Deployment to scale up when a request arrives and this local Kubernetes service has no ready Pod.
 pub fn scaled_deployment(service: &Resource) -> Option<&str> {
-    let is_of_cluster = || is_local(service) && service.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER);
+    let is_of_cluster = || is_local(service) && service.label(labels::MANAGED_BY) == Some(labels::K8S_CONTROLLER);
     service.label(SCALE_FROM_ZERO).filter(|name| !name.is_empty() && is_of_cluster())
 }
 

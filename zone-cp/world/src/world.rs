@@ -17,12 +17,12 @@ use ursa_policy::Parsed;
 use ursa_state::{GlobalRevision, HistoryId, View};
 
 use crate::{
-    addresses::{Distances, Names, Silent},
+    addresses::{Distances, Names, UnreachableIngresses},
     called::Memory,
     changes::{Changes, Topic},
     directory::{self, Generators},
     drains::Drains,
-    given::{Given, IdTokens, KeySets},
+    external_sources::{ExternalData, IdTokens, KeySets},
     identity,
     proxy::{ProxyId, Stream, Streams, Svids},
 };
@@ -59,10 +59,10 @@ pub struct Inputs {
     /// The resolved IP addresses of the DNS names that proxies and ingresses use as addresses.
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
-    pub silent: Arc<Silent>,
+    pub silent: Arc<UnreachableIngresses>,
     pub distances: Arc<Distances>,
     /// The contents of the files and environment variables that identities name.
-    pub given: Arc<Given>,
+    pub given: Arc<ExternalData>,
     /// Keys of the issuers that MeshJWT policies name.
     pub key_sets: Arc<KeySets>,
     pub id_tokens: Arc<IdTokens>,
@@ -146,7 +146,7 @@ impl World {
             let is_on_demand = Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand);
             let is_closed = is_closed(&mesh.labels);
             let has_same_labels = |old: &MeshWorld| (old.offline, old.is_on_demand, old.is_closed) == (offline, is_on_demand, is_closed);
-            let has_same_inputs = |old: &MeshWorld| old.is_beside(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
+            let has_same_inputs = |old: &MeshWorld| old.has_inputs(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
             let next = match (old, of_mesh) {
                 (Some(old), Some(touched)) if touched.is_empty() && has_same_labels(old) && has_same_inputs(old) => old.clone(),
                 _ => {

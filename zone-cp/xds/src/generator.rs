@@ -31,7 +31,7 @@ pub trait Generator: Send + Sync + 'static {
 
     /// Adds the listener from which a stock `kuma-dp` reads its hostnames and metrics settings.
     /// `workdir` is the working directory of `kuma-dp`.
-    fn tell_program(&self, snapshot: &mut ProxySnapshot, workdir: &str);
+    fn add_dynamic_config_listener(&self, snapshot: &mut ProxySnapshot, workdir: &str);
 
     /// Returns warnings about inbounds that get no listener because no application can listen at their address.
     fn inbound_warnings(&self, dataplane: &Dataplane) -> Vec<String>;

@@ -283,7 +283,7 @@ impl Machine {
                 self.send_missing(kind, &snapshot, actions);
             }
         }
-        self.send_cluster_removals(&snapshot, actions);
+        self.send_removals(&snapshot, actions);
         let done = XdsType::ALL.into_iter().all(|kind| self.is_settled(kind, &snapshot)) && self.types[&XdsType::Cluster].subscribed;
         let at = (snapshot.zone_revision, snapshot.global);
         let refused = done && XdsType::ALL.into_iter().any(|kind| self.refuses_any(kind, &snapshot));
@@ -392,7 +392,7 @@ impl Machine {
 
     /// Sends the removals of clusters and listeners that the snapshot no longer has. Clusters wait until the snapshot's listeners and routes are in
     /// place. Listeners wait for the new listeners of the same snapshot.
-    fn send_cluster_removals(&mut self, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<Action>) {
+    fn send_removals(&mut self, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<Action>) {
         for kind in [XdsType::Listener, XdsType::Cluster] {
             let state = &self.types[&kind];
             if !state.subscribed

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, mem, sync::Arc};
 use crate::snapshot::{Changes, Common, Name, XdsResource};
 
 /// A value type of a [`Relative`] map. It defines the value that a shared resource has by default.
-pub(super) trait Meaning: Clone + PartialEq {
+pub(super) trait SharedValue: Clone + PartialEq {
     fn of(resource: &XdsResource) -> Self;
 
     /// Yields the names of the resources whose value may have changed.
@@ -17,7 +17,7 @@ pub(super) trait Meaning: Clone + PartialEq {
 }
 
 /// As a value, `()` means that the client subscribed to the resource.
-impl Meaning for () {
+impl SharedValue for () {
     fn of(_: &XdsResource) -> Self {}
 
     fn changed(changes: &Changes) -> impl Iterator<Item = &Name> {
@@ -26,7 +26,7 @@ impl Meaning for () {
 }
 
 /// As a value, the version means that the client was sent this version of the resource.
-impl Meaning for Option<Arc<str>> {
+impl SharedValue for Option<Arc<str>> {
     fn of(resource: &XdsResource) -> Self {
         Some(resource.version.clone())
     }
@@ -53,7 +53,7 @@ impl<V> Default for Relative<V> {
     }
 }
 
-impl<V: Meaning> Relative<V> {
+impl<V: SharedValue> Relative<V> {
     pub(super) fn get(&self, name: &str) -> Option<V> {
         match self.own.get(name) {
             Some(own) => own.clone(),
@@ -126,7 +126,7 @@ impl<V: Meaning> Relative<V> {
     }
 }
 
-impl<V: Meaning> FromIterator<(Name, V)> for Relative<V> {
+impl<V: SharedValue> FromIterator<(Name, V)> for Relative<V> {
     fn from_iter<I: IntoIterator<Item = (Name, V)>>(all: I) -> Self {
         Self {
             common: Arc::default(),
@@ -185,7 +185,7 @@ mod tests {
                     prop_assert_eq!(relative.contains(&name), map.contains_key(&name));
                     // A name that is not listed as differing has its value from the shared set.
                     if relative.differing().all(|(other, _)| **other != *name) {
-                        prop_assert_eq!(relative.get(&name), relative.common.get(name.as_str()).map(Meaning::of));
+                        prop_assert_eq!(relative.get(&name), relative.common.get(name.as_str()).map(SharedValue::of));
                     }
                 }
             }

@@ -31,7 +31,7 @@ const NAMED: [&str; 3] = [ENDPOINT, SECRET, ROUTE];
 
 /// A cache of the references in resources, by type, name and version. Many proxies receive equal resources, so each is decoded once.
 #[derive(Debug, Default)]
-pub struct Known(Mutex<HashMap<(&'static str, Box<str>), CachedReferences>>);
+pub struct ReferenceCache(Mutex<HashMap<(&'static str, Box<str>), CachedReferences>>);
 
 #[derive(Debug)]
 struct CachedReferences {
@@ -39,7 +39,7 @@ struct CachedReferences {
     references: Arc<References>,
 }
 
-impl Known {
+impl ReferenceCache {
     fn references(&self, kind: &'static str, name: &str, version: &str, encoded: &[u8]) -> Result<Arc<References>, DecodeError> {
         let mut known = self.0.lock();
         let key = (kind, Box::<str>::from(name));
@@ -72,7 +72,7 @@ struct TypeState {
 /// A simulated Envoy's xDS state. The caller passes in responses and sends the requests that it returns.
 #[derive(Debug)]
 pub struct Envoy {
-    known: Arc<Known>,
+    known: Arc<ReferenceCache>,
     held: BTreeMap<&'static str, TypeState>,
     /// What each cluster and listener refers to.
     references: BTreeMap<(&'static str, Box<str>), Arc<References>>,
@@ -83,7 +83,7 @@ pub struct Envoy {
 impl Envoy {
     /// Creates an Envoy that has no configuration yet.
     #[must_use]
-    pub fn new(known: Arc<Known>) -> Self {
+    pub fn new(known: Arc<ReferenceCache>) -> Self {
         Self {
             known,
             held: TYPES.into_iter().map(|kind| (kind, TypeState::default())).collect(),

@@ -49,7 +49,7 @@ use ursa_harness::report::Report;
 
 /// The folders that a benchmark uses.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct Paths {
     /// Folder for reports and data.
     pub out: PathBuf,
     /// Folder of the built programs.
@@ -117,7 +117,7 @@ impl Part {
 ///
 /// # Errors
 /// If there are too few file descriptors, a program is missing, an address is in use, or a control plane fails.
-pub async fn run(part: &Part, places: &Places) -> anyhow::Result<bool> {
+pub async fn run(part: &Part, places: &Paths) -> anyhow::Result<bool> {
     descriptors::require(part.connections())?;
     let data = places.out.join(format!("{}-data", part.name()));
     std::fs::create_dir_all(&places.out).with_context(|| format!("cannot make {}", places.out.display()))?;

@@ -159,7 +159,7 @@ impl<'a> Run<'a> {
         let began = Instant::now();
         self.sidecars.connect();
         let times = self.sidecars.wait_complete(began, JOIN).await;
-        if !self.came("joined", "a proxy has its configuration", times, &empty, &clients_before)? {
+        if !self.report_joins("joined", "a proxy has its configuration", times, &empty, &clients_before)? {
             return Ok(false);
         }
         self.sidecars.settle(&self.zone_cp, CHANGE).await?;
@@ -183,7 +183,7 @@ impl<'a> Run<'a> {
     }
 
     /// Reports the times and costs of the joins. Returns whether all proxies joined.
-    fn came(&mut self, name: &str, what: &str, times: Times, before: &Usage, own_before: &Usage) -> anyhow::Result<bool> {
+    fn report_joins(&mut self, name: &str, what: &str, times: Times, before: &Usage, own_before: &Usage) -> anyhow::Result<bool> {
         let (used, clients) = (self.zone_cp.usage()?.since(before), own()?.since(own_before));
         let (count, wanted) = (times.count(), u64::try_from(self.size.proxies)?);
         self.figures.insert(
@@ -289,7 +289,7 @@ impl<'a> Run<'a> {
         let began = Instant::now();
         let ready = self.zone_cp.start_again().await?;
         let times = self.sidecars.wait_complete(began, JOIN).await;
-        self.came(
+        self.report_joins(
             "restarted",
             "a proxy has all it needs from the new start",
             times,

@@ -21,7 +21,7 @@ use ursa_harness::times::Times;
 use ursa_proto::discovery::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 
 use super::bootstrap::Bootstrap;
-use super::envoy::{CLUSTER, ENDPOINT, Envoy, Known, LISTENER, SECRET};
+use super::envoy::{CLUSTER, ENDPOINT, Envoy, LISTENER, ReferenceCache, SECRET};
 use super::grpc;
 use super::process::{ControlPlane, MESH};
 use super::topology::{ZONE, hostname, service_name};
@@ -43,7 +43,7 @@ pub struct Shared {
     trust: Trust,
     /// The CA certificate (PEM) that a sidecar sends to the control plane. If `None`, the control plane uses its own CA.
     ca: Option<String>,
-    known: Arc<Known>,
+    known: Arc<ReferenceCache>,
     /// Number of control plane starts. Each start issues new certificates, so a sidecar can tell which start served it.
     starts: AtomicU32,
     /// Why streams ended, and how often.

@@ -206,7 +206,7 @@ impl Mesh<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Part, Places, run};
+    use super::super::{Part, Paths, run};
     use super::*;
 
     /// Runs the benchmark. `docs/reference/benchmarks.md` has the command.
@@ -223,6 +223,6 @@ mod tests {
             services: vec![20, 1000, 5000],
             envoy,
         };
-        assert!(run(&Part::Start(options), &Places { out, bin }).await.unwrap());
+        assert!(run(&Part::Start(options), &Paths { out, bin }).await.unwrap());
     }
 }

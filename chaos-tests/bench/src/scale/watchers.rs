@@ -64,14 +64,14 @@ struct Shared {
 
 /// What one client has received.
 #[derive(Default)]
-struct Got {
+struct Received {
     is_current: bool,
     changes: usize,
     /// The first error: a change was missing, repeated or out of order, or the stream ended.
     fault: Option<String>,
 }
 
-impl Got {
+impl Received {
     /// Processes one line of the stream.
     fn line(&mut self, line: &str, shared: &Shared) {
         let event = |name: &str| line.starts_with(&format!("{{\"event\":\"{name}\""));
@@ -98,7 +98,7 @@ impl Got {
 }
 
 /// Runs one client until its stream ends.
-async fn watch(mut conn: Conn, request: Request<Full<Bytes>>, shared: Arc<Shared>, got: Arc<Mutex<Got>>) {
+async fn watch(mut conn: Conn, request: Request<Full<Bytes>>, shared: Arc<Shared>, got: Arc<Mutex<Received>>) {
     let mut rest = Vec::new();
     let ended = conn.stream(request, |piece| {
         rest.extend_from_slice(piece);
@@ -112,7 +112,7 @@ async fn watch(mut conn: Conn, request: Request<Full<Bytes>>, shared: Arc<Shared
 }
 
 /// Waits until `is_done` is true for all clients. Returns `false` if the wait times out.
-async fn all(clients: &[Arc<Mutex<Got>>], is_done: impl Fn(&Got) -> bool) -> bool {
+async fn all(clients: &[Arc<Mutex<Received>>], is_done: impl Fn(&Received) -> bool) -> bool {
     let began = Instant::now();
     loop {
         if clients.iter().all(|got| is_done(&got.lock())) {
@@ -228,7 +228,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
             let request = Request::get(format!("/meshes/{MESH}/meshtimeouts?watch=true&name=policy-"))
                 .header(header::HOST, target.authority())
                 .body(Full::default())?;
-            let got = Arc::new(Mutex::new(Got::default()));
+            let got = Arc::new(Mutex::new(Received::default()));
             clients.push(got.clone());
             let (target, shared) = (target.clone(), shared.clone());
             running.spawn(async move {
@@ -299,14 +299,14 @@ mod tests {
     fn a_change_that_is_missing_or_repeated_is_a_fault() {
         let line = |number: usize| format!(r#"{{"event":"put","resource":{{"spec":{{"connectionTimeout":"{number}s"}}}}}}"#);
         let faults = |numbers: &[usize]| {
-            let mut got = Got::default();
+            let mut got = Received::default();
             numbers.iter().for_each(|number| got.line(&line(*number), &Shared::default()));
             got.fault
         };
         assert_eq!(faults(&[1, 2, 3]), None);
-        let mut got = Got {
+        let mut got = Received {
             changes: 60,
-            ..Got::default()
+            ..Received::default()
         };
         got.line(
             r#"{"event":"put","resource":{"spec":{"connectionTimeout":"1m1s"}}}"#,
@@ -314,7 +314,7 @@ mod tests {
         );
         assert_eq!(got.fault, None);
         assert!(faults(&[1, 3]).is_some() && faults(&[1, 1]).is_some());
-        let mut got = Got::default();
+        let mut got = Received::default();
         got.line(r#"{"event":"mark","total":0}"#, &Shared::default());
         assert!(got.is_current && got.fault.is_none());
         got.line(r#"{"event":"end","reason":"slow"}"#, &Shared::default());

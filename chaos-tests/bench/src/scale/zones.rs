@@ -119,7 +119,7 @@ impl<'a> Run<'a> {
         for zone in &self.zones {
             self.running.spawn(zone.clone().run());
         }
-        if !self.came(FIRST_SETS, began, &empty).await? {
+        if !self.report_joins(FIRST_SETS, began, &empty).await? {
             return Ok(false);
         }
         pause_until(Instant::now() + SETTLE).await;
@@ -135,7 +135,7 @@ impl<'a> Run<'a> {
     }
 
     /// Waits until all zones are in sync, and reports the times and costs. Returns whether they all are.
-    async fn came(&mut self, what: &str, began: Instant, before: &Usage) -> anyhow::Result<bool> {
+    async fn report_joins(&mut self, what: &str, began: Instant, before: &Usage) -> anyhow::Result<bool> {
         let times = self.wait(began, 0, CONNECT).await;
         let used = self.global_cp.usage()?.since(before);
         let (count, wanted) = (times.count(), u64::try_from(self.zones.len())?);
@@ -237,7 +237,7 @@ impl<'a> Run<'a> {
         self.shared.take_received();
         let began = Instant::now();
         let ready = self.global_cp.start_again().await?;
-        self.came(what, began, &Usage::default()).await?;
+        self.report_joins(what, began, &Usage::default()).await?;
         self.report.fact("ready after", milliseconds(ready));
         if resumes {
             let sent = |what: &str| {

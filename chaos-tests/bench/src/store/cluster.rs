@@ -57,7 +57,7 @@ impl System {
 
 /// The paths of the programs and of the run's data.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct Paths {
     /// The built global-cp.
     pub global_cp: PathBuf,
     /// etcd, if it is installed.
@@ -114,7 +114,7 @@ impl Cluster {
     ///
     /// # Errors
     /// If a program is missing, an address is in use, or a member does not start.
-    pub async fn start(system: System, places: &Places, name: &str, traced: bool) -> anyhow::Result<Self> {
+    pub async fn start(system: System, places: &Paths, name: &str, traced: bool) -> anyhow::Result<Self> {
         let in_memory = (system == System::Memory).then(|| InMemory(Path::new(MEMORY).join(format!("ursa-bench-{}", std::process::id()))));
         let dir = in_memory.as_ref().map_or_else(|| places.data.join(name), |folder| folder.0.clone());
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
@@ -226,7 +226,7 @@ impl Cluster {
         self.dir.join("ca/ca.crt")
     }
 
-    fn global_cp(&self, places: &Places, member: &Member) -> anyhow::Result<Spec> {
+    fn global_cp(&self, places: &Paths, member: &Member) -> anyhow::Result<Spec> {
         let at = |port: u16| SocketAddr::from((member.ip, port)).to_string();
         let pki = self.pki(member);
         let members: Vec<Value> = self
@@ -272,7 +272,7 @@ impl Cluster {
             .ready_at(control, "/ready"))
     }
 
-    fn etcd(&self, places: &Places, member: &Member) -> anyhow::Result<Spec> {
+    fn etcd(&self, places: &Paths, member: &Member) -> anyhow::Result<Spec> {
         let program = places.etcd.as_ref().context("etcd is not installed")?;
         let url = |ip: Ipv4Addr, port: u16| format!("https://{ip}:{port}");
         let all: Vec<String> = self
@@ -445,7 +445,7 @@ impl Cluster {
 
 /// Wraps `spec` in strace, which records every sync. With `-D`, the program stays our child and gets our signals. With
 /// `--seccomp-bpf`, other system calls are not slowed down.
-fn under_strace(spec: Spec, places: &Places, to: &Path) -> anyhow::Result<Spec> {
+fn under_strace(spec: Spec, places: &Paths, to: &Path) -> anyhow::Result<Spec> {
     let strace = places.strace.as_ref().context("strace is not installed")?;
     let mut traced = Spec::new(&spec.name, strace)
         .arg("-D")

@@ -13,7 +13,7 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use ursa_harness::report::{Report, milliseconds};
 
 use super::client::MESH;
-use super::cluster::{Cluster, Member, Places, System};
+use super::cluster::{Cluster, Member, Paths, System};
 use super::load::{ratio, text};
 use super::restart::GRACE;
 
@@ -36,7 +36,7 @@ fn secret(key: u64) -> Value {
 ///
 /// # Errors
 /// If a call is not answered, or a member does not come back.
-pub async fn run(places: &Places, report: &mut Report) -> anyhow::Result<()> {
+pub async fn run(places: &Paths, report: &mut Report) -> anyhow::Result<()> {
     report.step("A store that is filled to its limit");
     let cluster = Cluster::start(System::Ursa, places, "full", false).await?;
     let leader = cluster.leader().await?;

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use cluster::{Cluster, Places, System};
+use cluster::{Cluster, Paths, System};
 use probe::Probe;
 use ursa_harness::mesh::programs::fresh_folder;
 use ursa_harness::report::Report;
@@ -69,7 +69,7 @@ pub enum Part {
 }
 
 impl Options {
-    fn systems(&self, places: &Places) -> Vec<System> {
+    fn systems(&self, places: &Paths) -> Vec<System> {
         let etcd = (self.peer && places.etcd.is_some()).then_some(System::Etcd);
         [System::Ursa].into_iter().chain(etcd).collect()
     }
@@ -92,7 +92,7 @@ pub async fn run(options: &Options) -> anyhow::Result<bool> {
     let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
     let global_cp = options.bin.join("global-cp");
     anyhow::ensure!(global_cp.is_file(), "{} is missing: `make build` makes it", global_cp.display());
-    let places = Places {
+    let places = Paths {
         global_cp: absolute(&global_cp)?,
         etcd: installed("etcd"),
         strace: installed("strace"),
@@ -114,7 +114,7 @@ pub async fn run(options: &Options) -> anyhow::Result<bool> {
     done.map(|()| failed == 0)
 }
 
-async fn parts(options: &Options, places: &Places, report: &mut Report) -> anyhow::Result<()> {
+async fn parts(options: &Options, places: &Paths, report: &mut Report) -> anyhow::Result<()> {
     report.step("What is measured");
     report.about("cores", std::thread::available_parallelism().map_or(0, usize::from));
     report.about("debug_assertions", cfg!(debug_assertions));

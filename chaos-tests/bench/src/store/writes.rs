@@ -10,7 +10,7 @@ use serde_json::json;
 use ursa_harness::report::{Report, Row, milliseconds};
 use ursa_harness::times::Times;
 
-use super::cluster::{Cluster, Places, System};
+use super::cluster::{Cluster, Paths, System};
 use super::load::{Outcome, VALUE, Work, connect, ratio, run};
 use super::probe::Probe;
 use super::syncs;
@@ -38,7 +38,7 @@ pub type Batches = BTreeMap<usize, Batch>;
 ///
 /// # Errors
 /// If a cluster does not come up, or a load fails.
-pub async fn sync_counts(options: &Options, places: &Places, report: &mut Report) -> anyhow::Result<Batches> {
+pub async fn sync_counts(options: &Options, places: &Paths, report: &mut Report) -> anyhow::Result<Batches> {
     report.step("Syncs, counted by strace: is an accepted write durable, and how many share one sync?");
     let mut batches = Batches::new();
     let mut told = Vec::new();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::future::join_all;
 use ursa_harness::client::Api;
-use ursa_harness::oracles::standings::{self, Sighting};
+use ursa_harness::oracles::cluster_status::{self, NodeStatus};
 use ursa_harness::processes::wait::{Poll, wait_through};
 use ursa_harness::traffic::sightings::{LOOK, PERIOD, look};
 
@@ -16,7 +16,7 @@ const SETTLE: Duration = Duration::from_secs(60);
 ///
 /// # Errors
 /// If an address does not respond, or the addresses belong to different installations.
-pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<Sighting>> {
+pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<NodeStatus>> {
     let mut seen = Vec::new();
     for api in nodes {
         let one = look(&api.fork().with_deadline(LOOK * 5)).await;
@@ -36,7 +36,7 @@ pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<Sighting>> {
 }
 
 /// Drops the reports of nodes that have no quorum, as if they had not answered. If no node has a quorum, all reports are kept.
-fn counting(mut seen: Vec<Sighting>) -> Vec<Sighting> {
+fn counting(mut seen: Vec<NodeStatus>) -> Vec<NodeStatus> {
     if seen.iter().any(|one| one.quorum) {
         seen.retain(|one| one.quorum);
     }
@@ -44,12 +44,12 @@ fn counting(mut seen: Vec<Sighting>) -> Vec<Sighting> {
 }
 
 /// Returns the last status of each reachable address, once they agree or the time limit has passed.
-pub async fn settled(nodes: &[Api]) -> Vec<Sighting> {
+pub async fn settled(nodes: &[Api]) -> Vec<NodeStatus> {
     let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(LOOK)).collect();
     let mut last = Vec::new();
     let agreed = wait_through("all that answer agree", SETTLE, PERIOD, async || {
         last = counting(join_all(clients.iter().map(look)).await.into_iter().flatten().collect());
-        let disagreement = standings::disagreement(&last);
+        let disagreement = cluster_status::disagreement(&last);
         Ok(Poll::when(disagreement.is_none(), (), || disagreement.unwrap_or_default()))
     });
     // Ignore a timeout: the caller checks the reports whether they agree or not.

@@ -3,23 +3,23 @@
 //!
 //! The check runs only after the user has confirmed its plan. It writes only into a new mesh, which it removes afterwards. It causes no faults.
 //!
-//! - [`place`]: the addresses and the temporary mesh.
+//! - [`target`]: the addresses and the temporary mesh.
 //! - [`cluster`]: what nodes report before and after.
 pub mod cluster;
-pub mod place;
+pub mod target;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use place::{Address, TemporaryMesh};
 use serde_json::{Value, json};
+use target::{Address, TemporaryMesh};
 use tokio::time::Instant;
 use ursa_harness::client::Api;
 use ursa_harness::oracles::registers::History;
-use ursa_harness::oracles::streams::{Acknowledged, Excused, Story};
-use ursa_harness::oracles::{self, standings};
+use ursa_harness::oracles::streams::{Acknowledged, Excused, FollowerRecord};
+use ursa_harness::oracles::{self, cluster_status};
 use ursa_harness::processes::wait::{Pace, pause_until};
 use ursa_harness::report::{Report, Row, milliseconds, page};
 use ursa_harness::traffic::follow::{FollowedHistory, Followers};
@@ -85,7 +85,7 @@ const CLIENTS: [(&str, Retry, u32); 2] = [("again", Retry::SameId, 2), ("once", 
 /// If the check cannot start (nothing was changed then), or its report cannot be written.
 pub async fn run(options: &Options, stop: impl Future<Output = ()>) -> anyhow::Result<bool> {
     anyhow::ensure!(options.yes, "{}\nNothing was done: pass --yes to run it.", options.plan());
-    let nodes = place::clients(options)?;
+    let nodes = target::clients(options)?;
     let first = cluster::all(&nodes).await?;
     let mut report = if options.quiet {
         Report::quiet("check")
@@ -169,7 +169,7 @@ async fn observe(options: &Options, nodes: &[Api], stop: impl Future<Output = ()
     views.stop().await.judge(report, "");
     waited.judge(report, "");
     sightings.stop().await.judge(report, "", &last);
-    let disagreement = standings::disagreement(&last);
+    let disagreement = cluster_status::disagreement(&last);
     report.verdict(
         oracles::LEADERSHIP,
         "at the end all that answer agree on a leader that hears a majority",
@@ -257,7 +257,7 @@ fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Ac
     // Allow followers to start over, because the installation may keep only a short history.
     let excused = Excused { anew: true, away };
     let found = told.wrong(acknowledged, &excused);
-    let revisions: usize = told.stories.iter().map(Story::told).sum();
+    let revisions: usize = told.stories.iter().map(FollowerRecord::told).sum();
     report.verdict(
         oracles::STREAMS,
         "followers of the history are told every change once, in order, the same at every address, up to the last one",

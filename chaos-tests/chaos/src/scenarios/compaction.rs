@@ -5,7 +5,7 @@ use ursa_harness::mesh::programs::StoreSizes;
 use ursa_harness::mesh::topology::Global;
 use ursa_harness::mesh::{Demo, START};
 use ursa_harness::oracles;
-use ursa_harness::oracles::compaction::{self, Kept};
+use ursa_harness::oracles::compaction::{self, LogIndexes};
 use ursa_harness::processes::{POLL, Poll, wait_through};
 
 /// Store sizes that cause a snapshot about every three seconds, and a new log file every one or two. A scenario's clients write
@@ -21,9 +21,9 @@ pub const INSTALLS: &str = "installing a snapshot from the leader";
 ///
 /// # Errors
 /// If the control plane does not answer as expected.
-pub async fn kept(demo: &Demo, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<Kept> {
+pub async fn kept(demo: &Demo, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Result<LogIndexes> {
     let seen = demo.diagnostics(ip).get_json("/cluster").await?;
-    Kept::of(name, &seen).with_context(|| format!("/cluster of {name} answers {seen}"))
+    LogIndexes::of(name, &seen).with_context(|| format!("/cluster of {name} answers {seen}"))
 }
 
 /// Waits until the log of each of these nodes begins after this entry.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 use tokio::time::Instant;
-use ursa_harness::faults::{Partition, Weather};
+use ursa_harness::faults::{LinkFaults, Partition};
 use ursa_harness::mesh::{SOON, START};
 use ursa_harness::oracles;
 use ursa_harness::oracles::leadership::Tries;
@@ -32,7 +32,7 @@ const LEASES: u32 = 10;
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     for (_, millis) in (0..rounds).zip(ROUND_TRIPS.into_iter().cycle()) {
         let (far, what) = (
-            Weather::slow(Duration::from_millis(millis / 2)),
+            LinkFaults::slow(Duration::from_millis(millis / 2)),
             format!("the nodes are {millis} ms apart"),
         );
         stage.demo.report.injected("distance", &what);

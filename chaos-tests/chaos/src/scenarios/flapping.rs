@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 use tokio::time::Instant;
-use ursa_harness::faults::{Partition, Weather};
+use ursa_harness::faults::{LinkFaults, Partition};
 use ursa_harness::oracles::leadership::Tries;
 use ursa_harness::report::milliseconds;
 
@@ -69,7 +69,7 @@ pub async fn leader(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()
     let begin = Instant::now();
     let healed = flap(stage, lasts, &[Partition::of_one(leader.id, &nodes, true, true)]).await;
     let pause = probe.longest_pause(begin, healed);
-    stage.goes_on(probe, healed, &format!("{what}, and then stay")).await;
+    stage.check_writes_resume(probe, healed, &format!("{what}, and then stay")).await;
     let after = stage.whole(&what).await?;
     stage.demo.report.fact(
         &what,
@@ -104,8 +104,8 @@ async fn resets(stage: &mut Stage<'_>, lasts: Duration) -> anyhow::Result<()> {
     stage.demo.report.injected("flapping", what);
     let (begin, mut chance) = (Instant::now(), stage.chance());
     while begin.elapsed() < lasts {
-        stage.links.between_nodes(Weather::CUT);
-        stage.links.between_nodes(Weather::FAIR);
+        stage.links.between_nodes(LinkFaults::CUT);
+        stage.links.between_nodes(LinkFaults::HEALTHY);
         stage.last(Duration::from_millis(chance.random_range(PERIOD))).await;
     }
     stage.whole(what).await?;

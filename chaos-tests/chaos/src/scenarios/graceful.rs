@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 use ursa_harness::mesh::bring_up::start_proxy;
 use ursa_harness::mesh::topology::{Proxy, port};
-use ursa_harness::mesh::{Demo, SOON, START, after};
+use ursa_harness::mesh::{Demo, SOON, START, final_checks};
 use ursa_harness::oracles::leadership;
 use ursa_harness::processes::fleet::Ending;
 use ursa_harness::processes::{POLL, Poll, wait_through};
@@ -33,7 +33,7 @@ pub async fn leader(demo: &mut Demo, background: &Background, slack: u32) -> any
     demo.allowed.extend(outage::GONE);
     background.until_further(AROUND).await?;
     let leader = cluster::leader(demo).await?;
-    after::counters_before_the_end_of(demo, &leader.name()).await;
+    final_checks::counters_before_the_end_of(demo, &leader.name()).await;
     let probe = background.probe().await?;
     let asked = Instant::now();
     let ending = demo.fleet.terminate(&leader.name(), GRACE).await?;
@@ -65,7 +65,7 @@ pub async fn globals(demo: &mut Demo, background: &Background, slack: u32) -> an
     let followers: Vec<_> = demo.topology.globals.iter().filter(|g| g.id != first.id).cloned().collect();
     for follower in followers {
         background.until_further(AROUND).await?;
-        after::counters_before_the_end_of(demo, &follower.name()).await;
+        final_checks::counters_before_the_end_of(demo, &follower.name()).await;
         let ending = demo.fleet.terminate(&follower.name(), GRACE).await?;
         ended(demo, &ending);
         restart(demo, &follower.name()).await?;
@@ -90,7 +90,7 @@ pub async fn globals(demo: &mut Demo, background: &Background, slack: u32) -> an
 /// If a control plane does not become ready again.
 pub async fn zones(demo: &mut Demo) -> anyhow::Result<()> {
     for zone in demo.topology.zones.clone() {
-        outage::restart_zone(demo, &zone.name, outage::How::Asked(GRACE)).await?;
+        outage::restart_zone(demo, &zone.name, outage::StopMethod::Asked(GRACE)).await?;
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use tokio::time::Instant;
 use ursa_harness::client::Api;
 use ursa_harness::mesh::topology::Global;
-use ursa_harness::mesh::{Demo, SOON, START, after};
+use ursa_harness::mesh::{Demo, SOON, START, final_checks};
 use ursa_harness::oracles;
 use ursa_harness::processes::logs::Allowed;
 use ursa_harness::processes::{POLL, Poll, wait_through};
@@ -76,7 +76,7 @@ pub async fn kill(demo: &mut Demo, background: &Background, rounds: u32, limit: 
         let witness = nodes.first().context("nobody survives the leader")?;
         let doomed = cluster::instance(&demo.api(&leader.name(), leader.ip)?).await?;
         let before = zone_streams::streams(witness).await?;
-        after::counters_before_the_end_of(demo, &leader.name()).await;
+        final_checks::counters_before_the_end_of(demo, &leader.name()).await;
 
         let probe = background.probe().await?;
         let killed = Instant::now();

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use ursa_harness::faults::{Link, Partition, Way, Weather};
+use ursa_harness::faults::{DirectionFault, Link, LinkFaults, Partition};
 use ursa_harness::mesh::topology::{Topology, port};
 
 /// The links of a run.
@@ -47,14 +47,14 @@ impl Links {
 
     /// Cuts exactly these directions between the nodes, and heals all others.
     pub fn cut(&self, partition: &Partition) {
-        self.cut_and_delay(partition, Way::Open);
+        self.cut_and_delay(partition, DirectionFault::Open);
     }
 
     /// Cuts exactly these directions between the nodes, and sets all others to `others`.
-    pub fn cut_and_delay(&self, partition: &Partition, others: Way) {
-        let way = |from, to| if partition.cuts(from, to) { Way::Silent } else { others };
+    pub fn cut_and_delay(&self, partition: &Partition, others: DirectionFault) {
+        let way = |from, to| if partition.cuts(from, to) { DirectionFault::Silent } else { others };
         for ((from, to), link) in &self.nodes {
-            link.set(Weather {
+            link.set(LinkFaults {
                 there: way(*from, *to),
                 back: way(*to, *from),
                 cut: false,
@@ -63,7 +63,7 @@ impl Links {
     }
 
     /// Sets the same network conditions on every link between nodes.
-    pub fn between_nodes(&self, weather: Weather) {
+    pub fn between_nodes(&self, weather: LinkFaults) {
         self.nodes.values().for_each(|link| link.set(weather));
     }
 
@@ -74,15 +74,15 @@ impl Links {
     }
 
     /// Sets the same network conditions on every link of a zone.
-    pub fn of_zone(&self, zone: &str, weather: Weather) {
+    pub fn of_zone(&self, zone: &str, weather: LinkFaults) {
         let of_it = self.zones.iter().filter(|((z, _), _)| z == zone);
         of_it.for_each(|(_, link)| link.set(weather));
     }
 
     /// Removes all faults from the links.
     pub fn heal(&self) {
-        self.between_nodes(Weather::FAIR);
-        self.zones.values().for_each(|link| link.set(Weather::FAIR));
+        self.between_nodes(LinkFaults::HEALTHY);
+        self.zones.values().for_each(|link| link.set(LinkFaults::HEALTHY));
     }
 }
 
@@ -97,9 +97,12 @@ mod tests {
         assert_eq!((topology.links.nodes.len(), topology.links.zones.len()), (6, 6));
         links.cut(&Partition::of_one(1, &[1, 2, 3], true, false));
         let weather = |from, to| links.nodes[&(from, to)].weather();
-        assert_eq!((weather(1, 2), weather(2, 1)), (Weather::DEAF, Weather::MUTE));
-        assert_eq!(weather(2, 3), Weather::FAIR);
+        assert_eq!(
+            (weather(1, 2), weather(2, 1)),
+            (LinkFaults::HOLD_REQUESTS, LinkFaults::HOLD_RESPONSES)
+        );
+        assert_eq!(weather(2, 3), LinkFaults::HEALTHY);
         links.heal();
-        assert_eq!(weather(1, 2), Weather::FAIR);
+        assert_eq!(weather(1, 2), LinkFaults::HEALTHY);
     }
 }

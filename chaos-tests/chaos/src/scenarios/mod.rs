@@ -36,7 +36,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use background::{Background, open_the_way};
 use links::Links;
-use outage::{How, JOIN_LIMIT};
+use outage::{JOIN_LIMIT, StopMethod};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use stage::Stage;
@@ -44,8 +44,8 @@ use ursa_harness::faults::damage;
 use ursa_harness::faults::shim::Shim;
 use ursa_harness::mesh::topology::Topology;
 use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity};
-use ursa_harness::oracles::caps::Watch;
 use ursa_harness::oracles::leadership;
+use ursa_harness::oracles::resource_limits::Watch;
 
 /// Length of the global control plane's outage, in requests of each pair. They take 30 s, which is longer than any timeout that
 /// the programs have for it.
@@ -376,7 +376,7 @@ async fn zone_cp_restart(demo: &mut Demo, rounds: u32) -> anyhow::Result<()> {
         outage::kill_globals(demo).await?;
         for _ in 0..rounds {
             background.pass(BETWEEN).await;
-            outage::restart_zone(demo, "west", How::Killed).await?;
+            outage::restart_zone(demo, "west", StopMethod::Killed).await?;
         }
         outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
         outage::globals_return(demo).await

@@ -13,7 +13,7 @@ use ursa_harness::client::{Answer, Api, Mode};
 use ursa_harness::envoy_admin::{Endpoints, lost};
 use ursa_harness::mesh::bring_up::start_proxy;
 use ursa_harness::mesh::topology::{Global, MESH, Proxy, port};
-use ursa_harness::mesh::{Demo, SOON, START, after};
+use ursa_harness::mesh::{Demo, SOON, START, final_checks};
 use ursa_harness::processes::logs::Allowed;
 use ursa_harness::processes::metrics::Metrics;
 use ursa_harness::processes::stages::Stages;
@@ -46,7 +46,7 @@ pub async fn kill_globals(demo: &mut Demo) -> anyhow::Result<()> {
     demo.allowed.extend(leader::ALLOWED);
     let names: Vec<String> = demo.topology.globals.iter().map(Global::name).collect();
     for name in &names {
-        after::counters_before_the_end_of(demo, name).await;
+        final_checks::counters_before_the_end_of(demo, name).await;
     }
     for name in &names {
         demo.fleet.signal(name, Signal::SIGKILL)?;
@@ -62,7 +62,7 @@ pub async fn kill_globals(demo: &mut Demo) -> anyhow::Result<()> {
 
 /// How a process is ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum How {
+pub enum StopMethod {
     /// The process is killed with SIGKILL.
     Killed,
     /// The process gets SIGTERM, and this much time to exit.
@@ -73,20 +73,20 @@ pub enum How {
 ///
 /// # Errors
 /// If the control plane does not become ready again, or a proxy does not reconnect to it.
-pub async fn restart_zone(demo: &mut Demo, name: &str, how: How) -> anyhow::Result<()> {
+pub async fn restart_zone(demo: &mut Demo, name: &str, how: StopMethod) -> anyhow::Result<()> {
     let zone = demo.topology.zone(name).clone();
     let process = zone.control_plane();
     let proxies: Vec<Proxy> = zone.proxies().cloned().collect();
-    after::counters_before_the_end_of(demo, &process).await;
+    final_checks::counters_before_the_end_of(demo, &process).await;
     let before = endpoints(demo, &proxies).await?;
     let start = Instant::now();
     let how = match how {
-        How::Killed => {
+        StopMethod::Killed => {
             demo.fleet.signal(&process, Signal::SIGKILL)?;
             demo.fleet.wait_gone(&process, SOON).await?;
             format!("kill -9 of {process}")
         }
-        How::Asked(grace) => {
+        StopMethod::Asked(grace) => {
             let ending = demo.fleet.terminate(&process, grace).await?;
             demo.report
                 .check(&format!("{process} shuts down gracefully on SIGTERM"), ending.clean, ending.how);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::time::Instant;
-use ursa_harness::faults::{Partition, Weather};
+use ursa_harness::faults::{LinkFaults, Partition};
 use ursa_harness::mesh::topology::Global;
 use ursa_harness::mesh::{Demo, SOON, START};
 use ursa_harness::oracles::leadership::Tries;
@@ -47,7 +47,7 @@ async fn elects_another(stage: &mut Stage<'_>, what: &str, (sent, heard): (bool,
     let probe = stage.background.probe().await?;
     let begin = Instant::now();
     stage.links.cut(&Partition::of_one(old.id, &cluster::ids(stage.demo), sent, heard));
-    stage.goes_on(probe, begin, what).await;
+    stage.check_writes_resume(probe, begin, what).await;
     let (new, _) = wait_through("another node leads", START, POLL, async || {
         let new = cluster::leader_without(stage.demo, Some(old.id)).await?;
         Ok(Poll::when(new.id != old.id, new.clone(), || format!("{} still", new.name())))
@@ -124,7 +124,7 @@ async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     // exchange of the leader takes two round trips. Groups with longer round trips need longer timeouts.
     let each = Duration::from_millis(18);
     let (leading, before) = stage.leader().await?;
-    stage.links.between_nodes(Weather::slow(each));
+    stage.links.between_nodes(LinkFaults::slow(each));
     stage.background.until_further(DURING).await?;
     let after = stage.whole("slow links").await?;
     // Only report an election, because a busy machine adds to the delay and may cause one. The check above has shown that writes continue.
@@ -148,9 +148,11 @@ async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 async fn resets(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let probe = stage.background.probe().await?;
     let begin = Instant::now();
-    stage.links.between_nodes(Weather::CUT);
-    stage.links.between_nodes(Weather::FAIR);
-    stage.goes_on(probe, begin, "every connection between nodes is reset").await;
+    stage.links.between_nodes(LinkFaults::CUT);
+    stage.links.between_nodes(LinkFaults::HEALTHY);
+    stage
+        .check_writes_resume(probe, begin, "every connection between nodes is reset")
+        .await;
     stage.whole("resets").await?;
     Ok(())
 }
@@ -172,7 +174,7 @@ async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let holder = *instances.get(&before.instance).context("a stream at a node that is none of ours")?;
     let begin = Instant::now();
     let link = links.zone_to("east", holder).context("no such link")?;
-    link.set(Weather::SILENT);
+    link.set(LinkFaults::SILENT);
     wait_through("zone east has a stream to another node", HALF_OPEN_LIMIT, POLL, async || {
         let now = zone_streams::streams(&nodes[0]).await?;
         let east = now.get("east");
@@ -184,9 +186,9 @@ async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     demo.report
         .did("a zone's stream was half open; the zone has found another node", begin.elapsed());
     // Now cut the zone off from all nodes. It must keep working, and reconnect by itself afterwards.
-    links.of_zone("east", Weather::CUT);
+    links.of_zone("east", LinkFaults::CUT);
     stage.background.until_further(DURING).await?;
-    links.of_zone("east", Weather::FAIR);
+    links.of_zone("east", LinkFaults::HEALTHY);
     let begin = Instant::now();
     wait_through("zone east is back", SOON, POLL, async || {
         let now = zone_streams::streams(&nodes[0]).await?;

@@ -41,7 +41,9 @@ pub async fn leader(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let begin = Instant::now();
     pause::begin(&stage.demo.fleet, &name)?;
     // For the other nodes this is the same as a partition, so the same limit applies.
-    stage.goes_on(probe, begin, &format!("the leader {name} stands still")).await;
+    stage
+        .check_writes_resume(probe, begin, &format!("the leader {name} stands still"))
+        .await;
     stage.last(LONG).await;
     pause::end(&stage.demo.fleet, &name)?;
     let after = stage.whole("the leader stood still").await?;

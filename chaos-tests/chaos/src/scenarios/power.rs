@@ -75,7 +75,9 @@ pub async fn lose(stage: &mut Stage<'_>, count: usize) -> anyhow::Result<u64> {
         stage.demo.fleet.signal(name, Signal::SIGKILL)?;
     }
     if let Some(probe) = probe {
-        stage.goes_on(probe, off, &format!("{} loses its power", names.join(", "))).await;
+        stage
+            .check_writes_resume(probe, off, &format!("{} loses its power", names.join(", ")))
+            .await;
     }
     let (mut lost, mut told) = (0, Vec::new());
     for name in &names {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use ursa_harness::client::Api;
-use ursa_harness::faults::{Weather, kill};
+use ursa_harness::faults::{LinkFaults, kill};
 use ursa_harness::mesh::{SOON, START};
 use ursa_harness::processes::wait::Pace;
 use ursa_harness::processes::{Poll, wait_through};
 use ursa_harness::rollout::{ROLLOUTS, settled};
 
-use crate::scenarios::outage::{self, How};
+use crate::scenarios::outage::{self, StopMethod};
 use crate::scenarios::stage::Stage;
 
 const LOOK: Duration = Duration::from_millis(50);
@@ -41,7 +41,7 @@ const FAULTS: [Fault; 3] = [Fault::Leader, Fault::Zone, Fault::Network];
 const PHASES: [Phase; 4] = [Phase::Delivering, Phase::Baking, Phase::Paused, Phase::LastWave];
 
 /// Injects the fault, ends it, and waits until the cluster has recovered.
-async fn suffer(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow::Result<()> {
+async fn inject_fault(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow::Result<()> {
     match fault {
         Fault::Leader => {
             let name = stage.leader().await?.0.name();
@@ -51,10 +51,10 @@ async fn suffer(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow::Resu
             kill::end(&stage.demo.fleet, &name)?;
             stage.demo.fleet.wait_ready(&name, START).await?;
         }
-        Fault::Zone => outage::restart_zone(stage.demo, zone, How::Killed).await?,
+        Fault::Zone => outage::restart_zone(stage.demo, zone, StopMethod::Killed).await?,
         Fault::Network => {
             stage.demo.report.injected("partition", &format!("zone {zone} is cut off"));
-            stage.links.of_zone(zone, Weather::CUT);
+            stage.links.of_zone(zone, LinkFaults::CUT);
             // Keep the zone cut off for longer than the rollout's bake time.
             stage.last(Duration::from_secs(7)).await;
         }
@@ -170,7 +170,7 @@ async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (F
     if matches!(phase, Phase::Paused) {
         steer("_pause").await?.success()?;
     }
-    suffer(stage, fault, if matches!(phase, Phase::LastWave) { "west" } else { "east" }).await?;
+    inject_fault(stage, fault, if matches!(phase, Phase::LastWave) { "west" } else { "east" }).await?;
     if aborts {
         // Do not check the status of the response, because the rollout may already have ended.
         steer("_abort").await?;
@@ -217,7 +217,7 @@ pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     global.post("/changesets?wait=30s", &renewing).await?.success()?;
     for fault in FAULTS.into_iter().cycle().take(usize::try_from(rounds)?) {
         let before = roots(&global).await?;
-        stage.links.of_zone("west", Weather::CUT);
+        stage.links.of_zone("west", LinkFaults::CUT);
         global
             .post(ROTATION, &json!({}))
             .await?
@@ -235,7 +235,7 @@ pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
         );
         stage.whole("west is back").await?;
         rotation_is(&global, "east changes over", |rotation| rotation["step"] != "Trust").await?;
-        suffer(stage, fault, "east").await?;
+        inject_fault(stage, fault, "east").await?;
         rotation_is(&global, "the rotation is done", |rotation| rotation["step"] == "Done").await?;
         let (after, _) = wait_through("each zone has one root", SOON, LOOK, async || {
             let now = roots(&global).await?;

@@ -8,7 +8,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use tokio::time::Instant;
-use ursa_harness::faults::{Partition, Weather, kill};
+use ursa_harness::faults::{LinkFaults, Partition, kill};
 use ursa_harness::mesh::{SOON, START};
 
 use crate::scenarios::cluster;
@@ -98,7 +98,7 @@ async fn one(stage: &mut Stage<'_>, fault: Fault) -> anyhow::Result<()> {
         Fault::FlappingLeader => flapping::leader(stage, lasts).await,
         Fault::SlowLinks => {
             stage.demo.report.injected("slow links", "10 ms each way between the nodes");
-            stage.links.between_nodes(Weather::slow(Duration::from_millis(10)));
+            stage.links.between_nodes(LinkFaults::slow(Duration::from_millis(10)));
             stage.last(lasts).await;
             stage.whole("slow links").await?;
             Ok(())
@@ -114,7 +114,7 @@ async fn one(stage: &mut Stage<'_>, fault: Fault) -> anyhow::Result<()> {
         }
         Fault::RestartZone => {
             stage.demo.report.injected("kill", "the control plane of zone west");
-            outage::restart_zone(stage.demo, "west", outage::How::Killed).await?;
+            outage::restart_zone(stage.demo, "west", outage::StopMethod::Killed).await?;
             stage.whole("a zone's control plane was killed").await?;
             Ok(())
         }
@@ -142,7 +142,7 @@ async fn kill_one(stage: &mut Stage<'_>, of_leader: bool, cut_off: Option<Durati
     let killed = Instant::now();
     kill::begin(&stage.demo.fleet, &name, SOON).await?;
     if let Some(probe) = probe {
-        stage.goes_on(probe, killed, &format!("{name} is killed")).await;
+        stage.check_writes_resume(probe, killed, &format!("{name} is killed")).await;
     }
     stage.background.until_further(10).await?;
     kill::end(&stage.demo.fleet, &name)?;

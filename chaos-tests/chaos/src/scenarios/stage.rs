@@ -13,9 +13,9 @@ use tokio::time::Instant;
 use ursa_harness::mesh::topology::Global;
 use ursa_harness::mesh::{Demo, SOON, START};
 use ursa_harness::oracles;
-use ursa_harness::oracles::caps::{self, Watch};
-use ursa_harness::oracles::leadership::{self, Expected, Observation, Return, Tries};
+use ursa_harness::oracles::leadership::{self, Expected, Observation, Recovery, Tries};
 use ursa_harness::oracles::replicas;
+use ursa_harness::oracles::resource_limits::{self, Watch};
 use ursa_harness::processes::wait::pause_until;
 use ursa_harness::processes::{POLL, Poll, wait_through};
 use ursa_harness::report::milliseconds;
@@ -42,7 +42,7 @@ pub struct Stage<'a> {
     /// Factor for all time limits, for busy machines.
     pub slack: u32,
     /// How soon writes were accepted again after each fault, see [`returns_in_time`].
-    pub returns: Vec<Return>,
+    pub returns: Vec<Recovery>,
 }
 
 /// Derives a separate generator from `rng`. Drawing numbers from the new generator does not affect the later numbers of `rng`.
@@ -118,7 +118,7 @@ impl Stage<'_> {
         // Waits far beyond the limit, so that the report shows how long it took.
         let accepted = probe.accepted_after(start, "a write is accepted", START).await;
         probe.stop();
-        self.returns.push(Return {
+        self.returns.push(Recovery {
             after: after.to_owned(),
             accepted: accepted.ok(),
         });
@@ -129,7 +129,7 @@ impl Stage<'_> {
     }
 
     /// Checks that a write is accepted within the time limit after the fault at `from`. Call it only if a majority has stayed connected.
-    pub async fn goes_on(&mut self, probe: WriteProbe, from: Instant, after: &str) {
+    pub async fn check_writes_resume(&mut self, probe: WriteProbe, from: Instant, after: &str) {
         let limit = leadership::LIMIT * self.slack;
         // Waits far beyond the limit, so that the report shows how long it took.
         let took = probe.accepted_after(from, "a write is accepted", limit.max(START)).await;
@@ -175,7 +175,7 @@ impl Stage<'_> {
 
 /// Checks that after the end of each fault a write was accepted within the limit. From that moment on a majority was connected in both
 /// directions.
-pub fn returns_in_time(demo: &mut Demo, returns: &[Return], slack: u32) {
+pub fn returns_in_time(demo: &mut Demo, returns: &[Recovery], slack: u32) {
     let limit = leadership::LIMIT * slack;
     let late = leadership::late(returns, limit);
     let longest = returns.iter().filter_map(|one| one.accepted).max().unwrap_or_default();
@@ -228,7 +228,7 @@ pub async fn equal_replicas(demo: &mut Demo) -> anyhow::Result<()> {
 /// Checks that memory and disk usage of every process stayed below the limits.
 pub fn within_caps(demo: &mut Demo, watch: &Watch) {
     let most = watch.most();
-    let over = caps::over(&most);
+    let over = resource_limits::over(&most);
     let mib = |bytes: u64| bytes >> 20;
     let top = most.iter().max_by_key(|(_, used)| used.memory);
     let detail = match (over.first(), top) {

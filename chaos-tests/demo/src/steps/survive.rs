@@ -4,7 +4,7 @@
 //! The faults themselves are in [`ursa_chaos::scenarios`], whose scenarios repeat them longer and harder.
 use anyhow::Context as _;
 use ursa_chaos::scenarios::background::{Background, open_the_way};
-use ursa_chaos::scenarios::outage::{self, How, JOIN_LIMIT};
+use ursa_chaos::scenarios::outage::{self, JOIN_LIMIT, StopMethod};
 use ursa_chaos::scenarios::{graceful, leader};
 use ursa_harness::mesh::Demo;
 
@@ -45,7 +45,7 @@ async fn outage(demo: &mut Demo) -> anyhow::Result<()> {
     let done = async {
         outage::kill_globals(demo).await?;
         background.pass(CALM).await;
-        outage::restart_zone(demo, "west", How::Killed).await?;
+        outage::restart_zone(demo, "west", StopMethod::Killed).await?;
         background.pass(CALM).await;
         outage::join_sidecar(demo, "backend-west-2", Some(JOIN_LIMIT * demo.slack)).await?;
         demo.report.step("7. The global control plane returns");

@@ -6,7 +6,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use time::OffsetDateTime;
 use ursa_fuzz::{Answer, Checked, Parser};
 use ursa_pki::age::{Identity, Reader, Recipient};
-use ursa_pki::token::{self, Claimed, Claims, DataplaneClaims, KeySet, Revocations, SigningKey, UserClaims, ZoneClaims, provider};
+use ursa_pki::token::{self, Claims, DataplaneClaims, KeySet, Revocations, SigningKey, UnverifiedClaims, UserClaims, ZoneClaims, provider};
 use ursa_runtime::text as tokens_in;
 
 use super::{of_text, read_and_shown, text};
@@ -57,7 +57,7 @@ pub fn tokens() -> anyhow::Result<Parser> {
         if text.starts_with('{') {
             let token = format!("{header}.{}.AAAA", BASE64_URL_SAFE_NO_PAD.encode(text));
             let _issuer = provider::issuer(&token);
-            let _who = Claimed::of(&token);
+            let _who = UnverifiedClaims::of(&token);
             let faults = [
                 token::visible_fault::<UserClaims>(&token, now),
                 token::visible_fault::<ZoneClaims>(&token, now),

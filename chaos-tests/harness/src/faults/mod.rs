@@ -32,4 +32,4 @@ pub mod slow_sync;
 pub mod wipe;
 
 pub use partition::Partition;
-pub use proxy::{Link, Way, Weather};
+pub use proxy::{DirectionFault, Link, LinkFaults};

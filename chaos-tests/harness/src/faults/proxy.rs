@@ -1,4 +1,4 @@
-//! A TCP proxy that can have a fault in each direction, set by a [`Weather`] that may change at any time.
+//! A TCP proxy that can have a fault in each direction, set by a [`LinkFaults`] that may change at any time.
 //!
 //! `Silent` holds bytes back and delivers them when the fault ends, as TCP does after a partition. Only `cut` ends connections.
 //! Each direction of a connection buffers at most [`QUEUE`] chunks of [`PIECE`] bytes. `ursa_chaos::scenarios` sets up the links
@@ -25,7 +25,7 @@ const QUEUE: usize = 64;
 
 /// What happens to the bytes of one direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Way {
+pub enum DirectionFault {
     /// The bytes are forwarded at once.
     #[default]
     Open,
@@ -37,44 +37,44 @@ pub enum Way {
 
 /// The faults of a link, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Weather {
+pub struct LinkFaults {
     /// The fault in the direction from the client to the server.
-    pub there: Way,
+    pub there: DirectionFault,
     /// The fault in the direction from the server to the client.
-    pub back: Way,
+    pub back: DirectionFault,
     /// Existing and new connections are reset.
     pub cut: bool,
 }
 
-impl Weather {
+impl LinkFaults {
     /// No fault.
-    pub const FAIR: Self = Self {
-        there: Way::Open,
-        back: Way::Open,
+    pub const HEALTHY: Self = Self {
+        there: DirectionFault::Open,
+        back: DirectionFault::Open,
         cut: false,
     };
     /// Existing and new connections are reset, so both sides know that the other one is gone.
     pub const CUT: Self = Self {
-        there: Way::Open,
-        back: Way::Open,
+        there: DirectionFault::Open,
+        back: DirectionFault::Open,
         cut: true,
     };
     /// Connections stay open and new ones are accepted, but no data passes: a partition, or a half-open connection.
     pub const SILENT: Self = Self {
-        there: Way::Silent,
-        back: Way::Silent,
+        there: DirectionFault::Silent,
+        back: DirectionFault::Silent,
         cut: false,
     };
     /// Data from the client is held back; data from the server arrives.
-    pub const DEAF: Self = Self {
-        there: Way::Silent,
-        back: Way::Open,
+    pub const HOLD_REQUESTS: Self = Self {
+        there: DirectionFault::Silent,
+        back: DirectionFault::Open,
         cut: false,
     };
     /// Data from the client arrives; data from the server is held back.
-    pub const MUTE: Self = Self {
-        there: Way::Open,
-        back: Way::Silent,
+    pub const HOLD_RESPONSES: Self = Self {
+        there: DirectionFault::Open,
+        back: DirectionFault::Silent,
         cut: false,
     };
 
@@ -82,8 +82,8 @@ impl Weather {
     #[must_use]
     pub fn slow(each_way: Duration) -> Self {
         Self {
-            there: Way::Delayed(each_way),
-            back: Way::Delayed(each_way),
+            there: DirectionFault::Delayed(each_way),
+            back: DirectionFault::Delayed(each_way),
             cut: false,
         }
     }
@@ -93,7 +93,7 @@ impl Weather {
 #[derive(Debug)]
 pub struct Link {
     address: SocketAddr,
-    weather: watch::Sender<Weather>,
+    weather: watch::Sender<LinkFaults>,
     counts: Arc<Counts>,
     /// The task that accepts connections. It is aborted when the link is dropped.
     _task: JoinSet<()>,
@@ -115,7 +115,7 @@ impl Link {
     pub async fn new(at: SocketAddr, to: SocketAddr) -> io::Result<Self> {
         let listener = TcpListener::bind(at).await?;
         let address = listener.local_addr()?;
-        let (weather, watched) = watch::channel(Weather::FAIR);
+        let (weather, watched) = watch::channel(LinkFaults::HEALTHY);
         let counts = Arc::<Counts>::default();
         let mut task = JoinSet::new();
         task.spawn(accept(listener, to, watched, counts.clone()));
@@ -134,13 +134,13 @@ impl Link {
     }
 
     /// Changes the link's faults. When `Silent` ends, the bytes that it held back are delivered.
-    pub fn set(&self, weather: Weather) {
+    pub fn set(&self, weather: LinkFaults) {
         self.weather.send_replace(weather);
     }
 
     /// The present faults.
     #[must_use]
-    pub fn weather(&self) -> Weather {
+    pub fn weather(&self) -> LinkFaults {
         *self.weather.borrow()
     }
 
@@ -163,7 +163,7 @@ impl Link {
     }
 }
 
-async fn accept(listener: TcpListener, to: SocketAddr, weather: watch::Receiver<Weather>, counts: Arc<Counts>) {
+async fn accept(listener: TcpListener, to: SocketAddr, weather: watch::Receiver<LinkFaults>, counts: Arc<Counts>) {
     let mut open = JoinSet::new();
     loop {
         tokio::select! {
@@ -184,11 +184,11 @@ async fn accept(listener: TcpListener, to: SocketAddr, weather: watch::Receiver<
 }
 
 /// Forwards one connection until both directions have ended or the link is cut.
-async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<Weather>, counts: Arc<Counts>) {
+async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<LinkFaults>, counts: Arc<Counts>) {
     // While requests are held back, the server is not contacted either.
     let mut heard = weather.clone();
     let through = async {
-        until(&mut heard, |w| w.there != Way::Silent).await;
+        until(&mut heard, |w| w.there != DirectionFault::Silent).await;
         TcpStream::connect(to).await
     };
     let server = tokio::select! {
@@ -230,8 +230,8 @@ async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<W
 async fn pass(
     from: &mut (impl AsyncRead + Unpin),
     to: &mut (impl AsyncWrite + Unpin),
-    mut weather: watch::Receiver<Weather>,
-    way: impl Fn(&Weather) -> Way,
+    mut weather: watch::Receiver<LinkFaults>,
+    way: impl Fn(&LinkFaults) -> DirectionFault,
     count: &AtomicU64,
 ) -> io::Result<()> {
     let (queue, mut queued) = mpsc::channel::<(Instant, Bytes)>(QUEUE);
@@ -241,8 +241,8 @@ async fn pass(
             let mut piece = bytes::BytesMut::with_capacity(PIECE);
             let length = from.read_buf(&mut piece).await?;
             let delay = match way(&seen.borrow()) {
-                Way::Delayed(delay) => delay,
-                Way::Open | Way::Silent => Duration::ZERO,
+                DirectionFault::Delayed(delay) => delay,
+                DirectionFault::Open | DirectionFault::Silent => Duration::ZERO,
             };
             // An empty piece marks the end.
             if queue.send((Instant::now() + delay, piece.freeze())).await.is_err() || length == 0 {
@@ -253,7 +253,7 @@ async fn pass(
     let write = async {
         while let Some((due, piece)) = queued.recv().await {
             pause_until(due).await;
-            until(&mut weather, |w| way(w) != Way::Silent).await;
+            until(&mut weather, |w| way(w) != DirectionFault::Silent).await;
             if piece.is_empty() {
                 return to.shutdown().await;
             }
@@ -271,7 +271,7 @@ async fn pass(
 }
 
 /// Waits until `holds` is true for the link's faults. Returns at once if the link was dropped, which aborts its tasks anyway.
-async fn until(weather: &mut watch::Receiver<Weather>, holds: impl Fn(&Weather) -> bool) {
+async fn until(weather: &mut watch::Receiver<LinkFaults>, holds: impl Fn(&LinkFaults) -> bool) {
     let _gone = weather.wait_for(|w| holds(w)).await.is_err();
 }
 
@@ -338,7 +338,7 @@ mod tests {
 
     #[tokio::test]
     async fn silence_one_way_holds_what_goes_that_way_and_delivers_it_afterwards() {
-        for (weather, arrives) in [(Weather::DEAF, false), (Weather::MUTE, true)] {
+        for (weather, arrives) in [(LinkFaults::HOLD_REQUESTS, false), (LinkFaults::HOLD_RESPONSES, true)] {
             let (mut client, mut server, link) = raw().await;
             link.set(weather);
             client.write_all(b"there").await.unwrap();
@@ -350,7 +350,7 @@ mod tests {
                 .await
                 .is_ok();
             assert_eq!((there, back), (arrives, !arrives), "{weather:?}");
-            link.set(Weather::FAIR);
+            link.set(LinkFaults::HEALTHY);
             assert_eq!(got(&mut server, 5).await.unwrap(), b"there");
             assert_eq!(got(&mut client, 4).await.unwrap(), b"back");
         }
@@ -359,7 +359,7 @@ mod tests {
     #[tokio::test]
     async fn a_half_open_link_takes_connections_and_says_nothing_until_it_ends() {
         let (workload, link, api) = link().await;
-        link.set(Weather::SILENT);
+        link.set(LinkFaults::SILENT);
         let hasty = api.fork().with_mode(Mode::NewConnection).with_deadline(SHORT);
         let error = hasty.get("/").await.unwrap_err();
         assert_eq!(error.kind(), "deadline", "connected, but no answer: {error}");
@@ -368,7 +368,7 @@ mod tests {
         let healed = async {
             let taken = async || Ok(Poll::when(link.connections() == 2, (), || "not taken".into()));
             wait_until("the second connection is taken", LONG, POLL, taken).await.unwrap();
-            link.set(Weather::FAIR);
+            link.set(LinkFaults::HEALTHY);
         };
         let (answer, ()) = tokio::join!(patient, healed);
         assert_eq!(answer.unwrap().status, 200);
@@ -377,7 +377,7 @@ mod tests {
     #[tokio::test]
     async fn a_cut_resets_open_connections_and_refuses_new_ones() {
         let (mut client, mut server, link) = raw().await;
-        link.set(Weather::CUT);
+        link.set(LinkFaults::CUT);
         for stream in [&mut client, &mut server] {
             let error = got(stream, 1).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionReset, "{error}");
@@ -388,9 +388,9 @@ mod tests {
         };
         assert_eq!(refused.await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         let (_workload, link, api) = self::link().await;
-        link.set(Weather::CUT);
+        link.set(LinkFaults::CUT);
         api.get("/").await.unwrap_err();
-        link.set(Weather::FAIR);
+        link.set(LinkFaults::HEALTHY);
         api.get("/").await.unwrap().success().unwrap();
     }
 
@@ -398,7 +398,7 @@ mod tests {
     async fn a_delay_adds_to_each_way_and_keeps_the_order() {
         let (mut client, mut server, link) = raw().await;
         let each = Duration::from_millis(200);
-        link.set(Weather::slow(each));
+        link.set(LinkFaults::slow(each));
         let start = Instant::now();
         client.write_all(b"1").await.unwrap();
         assert_eq!(got(&mut server, 1).await.unwrap(), b"1");
@@ -414,7 +414,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_delay_keeps_the_throughput() {
         let delay = Duration::from_millis(200);
-        let (_weather, seen) = watch::channel(Weather::slow(delay));
+        let (_weather, seen) = watch::channel(LinkFaults::slow(delay));
         let (sent, mut received, start) = (vec![7; 30 * PIECE], Vec::new(), Instant::now());
         pass(&mut &sent[..], &mut received, seen, |w| w.there, &AtomicU64::new(0))
             .await

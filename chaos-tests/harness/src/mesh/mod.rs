@@ -2,8 +2,8 @@
 //!
 //! The mesh needs the built programs, an Envoy and the resource files of `deploy/demo`. [`bring_up`] starts the mesh. [`conduct`]
 //! runs steps on a [`Demo`], writes a report with a verdict, and stops all processes.
-pub mod after;
 pub mod bring_up;
+pub mod final_checks;
 pub mod identity;
 pub mod programs;
 pub mod topology;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use programs::{Places, path_of};
+use programs::{Paths, path_of};
 use tokio::signal::unix::{SignalKind, signal};
 use topology::{Proxy, Topology, Zone, port};
 
@@ -62,7 +62,7 @@ pub struct Demo {
     /// The processes and their addresses.
     pub topology: Topology,
     /// The paths of programs and data.
-    pub places: Places,
+    pub places: Paths,
     /// The processes.
     pub fleet: Fleet,
     /// The report so far.
@@ -98,8 +98,8 @@ pub async fn conduct(mut demo: Demo, options: &Options, act: impl AsyncFnOnce(&m
     if let Err(error) = ran {
         demo.report.check("all steps ran to their end", false, format!("{error:#}"));
     }
-    let judged = after::judge(&mut demo, complete).await;
-    after::end(&mut demo, judged).await;
+    let judged = final_checks::judge(&mut demo, complete).await;
+    final_checks::end(&mut demo, judged).await;
     drop(fleet);
 
     let (_, failed) = demo.report.finish();
@@ -135,7 +135,7 @@ impl Demo {
         let data = data_folder(&options.out)?;
         programs::fresh_folder(&data)?;
         let absolute = |path: &Path| path.canonicalize().with_context(|| format!("cannot use {}", path.display()));
-        let places = Places {
+        let places = Paths {
             bin: absolute(&options.bin)?,
             envoy: absolute(&options.envoy)?,
             resources: absolute(&options.resources)?,

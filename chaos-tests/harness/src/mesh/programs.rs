@@ -13,7 +13,7 @@ use crate::processes::Spec;
 
 /// The paths of programs, Envoy, resources and data.
 #[derive(Clone, Debug)]
-pub struct Places {
+pub struct Paths {
     /// Folder of the built programs.
     pub bin: PathBuf,
     /// The real Envoy binary.
@@ -53,7 +53,7 @@ const OUTSIDE_IP: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 3, 1);
 /// Drain times of a sidecar: long enough for running requests, short enough for a demo that ends.
 const DRAIN: [(&str, &str); 2] = [("--drain-time", "3s"), ("--drain-quiet", "200ms")];
 
-impl Places {
+impl Paths {
     /// Path of the program with this name.
     #[must_use]
     pub fn program(&self, name: &str) -> PathBuf {
@@ -391,9 +391,9 @@ pub fn fresh_folder(path: &Path) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    fn places(data: &Path) -> Places {
+    fn places(data: &Path) -> Paths {
         let resources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/demo");
-        Places {
+        Paths {
             bin: "bin".into(),
             envoy: "envoy".into(),
             resources,
@@ -443,7 +443,7 @@ mod tests {
     fn sizes_of_the_store_are_written_where_they_are_asked_for_alone() {
         let dir = tempfile::tempdir().unwrap();
         let (mut places, topology) = (places(dir.path()), Topology::default());
-        let store = |places: &Places| {
+        let store = |places: &Paths| {
             let specs = [
                 places.global(&topology, &topology.globals[0]).unwrap(),
                 places.zone(&topology, topology.zone("west")).unwrap(),

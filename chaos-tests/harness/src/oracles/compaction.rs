@@ -12,7 +12,7 @@ const ENOUGH: u64 = 3;
 
 /// Indexes of a control plane's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct LogIndexes {
     /// Name of the control plane.
     pub node: String,
     /// Index of the newest entry.
@@ -23,7 +23,7 @@ pub struct Kept {
     pub purged: Option<u64>,
 }
 
-impl Kept {
+impl LogIndexes {
     /// Reads the indexes from the answer of `GET /cluster`. `None` if a field is missing.
     #[must_use]
     pub fn of(node: &str, cluster: &Value) -> Option<Self> {
@@ -38,13 +38,13 @@ impl Kept {
 
 /// Returns the compaction errors, given that a snapshot is due after `every` entries. Returns `None` if no log was long enough to check.
 #[must_use]
-pub fn wrong(seen: &[Kept], every: u64) -> Option<Vec<String>> {
-    let judged: Vec<&Kept> = seen.iter().filter(|kept| kept.last >= every * ENOUGH).collect();
+pub fn wrong(seen: &[LogIndexes], every: u64) -> Option<Vec<String>> {
+    let judged: Vec<&LogIndexes> = seen.iter().filter(|kept| kept.last >= every * ENOUGH).collect();
     if judged.is_empty() {
         return None;
     }
     let mut found = Vec::new();
-    for Kept { node, last, snapshot, .. } in &judged {
+    for LogIndexes { node, last, snapshot, .. } in &judged {
         match snapshot {
             None => found.push(format!("{node} has {last} entries and never wrote its state")),
             Some(snapshot) if snapshot + every * SOON < *last => {
@@ -65,8 +65,8 @@ mod tests {
 
     use super::*;
 
-    fn kept(last: u64, snapshot: Option<u64>, purged: Option<u64>) -> Kept {
-        Kept {
+    fn kept(last: u64, snapshot: Option<u64>, purged: Option<u64>) -> LogIndexes {
+        LogIndexes {
             node: "a".into(),
             last,
             snapshot,
@@ -95,7 +95,7 @@ mod tests {
     #[test]
     fn it_is_read_from_the_answer() {
         let answer = json!({"lastLog": 9, "applied": 9, "snapshot": 5, "purged": null});
-        assert_eq!(Kept::of("a", &answer), Some(kept(9, Some(5), None)));
-        assert_eq!(Kept::of("a", &json!({"snapshot": 5})), None);
+        assert_eq!(LogIndexes::of("a", &answer), Some(kept(9, Some(5), None)));
+        assert_eq!(LogIndexes::of("a", &json!({"snapshot": 5})), None);
     }
 }

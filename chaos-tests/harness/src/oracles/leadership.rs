@@ -112,7 +112,7 @@ impl Tries {
 
 /// A recovery: the end of a fault that reconnected a majority in both directions, and the time until a write was accepted.
 #[derive(Clone, Debug)]
-pub struct Return {
+pub struct Recovery {
     /// Description of the fault that ended.
     pub after: String,
     /// Time from the end of the fault until a write was accepted. `None` if no write was accepted.
@@ -121,7 +121,7 @@ pub struct Return {
 
 /// Describes each recovery that took longer than `limit`.
 #[must_use]
-pub fn late(returns: &[Return], limit: Duration) -> Vec<String> {
+pub fn late(returns: &[Recovery], limit: Duration) -> Vec<String> {
     let late = returns.iter().filter(|one| one.accepted.is_none_or(|took| took > limit));
     late.map(|one| match one.accepted {
         Some(took) => format!("after {}: a write is accepted only after {took:?}", one.after),
@@ -203,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_return_that_takes_too_long_or_never_comes_is_named() {
-        let back = |after: &str, accepted: Option<u64>| Return {
+        let back = |after: &str, accepted: Option<u64>| Recovery {
             after: after.into(),
             accepted: accepted.map(Duration::from_millis),
         };

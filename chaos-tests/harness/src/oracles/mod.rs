@@ -1,13 +1,13 @@
 //! Oracles, one per file, each with a name in the reports. An oracle takes observations and returns the violations in them. The histories come from
 //! [`crate::traffic::registers`], and findings about logs from [`crate::processes::logs`].
 pub mod applied;
-pub mod caps;
+pub mod cluster_status;
 pub mod compaction;
 pub mod damage;
 pub mod leadership;
 pub mod registers;
 pub mod replicas;
-pub mod standings;
+pub mod resource_limits;
 pub mod streams;
 
 /// The names of the oracles in reports, each with a description.
@@ -49,7 +49,7 @@ pub const STREAMS: &str = "streams";
 pub const APPLIED: &str = "applied";
 /// Report name of the replica comparison in [`replicas`].
 pub const REPLICAS: &str = "equal replicas";
-/// Report name of the leader checks in [`leadership`] and [`standings`].
+/// Report name of the leader checks in [`leadership`] and [`cluster_status`].
 pub const LEADERSHIP: &str = "leadership";
 /// Report name of the check that no call of [`crate::traffic::pairs`] fails.
 pub const TRAFFIC: &str = "traffic";
@@ -57,7 +57,7 @@ pub const TRAFFIC: &str = "traffic";
 pub const CRASHES: &str = "no panic";
 /// Report name of the search for unexpected warnings in [`crate::processes::logs`].
 pub const LOGS: &str = "quiet logs";
-/// Report name of the memory and disk limits in [`caps`].
+/// Report name of the memory and disk limits in [`resource_limits`].
 pub const CAPS: &str = "caps";
 /// Report name of the snapshot and log checks in [`compaction`].
 pub const COMPACTION: &str = "compaction";

@@ -55,7 +55,7 @@ pub struct Batch {
 
 /// Everything that one follower received.
 #[derive(Clone, Debug, Default)]
-pub struct Story {
+pub struct FollowerRecord {
     /// The node that the follower read from.
     pub node: String,
     /// The position at which the follower began.
@@ -75,7 +75,7 @@ pub struct Story {
 /// A range of revisions that excludes the first and includes the last.
 type Span = (u64, u64);
 
-impl Story {
+impl FollowerRecord {
     /// An empty record for a follower of this node.
     #[must_use]
     pub fn of(node: String) -> Self {
@@ -164,7 +164,7 @@ pub struct Excused {
 
 /// Checks the records of all followers against each other and against the acknowledged writes. Returns the errors.
 #[must_use]
-pub fn wrong(stories: &[Story], acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
+pub fn wrong(stories: &[FollowerRecord], acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
     let mut found = Vec::new();
     let newest = acknowledged.iter().map(|write| write.revision).max();
     for story in stories {
@@ -173,7 +173,7 @@ pub fn wrong(stories: &[Story], acknowledged: &[Acknowledged], excused: &Excused
         end(story, newest, excused, &mut found);
     }
     histories(stories, &mut found);
-    let spans: Vec<Vec<Span>> = stories.iter().map(Story::spans).collect();
+    let spans: Vec<Vec<Span>> = stories.iter().map(FollowerRecord::spans).collect();
     let known = same(stories, &spans, &mut found);
     for (story, spans) in stories.iter().zip(&spans) {
         lacking(story, spans, &known, acknowledged, excused, &mut found);
@@ -184,7 +184,7 @@ pub fn wrong(stories: &[Story], acknowledged: &[Acknowledged], excused: &Excused
 
 /// Checks that every acknowledged write is reported.
 fn lacking(
-    story: &Story,
+    story: &FollowerRecord,
     spans: &[Span],
     known: &BTreeMap<u64, &Entry>,
     acknowledged: &[Acknowledged],
@@ -211,7 +211,7 @@ fn lacking(
 }
 
 /// Checks that the follower reached the end, which must not be before the newest write.
-fn end(story: &Story, newest: Option<u64>, excused: &Excused, found: &mut Vec<String>) {
+fn end(story: &FollowerRecord, newest: Option<u64>, excused: &Excused, found: &mut Vec<String>) {
     let (node, reached) = (&story.node, story.reached());
     if excused.away.contains(node) {
         return;
@@ -229,7 +229,7 @@ impl Entry {
     }
 }
 
-fn order(story: &Story, excused: &Excused, found: &mut Vec<String>) {
+fn order(story: &FollowerRecord, excused: &Excused, found: &mut Vec<String>) {
     let node = &story.node;
     let mut at = story.begun;
     for batch in &story.batches {
@@ -262,7 +262,7 @@ fn order(story: &Story, excused: &Excused, found: &mut Vec<String>) {
     }
 }
 
-fn histories(stories: &[Story], found: &mut Vec<String>) {
+fn histories(stories: &[FollowerRecord], found: &mut Vec<String>) {
     let batches = stories.iter().flat_map(|story| &story.batches);
     let ids: BTreeSet<&str> = batches.map(|batch| batch.history.as_str()).filter(|id| !id.is_empty()).collect();
     if ids.len() > 1 {
@@ -271,7 +271,7 @@ fn histories(stories: &[Story], found: &mut Vec<String>) {
 }
 
 /// Checks that all nodes report the same changes for a revision, if their answers contain it.
-fn same<'a>(stories: &'a [Story], spans: &[Vec<Span>], found: &mut Vec<String>) -> BTreeMap<u64, &'a Entry> {
+fn same<'a>(stories: &'a [FollowerRecord], spans: &[Vec<Span>], found: &mut Vec<String>) -> BTreeMap<u64, &'a Entry> {
     let mut known: BTreeMap<u64, (&str, &Entry)> = BTreeMap::new();
     for story in stories {
         for entry in story.batches.iter().flat_map(|batch| &batch.entries) {
@@ -319,16 +319,16 @@ mod tests {
     }
 
     /// The record of a follower that reached the end.
-    fn story(node: &str, batches: Vec<Batch>) -> Story {
-        Story {
+    fn story(node: &str, batches: Vec<Batch>) -> FollowerRecord {
+        FollowerRecord {
             begun: batches.first().map(|batch| batch.from),
             batches,
             ended: true,
-            ..Story::of(node.into())
+            ..FollowerRecord::of(node.into())
         }
     }
 
-    fn good(node: &str) -> Story {
+    fn good(node: &str) -> FollowerRecord {
         story(
             node,
             vec![batch(3, 6, &[(4, "a"), (6, "b")]), batch(6, 6, &[]), batch(6, 9, &[(8, "a")])],
@@ -343,7 +343,7 @@ mod tests {
     }
 
     /// Judges `other` together with a correct follower, and returns the findings.
-    fn beside(other: Story) -> Vec<String> {
+    fn beside(other: FollowerRecord) -> Vec<String> {
         wrong(&[good("one"), other], &acknowledged(), &Excused::default())
     }
 
@@ -383,7 +383,7 @@ mod tests {
         };
         assert_eq!(wrong(&[good("one"), anew], &acknowledged(), &may), Vec::<String>::new());
 
-        let cut = Story {
+        let cut = FollowerRecord {
             ended: false,
             ..story("two", vec![batch(3, 6, &[(4, "a"), (6, "b")])])
         };
@@ -457,7 +457,7 @@ mod tests {
             after: after.map(|n| json!(n)),
         };
         let told = |values: Vec<Changed>, end: Option<u64>| {
-            let mut story = Story::of("one".into());
+            let mut story = FollowerRecord::of("one".into());
             for (changed, from) in values.into_iter().zip(3..) {
                 story.tell(Batch {
                     values: vec![changed],

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::client::{Answer, Api};
-use crate::oracles::streams::{self, Acknowledged, Batch, Changed, Entry, Excused, Story};
+use crate::oracles::streams::{self, Acknowledged, Batch, Changed, Entry, Excused, FollowerRecord};
 use crate::processes::wait::{POLL, Pace, Poll, pause_until, wait_through};
 
 /// Pause between two requests.
@@ -36,14 +36,14 @@ pub struct Followers {
     /// The revision at which the followers stop. `None` until it is known.
     stop: watch::Sender<Option<u64>>,
     tasks: JoinSet<()>,
-    stories: Vec<Arc<Mutex<Story>>>,
+    stories: Vec<Arc<Mutex<FollowerRecord>>>,
 }
 
 /// The changes that the followers received.
 #[derive(Debug)]
 pub struct FollowedHistory {
     /// The record of each follower.
-    pub stories: Vec<Story>,
+    pub stories: Vec<FollowerRecord>,
     /// Why some followers ended early.
     died: Vec<String>,
 }
@@ -60,7 +60,7 @@ impl FollowedHistory {
 struct Follower {
     api: Api,
     mesh: String,
-    story: Arc<Mutex<Story>>,
+    story: Arc<Mutex<FollowerRecord>>,
     at: Option<u64>,
     anew: bool,
 }
@@ -74,7 +74,7 @@ impl Followers {
         let (stop, mut tasks) = (watch::Sender::new(None), JoinSet::new());
         let mut stories = Vec::new();
         for api in nodes {
-            let story = Arc::new(Mutex::new(Story::of(api.target().to_string())));
+            let story = Arc::new(Mutex::new(FollowerRecord::of(api.target().to_string())));
             stories.push(story.clone());
             let mut follower = Follower {
                 api: api.fork().with_deadline(ATTEMPT),

@@ -1,4 +1,4 @@
-//! Polls the cluster status of each node of a global control plane, for [`crate::oracles::standings`]. A node that does not
+//! Polls the cluster status of each node of a global control plane, for [`crate::oracles::cluster_status`]. A node that does not
 //! answer is skipped.
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::client::Api;
 use crate::oracles;
-use crate::oracles::standings::{self, Sighting};
+use crate::oracles::cluster_status::{self, NodeStatus};
 use crate::processes::wait::Pace;
 use crate::report::Report;
 
@@ -23,15 +23,15 @@ pub const LOOK: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If the node does not answer as expected, or has not been admitted to the group yet.
-pub async fn look(api: &Api) -> anyhow::Result<Sighting> {
+pub async fn look(api: &Api) -> anyhow::Result<NodeStatus> {
     let seen = api.get_json("/cluster").await?;
-    Sighting::of(&seen).with_context(|| format!("{}/cluster answers {seen}", api.target()))
+    NodeStatus::of(&seen).with_context(|| format!("{}/cluster answers {seen}", api.target()))
 }
 
 /// Polls the nodes' cluster status in the background. Dropping it stops the polling.
 #[derive(Debug)]
 pub struct Sightings {
-    seen: Arc<Mutex<Vec<Sighting>>>,
+    seen: Arc<Mutex<Vec<NodeStatus>>>,
     task: JoinSet<()>,
 }
 
@@ -39,7 +39,7 @@ impl Sightings {
     /// Starts reading from each node.
     #[must_use]
     pub fn start(nodes: &[Api]) -> Self {
-        let (seen, mut task) = (Arc::<Mutex<Vec<Sighting>>>::default(), JoinSet::new());
+        let (seen, mut task) = (Arc::<Mutex<Vec<NodeStatus>>>::default(), JoinSet::new());
         for api in nodes {
             let (api, seen) = (api.fork().with_deadline(LOOK), seen.clone());
             task.spawn(async move {
@@ -81,13 +81,13 @@ impl Sightings {
 
 /// All collected reports.
 #[derive(Debug)]
-pub struct SightingLog(Vec<Sighting>);
+pub struct SightingLog(Vec<NodeStatus>);
 
 impl SightingLog {
     /// Checks the collected reports together with the final reports in `last`, and adds the verdict to `report`.
-    pub fn judge(mut self, report: &mut Report, during: &str, last: &[Sighting]) {
+    pub fn judge(mut self, report: &mut Report, during: &str, last: &[NodeStatus]) {
         self.0.extend_from_slice(last);
-        let found = standings::wrong(&self.0);
+        let found = cluster_status::wrong(&self.0);
         let nodes: BTreeMap<u64, usize> = self.0.iter().fold(BTreeMap::new(), |mut counts, one| {
             *counts.entry(one.node).or_default() += 1;
             counts
@@ -98,7 +98,10 @@ impl SightingLog {
             found.is_empty() && !self.0.is_empty(),
             match found.first() {
                 Some(first) => first.clone(),
-                None => format!("{} terms with a leader; looks per node {nodes:?}", standings::reigns(&self.0)),
+                None => format!(
+                    "{} terms with a leader; looks per node {nodes:?}",
+                    cluster_status::terms_with_leader(&self.0)
+                ),
             },
         );
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
 use ursa_simulation::children::Batch;
-use ursa_simulation::recorder::Done;
+use ursa_simulation::recorder::RunCounters;
 use ursa_simulation::run::{self, Options, Report};
 
 /// The real store on simulated time, network and disks.
@@ -292,7 +292,7 @@ struct Totals {
     seeds: u64,
     events: u64,
     simulated: Duration,
-    done: Done,
+    done: RunCounters,
     failed: BTreeMap<u64, String>,
 }
 

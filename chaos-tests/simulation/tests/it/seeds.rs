@@ -3,7 +3,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ursa_simulation::children::Batch;
-use ursa_simulation::recorder::Done;
+use ursa_simulation::recorder::RunCounters;
 use ursa_simulation::run::{Options, Report};
 
 fn batch(seeds: std::ops::Range<u64>, seconds: u64, jobs: usize) -> Batch {
@@ -64,7 +64,7 @@ const FEWEST: [(&str, u64); 18] = [
 
 #[test]
 fn two_hundred_seeds_pass() {
-    let (mut runs, mut done) = (0, Done::default());
+    let (mut runs, mut done) = (0, RunCounters::default());
     batch(1..201, 6, processors()).run(|report| {
         assert!(report.is_good(), "{}", failure(&report, 6));
         assert!(report.done.agreed >= 2, "seed {}: nobody was looked at in the end", report.seed);

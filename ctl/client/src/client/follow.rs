@@ -6,7 +6,7 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 use ursa_runtime::{Backoff, CancellationToken};
 
-use super::{Attempt, Broken, Client};
+use super::{Attempt, AttemptError, Client};
 use crate::error::{Error, Exit, Result};
 
 /// Idle timeout. The control plane sends something at least every 15 s.
@@ -78,13 +78,15 @@ impl Client {
             });
             match ended {
                 // Wait until the control plane has elected a leader.
-                Err(Broken::Final(error)) if connected && error.exit() == Exit::Unreachable => {}
-                Err(Broken::Final(error)) => return Err(error),
+                Err(AttemptError::Fatal(error)) if connected && error.exit() == Exit::Unreachable => {}
+                Err(AttemptError::Fatal(error)) => return Err(error),
                 // Give up if no connection has ever succeeded: the address may be wrong.
-                Err(Broken::Again(error) | Broken::Later(error)) if !connected && backoff.attempts() as usize >= self.addresses.len() => {
+                Err(AttemptError::Retry(error) | AttemptError::Unavailable(error))
+                    if !connected && backoff.attempts() as usize >= self.addresses.len() =>
+                {
                     return Err(error);
                 }
-                Err(Broken::Again(_) | Broken::Later(_)) => {}
+                Err(AttemptError::Retry(_) | AttemptError::Unavailable(_)) => {}
                 Ok(()) => connected = true,
             }
             self.addresses.rotate_left(1);
@@ -110,12 +112,12 @@ impl Client {
             }
             let mut reader = Reader::default();
             while let Ok(Some(piece)) = connection.piece(&mut answer, SILENCE).await {
-                for event in reader.take(&piece).map_err(Broken::Final)? {
+                for event in reader.take(&piece).map_err(AttemptError::Fatal)? {
                     // The server ends the stream with this message. The next connection resumes after the last event.
                     if event.kind == "end" {
                         return Ok(());
                     }
-                    take(&event.data).map_err(Broken::Final)?;
+                    take(&event.data).map_err(AttemptError::Fatal)?;
                     *last = event.id;
                 }
             }

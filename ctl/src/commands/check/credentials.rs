@@ -5,7 +5,7 @@ use ursa_diagnosis::{Finding, Verdict};
 use ursa_pki::Bundle;
 
 use super::Facts;
-use crate::moment::short;
+use crate::durations::short;
 use crate::resource::{items, text};
 
 /// Warn this long before a certificate expires, which leaves time to get a new one.

@@ -1,4 +1,4 @@
-{{- /* Names that `global-cp kubernetes` derives from the release's in the same way: global-cp/src/kubernetes/place.rs. */ -}}
+{{- /* Names that `global-cp kubernetes` derives from the release's in the same way: global-cp/src/kubernetes/identity.rs. */ -}}
 {{- define "set" -}}{{ .Release.Name }}-global{{- end -}}
 
 {{- define "selector" -}}

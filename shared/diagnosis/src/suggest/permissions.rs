@@ -26,14 +26,14 @@ use super::{Suggestion, Suggestions, Unused, called, callee, policy};
 use crate::{
     connected::Connections,
     inspect::selected,
-    why::{MeshState, allows, is_about, member_port, stands_for},
+    why::{MeshState, allows, is_about, member_port, serves_port},
 };
 
 /// Maximum proxies per port whose permissions are evaluated. The proxies of one service usually have the same permissions.
 const MAX_PROXIES: usize = 3;
 
 /// A place where permissions are checked: one port of a service in one zone, or the egresses of a zone for one external service.
-struct Entrance {
+struct EnforcementPoint {
     /// The labels that select the proxies of this entrance.
     labels: Labels,
     /// The proxies of this entrance, each with the name of the inbound or listener that receives the calls.
@@ -51,7 +51,7 @@ struct Entrances<'a> {
     /// The proxies by their stored name.
     proxies: BTreeMap<&'a str, &'a Arc<Parsed<Dataplane>>>,
     egresses: Vec<&'a Arc<Parsed<Dataplane>>>,
-    found: BTreeMap<Callee, Entrance>,
+    found: BTreeMap<Callee, EnforcementPoint>,
 }
 
 pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
@@ -124,7 +124,7 @@ impl Entrances<'_> {
         }
     }
 
-    fn inbound(&self, service: &Parsed<MeshService>, port: &Port) -> Entrance {
+    fn inbound(&self, service: &Parsed<MeshService>, port: &Port) -> EnforcementPoint {
         let selector = &service.spec.selector;
         let mut labels = match (&selector.dataplane_ref, &selector.dataplane_labels) {
             (Some(by_name), _) => Labels::from([(labels::DISPLAY_NAME.to_owned(), by_name.name.clone())]),
@@ -134,10 +134,10 @@ impl Entrances<'_> {
         let wanted = port.target();
         let with_inbound = |dataplane: &Resource| {
             let proxy = *self.proxies.get(dataplane.name())?;
-            let inbound = proxy.spec.networking.inbound.iter().find(|inbound| stands_for(inbound, &wanted))?;
+            let inbound = proxy.spec.networking.inbound.iter().find(|inbound| serves_port(inbound, &wanted))?;
             Some((proxy.clone(), inbound.section()))
         };
-        Entrance {
+        EnforcementPoint {
             labels,
             proxies: self
                 .behind
@@ -149,7 +149,7 @@ impl Entrances<'_> {
         }
     }
 
-    fn egress(&self, zone: &str) -> Entrance {
+    fn egress(&self, zone: &str) -> EnforcementPoint {
         let with_listener = |proxy: &&Arc<Parsed<Dataplane>>| {
             let listener = proxy
                 .spec
@@ -160,7 +160,7 @@ impl Entrances<'_> {
             (self.state.zone(&proxy.resource) == zone).then(|| (Arc::clone(proxy), listener.section()))
         };
         let labels = [(labels::LISTENER_ZONE_EGRESS, "enabled"), (labels::ZONE, zone)];
-        Entrance {
+        EnforcementPoint {
             labels: labels.map(|(label, value)| (label.to_owned(), value.to_owned())).into(),
             proxies: self.egresses.iter().filter_map(with_listener).collect(),
             is_egress: true,
@@ -169,7 +169,7 @@ impl Entrances<'_> {
     }
 }
 
-impl Entrance {
+impl EnforcementPoint {
     fn suggest(&self, state: &MeshState<'_>, port: &Callee, skipped: &mut BTreeSet<String>) -> Option<Suggestion> {
         let Some((_, section)) = self.proxies.first() else {
             skipped.insert(match state.knows_proxies_of(&port.zone) {
@@ -221,8 +221,8 @@ impl Entrance {
 }
 
 /// Finds the entries of the existing permissions that no call used.
-fn unused(state: &MeshState<'_>, entrances: &BTreeMap<Callee, Entrance>) -> Vec<Unused> {
-    let mut by_id: BTreeMap<&str, Vec<(&str, &Entrance)>> = BTreeMap::new();
+fn unused(state: &MeshState<'_>, entrances: &BTreeMap<Callee, EnforcementPoint>) -> Vec<Unused> {
+    let mut by_id: BTreeMap<&str, Vec<(&str, &EnforcementPoint)>> = BTreeMap::new();
     for entrance in entrances.values() {
         for (id, sni) in entrance.callers.keys() {
             by_id.entry(id).or_default().push((sni, entrance));

@@ -48,7 +48,7 @@ impl Target<'_> {
 }
 
 /// A proxy that takes the call.
-pub(super) struct Served {
+pub(super) struct ServingProxy {
     pub(super) proxy: Arc<Parsed<Dataplane>>,
     /// Its inbound or listener, as policies name it.
     pub(super) section: String,
@@ -100,7 +100,7 @@ pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, b
 }
 
 /// Returns the proxies that accept the call, and the problems of the others.
-pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<Served>, Vec<Finding>) {
+pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<ServingProxy>, Vec<Finding>) {
     // The gateway step has already checked the egresses.
     if target.is_outside() {
         return (egresses(state, target), Vec::new());
@@ -201,7 +201,7 @@ pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -
 }
 
 /// Whether the inbound receives the calls to a service port with this `targetPort`.
-pub(crate) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
+pub(crate) fn serves_port(inbound: &Inbound, target: &TargetPort) -> bool {
     match target {
         TargetPort::Number(port) => inbound.port == *port,
         TargetPort::Name(name) => !name.is_empty() && inbound.name == *name,
@@ -209,14 +209,14 @@ pub(crate) fn stands_for(inbound: &Inbound, target: &TargetPort) -> bool {
 }
 
 /// Returns the proxies that have a ready inbound for the port, and the finding for this step.
-fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) -> (Vec<Served>, Finding) {
+fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) -> (Vec<ServingProxy>, Finding) {
     let wanted = port.target();
     let shown = match &wanted {
         TargetPort::Number(number) => number.to_string(),
         TargetPort::Name(name) => name.clone(),
     };
     let inbound = |proxy: &Parsed<Dataplane>| -> Option<Inbound> {
-        let mut inbounds = proxy.spec.networking.inbound.iter().filter(|inbound| stands_for(inbound, &wanted));
+        let mut inbounds = proxy.spec.networking.inbound.iter().filter(|inbound| serves_port(inbound, &wanted));
         let first = inbounds.next()?;
         Some(
             if first.is_ready() {
@@ -231,7 +231,7 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
     for proxy in proxies {
         let name = proxy.resource.display_name();
         match inbound(proxy) {
-            Some(inbound) if inbound.is_ready() => served.push(Served {
+            Some(inbound) if inbound.is_ready() => served.push(ServingProxy {
                 proxy: Arc::clone(proxy),
                 section: inbound.section(),
                 statistics: format!("self_inbound_dp_{}", inbound.section()),
@@ -265,7 +265,7 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
     (served, finding)
 }
 
-fn egresses(state: &MeshState<'_>, target: &Target<'_>) -> Vec<Served> {
+fn egresses(state: &MeshState<'_>, target: &Target<'_>) -> Vec<ServingProxy> {
     let online = target
         .proxies
         .iter()
@@ -273,7 +273,7 @@ fn egresses(state: &MeshState<'_>, target: &Target<'_>) -> Vec<Served> {
     let listener = |proxy: &Arc<Parsed<Dataplane>>| {
         let mut listeners = proxy.spec.networking.listeners.iter();
         let ready = listeners.find(|l| l.kind == ListenerType::ZoneEgress && l.state == ListenerState::Ready)?;
-        Some(Served {
+        Some(ServingProxy {
             proxy: proxy.clone(),
             section: ready.section(),
             statistics: target.backend.kri().to_string(),

@@ -6,7 +6,7 @@ use ursa_rollout::{Active, Scope};
 use ursa_state::Catalog;
 use ursa_traffic::{Edge, Reason, picture::Figures};
 
-use super::{Ends, Finding, Step};
+use super::{CallEndpoints, Finding, Step};
 use crate::{Evidence, check, hidden_zones, incident, listed};
 
 /// Returns a finding for each rollout whose changes already apply to these calls. The other steps evaluate the changed policies.
@@ -40,17 +40,17 @@ pub(super) fn timeouts(matched: &Matched, port: &Kri) -> String {
 }
 
 /// The calls of the last minute on the edge of `ends`. `None` if there were none.
-pub fn last_minute(ends: &Ends, evidence: &Evidence) -> Option<Figures> {
+pub fn last_minute(ends: &CallEndpoints, evidence: &Evidence) -> Option<Figures> {
     let flow = evidence
         .calls
         .iter()
         .flat_map(|zone| &zone.flows)
         .find(|flow| flow.edge == ends.edge)?;
-    Some(Figures::of(&flow.counts, flow.open, ursa_traffic::lookout::MINUTE)).filter(|figures| figures.calls > 0)
+    Some(Figures::of(&flow.counts, flow.open, ursa_traffic::monitor::MINUTE)).filter(|figures| figures.calls > 0)
 }
 
 /// The findings for the last minute's calls, and for their alarms. Only an alarm or a missing tunnel fails: calls may have failed before a repair.
-pub fn findings(ends: &Ends, evidence: &Evidence) -> Vec<Finding> {
+pub fn findings(ends: &CallEndpoints, evidence: &Evidence) -> Vec<Finding> {
     let missing = evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone);
     let calls = match (last_minute(ends, evidence), missing) {
         (_, Some(missing)) => Finding::unknown(

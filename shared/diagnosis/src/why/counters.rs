@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use super::{CalledEnd, Ends, Finding, Step};
+use super::{CallEndpoints, CalledEnd, Finding, Step};
 
 /// A counter's name, its description, and the advice for it.
 type Counter = (&'static str, &'static str, &'static str);
@@ -106,7 +106,7 @@ fn read(answer: &[u8]) -> Result<Counted, String> {
 pub type Answered = Result<Vec<u8>, String>;
 
 /// Turns the counters of both sides into findings. `called` is `None` if the called side could not be queried.
-pub fn refusals(ends: &Ends, caller: &Answered, called: Option<&Answered>) -> Vec<Finding> {
+pub fn refusals(ends: &CallEndpoints, caller: &Answered, called: Option<&Answered>) -> Vec<Finding> {
     let prefixes = [format!("cluster.{}.", ends.cluster)];
     let mut found = counted(ends.caller.display_name(), caller, &prefixes, &AT_CALLER);
     if let (Some(CalledEnd { proxy, inbound }), Some(answer)) = (&ends.called, called) {

@@ -14,6 +14,7 @@ use ursa_traffic::Edge;
 
 use crate::{Verdict, evidence};
 
+mod call_path;
 mod called;
 mod caller;
 pub mod calls;
@@ -24,12 +25,11 @@ mod name;
 mod permission;
 #[cfg(test)]
 pub(crate) mod tests;
-mod way;
 
-pub(crate) use called::{member_port, stands_for};
+pub use call_path::add_loading;
+pub(crate) use called::{member_port, serves_port};
 pub use mesh::MeshState;
 pub(crate) use permission::{allows, is_about};
-pub use way::add_loading;
 
 /// The steps of a call, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +108,7 @@ impl Finding {
 
 /// The two proxies of a call, and the names under which the call appears in their statistics.
 #[derive(Clone, Debug)]
-pub struct Ends {
+pub struct CallEndpoints {
     pub caller: Arc<Resource>,
     /// Cluster of the service at the caller.
     pub cluster: String,
@@ -132,7 +132,7 @@ pub struct CalledEnd {
 pub struct Explanation {
     pub steps: Vec<Finding>,
     /// The proxies to query for statistics. `None` if the diagnosis stopped before it found them.
-    pub ends: Option<Ends>,
+    pub ends: Option<CallEndpoints>,
 }
 
 /// The response body for an explanation.
@@ -160,7 +160,7 @@ impl Explanation {
 }
 
 /// The call to explain, and the state to explain it from.
-pub struct Asked<'a> {
+pub struct CallQuery<'a> {
     pub catalog: &'a Catalog,
     pub mesh: &'a str,
     /// The zone of this control plane; `None` at a global one.
@@ -173,7 +173,7 @@ pub struct Asked<'a> {
 }
 
 /// Traces the call as far as possible. Steps after a failed one are checked too, so that the user sees all problems at once.
-pub fn explain(asked: &Asked<'_>) -> Explanation {
+pub fn explain(asked: &CallQuery<'_>) -> Explanation {
     let state = MeshState::new(asked.catalog, asked.mesh, asked.here, asked.now);
     let mut steps = Vec::new();
     let (caller, finding) = caller::find(&state, asked.caller);
@@ -186,10 +186,10 @@ pub fn explain(asked: &Asked<'_>) -> Explanation {
     let Some(found) = found else {
         return Explanation { steps, ends: None };
     };
-    steps.push(way::outbound(&state, &caller, &found));
+    steps.push(call_path::outbound(&state, &caller, &found));
     let target = called::target(&state, &caller, &found.backend);
     steps.push(identity::of_caller(&state, &caller, &target));
-    steps.extend(way::gateway(&state, &caller, &target));
+    steps.extend(call_path::gateway(&state, &caller, &target));
     let (served, findings) = called::proxies(&state, &target);
     steps.extend(findings);
     steps.extend(permission::check(&state, &caller, &target, &served, asked.service));
@@ -203,7 +203,7 @@ pub fn explain(asked: &Asked<'_>) -> Explanation {
         to: evidence::callee(found.backend.kri()),
     };
     steps.extend(calls::rollouts(asked.catalog, &edge));
-    let ends = Ends {
+    let ends = CallEndpoints {
         edge,
         timeouts: calls::timeouts(&state.picture.matched(&caller), &found.backend.kri()),
         caller: caller.resource.clone(),

@@ -29,14 +29,14 @@ pub(super) struct Found<'a> {
 
 /// The parsed form of the name that the user gave.
 #[derive(Debug, PartialEq, Eq)]
-struct Written {
+struct ParsedName {
     kind: Option<Kind>,
     host: String,
     /// The port's number or name.
     port: Option<String>,
 }
 
-impl Written {
+impl ParsedName {
     fn parse(text: &str) -> Self {
         let text = text.trim();
         let (scheme, rest) = text.split_once("://").map_or(("", text), |(scheme, rest)| (scheme, rest));
@@ -80,7 +80,7 @@ pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, tex
             Finding::ok(Step::Name, message),
         );
     }
-    let written = Written::parse(text);
+    let written = ParsedName::parse(text);
     if let Ok(address) = written.host.replace("localhost", "127.0.0.1").parse::<IpAddr>() {
         return by_address(state, caller, address, written.port.as_deref());
     }
@@ -250,7 +250,7 @@ fn hostnames(state: &MeshState<'_>, caller: &Parsed<Dataplane>, destination: &De
 
 /// Finds a service by display name, stored name or Kubernetes-style `name.namespace`. Prefers one that the caller has an outbound for, then the
 /// nearest.
-fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &Written) -> Option<&'a Destination> {
+fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedName) -> Option<&'a Destination> {
     let short = ["svc.cluster.local", "svc"]
         .iter()
         .find_map(|end| written.host.strip_suffix(end)?.strip_suffix('.'));
@@ -287,7 +287,7 @@ fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &W
     state.picture.destinations.iter().filter(is_called).min_by_key(distance)
 }
 
-fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &Written) -> Finding {
+fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedName) -> Finding {
     let host = &written.host;
     let message = format!("There is no service {host:?} that {} could call", caller.resource.display_name());
     let all = || state.picture.destinations.iter();
@@ -331,12 +331,12 @@ mod tests {
             ("meshexternalservices/api", Some(Kind::MeshExternalService), "api", None),
             ("MeshService/backend:http", Some(Kind::MeshService), "backend", Some("http")),
         ] {
-            let wanted = Written {
+            let wanted = ParsedName {
                 kind,
                 host: host.to_owned(),
                 port: port.map(str::to_owned),
             };
-            assert_eq!(Written::parse(text), wanted, "{text}");
+            assert_eq!(ParsedName::parse(text), wanted, "{text}");
         }
     }
 }

@@ -18,7 +18,7 @@ use ursa_policy::{Matched, Parsed};
 
 use super::{
     Finding, Step,
-    called::{Served, Target},
+    called::{ServingProxy, Target},
     mesh::{MeshState, Security, listed},
 };
 
@@ -96,7 +96,7 @@ pub(super) fn check(
     state: &MeshState<'_>,
     caller: &Parsed<Dataplane>,
     target: &Target<'_>,
-    served: &[Served],
+    served: &[ServingProxy],
     address: &str,
 ) -> Option<Finding> {
     let asks_for = sni(target.backend.destination.resource(), &target.backend.port.section()).unwrap_or_default();
@@ -161,7 +161,7 @@ fn refused(
     state: &MeshState<'_>,
     caller: &Parsed<Dataplane>,
     target: &Target<'_>,
-    by: &Served,
+    by: &ServingProxy,
     refusal: &Decision,
     call: Call<'_>,
 ) -> Finding {
@@ -195,7 +195,7 @@ fn refused(
     }
 }
 
-fn decide(state: &MeshState<'_>, served: &Served, call: Call<'_>) -> Decision {
+fn decide(state: &MeshState<'_>, served: &ServingProxy, call: Call<'_>) -> Decision {
     let has_identity = match state.security(&served.proxy) {
         Security::None => false,
         Security::Missing(why) => return Decision::Closed(why),
@@ -286,7 +286,7 @@ pub(super) fn takes_plain_text(state: &MeshState<'_>, proxy: &Parsed<Dataplane>)
 }
 
 /// An example policy that allows only this caller to call this target.
-fn a_permission(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>, by: &Served, id: &str) -> serde_json::Value {
+fn a_permission(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>, by: &ServingProxy, id: &str) -> serde_json::Value {
     let resource = target.backend.destination.resource();
     let workload = by.proxy.resource.label(WORKLOAD).unwrap_or_default();
     let mut allowed = json!({"spiffeID": {"type": "Exact", "value": id}});

@@ -5,7 +5,7 @@ use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
 use ursa_state::{Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State, observed::Observation};
 
 use super::{
-    Asked, Explanation, Finding, Step, Verdict,
+    CallQuery, Explanation, Finding, Step, Verdict,
     counters::{Answered, refusals},
     explain,
 };
@@ -156,7 +156,7 @@ impl Mesh {
 
     fn at(&self, here: Option<&str>, caller: &str, service: &str) -> Explanation {
         let catalog = self.catalog();
-        explain(&Asked {
+        explain(&CallQuery {
             catalog: &catalog,
             mesh: "default",
             here,

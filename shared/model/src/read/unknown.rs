@@ -5,7 +5,7 @@ const MAX_NAME: usize = 64;
 
 /// Fields of Kuma 2 that Kuma 3 no longer has. Source: `reserved` in Kuma's `api/mesh/v1alpha1/{mesh,dataplane}.proto`, and the CRDs of
 /// 2.14 beside those of 3.0.
-pub(super) struct Former {
+pub(super) struct RemovedFields {
     /// The name of Ursa's type that would contain the fields.
     of: &'static str,
     fields: &'static [&'static str],
@@ -14,8 +14,8 @@ pub(super) struct Former {
     instead: &'static str,
 }
 
-const fn ignored(of: &'static str, fields: &'static [&'static str], instead: &'static str) -> Former {
-    Former {
+const fn ignored(of: &'static str, fields: &'static [&'static str], instead: &'static str) -> RemovedFields {
+    RemovedFields {
         of,
         fields,
         is_ignored: true,
@@ -23,8 +23,8 @@ const fn ignored(of: &'static str, fields: &'static [&'static str], instead: &'s
     }
 }
 
-const fn refused(of: &'static str, fields: &'static [&'static str], instead: &'static str) -> Former {
-    Former {
+const fn refused(of: &'static str, fields: &'static [&'static str], instead: &'static str) -> RemovedFields {
+    RemovedFields {
         of,
         fields,
         is_ignored: false,
@@ -35,7 +35,7 @@ const fn refused(of: &'static str, fields: &'static [&'static str], instead: &'s
 const SELECTORS: &[&str] = &["name", "namespace", "mesh", "tags"];
 const BY_LABELS: &str = "select by labels, such as kuma.io/display-name";
 
-static FORMER: [Former; 14] = [
+static FORMER: [RemovedFields; 14] = [
     ignored("Mesh", &["mtls"], "mutual TLS comes with a MeshIdentity"),
     ignored("Mesh", &["meshServices"], "every mesh has MeshServices"),
     ignored(
@@ -60,7 +60,7 @@ static FORMER: [Former; 14] = [
     refused("BackendRef", &["proxyTypes"], "leave it out"),
 ];
 
-impl Former {
+impl RemovedFields {
     pub(super) fn refusal(&self) -> String {
         format!("only Kuma 2 has this field: {}", self.instead)
     }
@@ -70,7 +70,7 @@ impl Former {
     }
 }
 
-pub(super) fn former(of: &str, field: &str) -> Option<&'static Former> {
+pub(super) fn former(of: &str, field: &str) -> Option<&'static RemovedFields> {
     FORMER.iter().find(|former| former.of == of && former.fields.contains(&field))
 }
 

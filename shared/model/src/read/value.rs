@@ -16,8 +16,8 @@ use serde::{
 use serde_json::{Value, map};
 
 use super::{
-    Notes,
-    place::{Fault, FieldPath, Step},
+    ParseContext,
+    field_path::{Fault, FieldPath, Step},
 };
 use crate::{duration, schema::Shape};
 
@@ -25,7 +25,7 @@ pub(super) struct Reader<'a, 'de> {
     /// The value, or `None` for a blank.
     pub(super) value: Option<&'de Value>,
     pub(super) place: &'a FieldPath<'a, 'de>,
-    pub(super) notes: &'a Notes<'de>,
+    pub(super) notes: &'a ParseContext<'de>,
 }
 
 impl<'a, 'de> Reader<'a, 'de> {
@@ -298,7 +298,7 @@ fn read_below<'de, S: DeserializeSeed<'de>>(
     seed: S,
     value: Option<&'de Value>,
     place: &FieldPath<'_, 'de>,
-    notes: &Notes<'de>,
+    notes: &ParseContext<'de>,
 ) -> Result<S::Value, Fault<'de>> {
     let value = if notes.is_blank(place) { None } else { value };
     match seed.deserialize(Reader { value, place, notes }) {
@@ -310,7 +310,7 @@ fn read_below<'de, S: DeserializeSeed<'de>>(
 /// The members of an object, one by one: the fields of a type, or those of a map.
 struct Members<'a, 'de> {
     place: &'a FieldPath<'a, 'de>,
-    notes: &'a Notes<'de>,
+    notes: &'a ParseContext<'de>,
     of: Option<Type>,
     /// The remaining members, or `None` if the object is a blank.
     entries: Option<map::Iter<'de>>,
@@ -367,7 +367,7 @@ impl<'de> MapAccess<'de> for Members<'_, 'de> {
 
 struct Items<'a, 'de> {
     place: &'a FieldPath<'a, 'de>,
-    notes: &'a Notes<'de>,
+    notes: &'a ParseContext<'de>,
     entries: Enumerate<slice::Iter<'de, Value>>,
     /// Whether one blank item follows, so that the tracer learns the item type.
     has_blank: bool,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::{Error, Folded, Kind};
+use super::{Error, Kind, LowercaseClaims};
 
 /// Claims of one kind of token.
 pub trait Claims: Serialize + Sized {
@@ -17,7 +17,7 @@ pub trait Claims: Serialize + Sized {
     ///
     /// # Errors
     /// [`Error::WrongKind`], or [`Error::Malformed`].
-    fn from_claims(claims: &Folded) -> Result<Self, Error>;
+    fn from_claims(claims: &LowercaseClaims) -> Result<Self, Error>;
 
     /// The token's id, if these claims determine it. Otherwise each token gets a random one.
     fn id(&self) -> Option<String> {
@@ -71,7 +71,7 @@ pub struct UserClaims {
 impl Claims for DataplaneClaims {
     const KIND: Kind = Kind::Dataplane;
 
-    fn from_claims(claims: &Folded) -> Result<Self, Error> {
+    fn from_claims(claims: &LowercaseClaims) -> Result<Self, Error> {
         if ["zone", "scope", "groups"].iter().any(|other| claims.has(other)) {
             return Err(Error::WrongKind { expected: Self::KIND });
         }
@@ -93,7 +93,7 @@ impl Claims for DataplaneClaims {
 impl Claims for ZoneClaims {
     const KIND: Kind = Kind::Zone;
 
-    fn from_claims(claims: &Folded) -> Result<Self, Error> {
+    fn from_claims(claims: &LowercaseClaims) -> Result<Self, Error> {
         let zone: String = claims.value("zone")?;
         if zone.is_empty() || ["name", "mesh", "groups", "workload"].iter().any(|other| claims.has(other)) {
             return Err(Error::WrongKind { expected: Self::KIND });
@@ -108,7 +108,7 @@ impl Claims for ZoneClaims {
 impl Claims for UserClaims {
     const KIND: Kind = Kind::User;
 
-    fn from_claims(claims: &Folded) -> Result<Self, Error> {
+    fn from_claims(claims: &LowercaseClaims) -> Result<Self, Error> {
         let name: String = claims.value("name")?;
         if name.is_empty()
             || ["zone", "scope", "mesh", "tags", "type", "workload"]

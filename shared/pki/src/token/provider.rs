@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use time::OffsetDateTime;
 
-use super::{Error, Folded, MAX_TOKEN_BYTES, expiry};
+use super::{Error, LowercaseClaims, MAX_TOKEN_BYTES, expiry};
 
 /// Accepted algorithms, all asymmetric. With a symmetric one, every verifier could also sign.
 const ALGORITHMS: [Algorithm; 9] = [
@@ -99,7 +99,7 @@ pub fn verify(
     if !is_for_us {
         return Err(Error::Audience(audience.to_owned()));
     }
-    let expires_at = expiry(&Folded::new(claims.clone())?, now)?;
+    let expires_at = expiry(&LowercaseClaims::new(claims.clone())?, now)?;
     Ok((claims, expires_at))
 }
 

@@ -59,7 +59,7 @@ pub enum NoKey {
 
 /// Keys and revocations, read from the secrets of a family.
 #[derive(Clone, Debug, Default)]
-pub struct Known {
+pub struct KeysAndRevocations {
     /// Keys that tokens may be signed with.
     pub keys: KeySet,
     /// Revoked tokens.
@@ -165,8 +165,8 @@ impl Family {
     }
 
     /// Reads keys and revocations. Secrets that do not belong to the family are skipped; lists of revocations are merged.
-    pub fn read<'a, B: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (&'a str, B)>) -> Known {
-        let mut known = Known::default();
+    pub fn read<'a, B: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (&'a str, B)>) -> KeysAndRevocations {
+        let mut known = KeysAndRevocations::default();
         for (name, content) in secrets {
             match self.purpose(name) {
                 Some(Purpose::Key { id, .. }) => match VerifyingKey::parse(content.as_ref()) {

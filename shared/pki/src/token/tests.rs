@@ -260,7 +260,7 @@ fn keys_are_read_again_only_for_another_version() {
             history,
             revisions: revisions.to_vec(),
         };
-        let read = || Known {
+        let read = || KeysAndRevocations {
             keys: keys(),
             revoked: Revocations::parse(revoked),
             unreadable: Vec::new(),

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 
-use super::{Claims, Error, Known, Validated, validate};
+use super::{Claims, Error, KeysAndRevocations, Validated, validate};
 
 /// Maximum number of cached tokens per verifier: two each for 10,000 proxies. A full cache is cleared.
 const MAX_CACHED: usize = 20_000;
@@ -18,13 +18,13 @@ const MAX_CACHED: usize = 20_000;
 /// Keys and revocations, and the tokens that were accepted with them.
 pub struct Verifier<C> {
     version: Version,
-    known: Known,
+    known: KeysAndRevocations,
     /// The accepted tokens, by their SHA-256.
     accepted: Mutex<HashMap<[u8; 32], Validated<C>>>,
 }
 
 impl<C: Claims + Clone> Verifier<C> {
-    pub fn known(&self) -> &Known {
+    pub fn known(&self) -> &KeysAndRevocations {
         &self.known
     }
 
@@ -62,7 +62,7 @@ pub struct Verifiers<C>(Mutex<HashMap<String, Arc<Verifier<C>>>>);
 impl<C> Verifiers<C> {
     /// Returns the verifier of the group `name`. Calls `read` unless this version is cached. A group without secrets is not cached, so `name` may be
     /// untrusted input.
-    pub fn of(&self, name: &str, version: Version, read: impl FnOnce() -> Known) -> Arc<Verifier<C>> {
+    pub fn of(&self, name: &str, version: Version, read: impl FnOnce() -> KeysAndRevocations) -> Arc<Verifier<C>> {
         let mut all = self.0.lock();
         if let Some(verifier) = all.get(name).filter(|kept| kept.version == version) {
             return verifier.clone();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use ursa_runtime::config::Problems;
-use ursa_store::local::events::Keep;
+use ursa_store::local::events::Retention;
 
 /// Minimum of `max_bytes`. It is enough for a few thousand events.
 const LEAST: u64 = 1 << 20;
@@ -38,8 +38,8 @@ impl Events {
     }
 
     /// The retention of events, or `None` if no events are kept.
-    pub(crate) fn keep(&self) -> Option<Keep> {
-        (self.max_bytes > 0).then_some(Keep {
+    pub(crate) fn keep(&self) -> Option<Retention> {
+        (self.max_bytes > 0).then_some(Retention {
             max_age: Some(self.max_age).filter(|age| !age.is_zero()),
             max_bytes: self.max_bytes,
         })

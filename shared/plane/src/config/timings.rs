@@ -16,7 +16,7 @@ const HEARTBEATS: u32 = 3;
 /// Maximum election timeout. A fail-over takes up to twice as long, and clients wait for it.
 const LONGEST: Duration = Duration::from_secs(10);
 /// The minimum timeout of reads and writes, in election timeouts. It is a little longer than a fail-over, which takes two timeouts, a vote and one log entry.
-const HELD: u32 = 4;
+const REQUEST_TIMEOUT_IN_ELECTIONS: u32 = 4;
 
 /// A node's heartbeat interval and election timeouts, as it reports them to the other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub(crate) fn apply(cluster: &Cluster, store: &mut StoreConfig) {
     store.timings.election_min = cluster.election_timeout_min;
     store.timings.election_max = cluster.election_timeout_max;
     store.timings.adaptive = has_default_timings(cluster);
-    let held = cluster.election_timeout_max * HELD;
+    let held = cluster.election_timeout_max * REQUEST_TIMEOUT_IN_ELECTIONS;
     store.read_timeout = store.read_timeout.max(held);
     store.propose_timeout = store.propose_timeout.max(held);
 }

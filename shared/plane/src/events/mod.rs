@@ -33,13 +33,13 @@ pub(crate) mod told;
 pub(crate) mod zones;
 
 /// Gives the REST API read access to the event log.
-pub(crate) struct Kept {
+pub(crate) struct EventReader {
     log: EventLog,
     /// Owns the tasks of clients that follow the events.
     tasks: Tasks,
 }
 
-impl ursa_backend::Events for Kept {
+impl ursa_backend::Events for EventReader {
     fn older(&self, filter: Filter, than: Option<u64>, limit: usize) -> BoxFuture<'_, Result<Vec<Event>, Unavailable>> {
         Box::pin(async move { self.log.older(filter, than, limit).await.map_err(|error| unavailable(&error)) })
     }
@@ -97,7 +97,7 @@ pub(crate) struct Parts<'a> {
 }
 
 /// Starts recording events, if the configuration wants it and the node has a database for them.
-pub(crate) fn keep(parts: &Parts<'_>) -> (Recorder, Option<Arc<Kept>>) {
+pub(crate) fn keep(parts: &Parts<'_>) -> (Recorder, Option<Arc<EventReader>>) {
     let (recorder, reports) = Recorder::in_zone(parts.zone);
     parts.registry.lock().register_collector(Box::new(Counts(recorder.clone())));
     let (Some(keep), Some(local)) = (parts.config.keep(), parts.store.local()) else {
@@ -120,7 +120,7 @@ pub(crate) fn keep(parts: &Parts<'_>) -> (Recorder, Option<Arc<Kept>>) {
             .back
             .spawn("events-of-nodes", OnExit::Ignore, |cancel| nodes::watch(store, peers, to, cancel));
     }
-    let kept = Kept {
+    let kept = EventReader {
         log,
         tasks: parts.front.clone(),
     };

@@ -31,7 +31,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// The row limit of one pass. Zones are written in the order of their last write, oldest first. A zone that was started is finished, even beyond the limit.
 const PER_PERIOD: usize = 5_000;
 /// Rows written in one batch. A larger copy is written in several batches, and counts only once the last one is written.
-const TOGETHER: usize = 500;
+const ROWS_PER_BATCH: usize = 500;
 /// Timeout for loading the saved state at startup.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Largest file of an earlier version that is read.
@@ -250,7 +250,7 @@ fn plan(written: &BTreeMap<String, Written>, now: &ObservedView, limit: usize) -
 fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> {
     let mut batches = vec![Batch::default()];
     let mut add = |change: &mut dyn FnMut(&mut Batch)| {
-        if batches.last().is_none_or(|batch| batch.len() >= TOGETHER) {
+        if batches.last().is_none_or(|batch| batch.len() >= ROWS_PER_BATCH) {
             batches.push(Batch::default());
         }
         if let Some(batch) = batches.last_mut() {

@@ -36,7 +36,7 @@ enum End {
     #[error("the stream broke")]
     Broken(#[source] Status),
     #[error("it sent something that is not understood")]
-    Nonsense(#[source] super::wire::DecodeError),
+    Undecodable(#[source] super::wire::DecodeError),
     #[error("it belongs to another history")]
     OtherHistory,
     #[error("an update was missed")]
@@ -44,7 +44,7 @@ enum End {
 }
 
 /// A peer's process that has disconnected.
-struct Away {
+struct DisconnectedPeer {
     instance: Arc<str>,
     heard: Timestamp,
     until: Deadline,
@@ -55,7 +55,7 @@ impl Group {
     pub fn follow(self, node: u64, channel: Channel, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut backoff = Backoff::new(RETRY.0, RETRY.1);
-            let mut away: Option<Away> = None;
+            let mut away: Option<DisconnectedPeer> = None;
             let mut last_problem = String::new();
             loop {
                 let client = ObservedClient::new(channel.clone()).max_decoding_message_size(MAX_FRAME_BYTES);
@@ -82,7 +82,7 @@ impl Group {
                             last_problem.clear();
                             self.note(node, |peer| peer.connected = false);
                             let until = Deadline::after(GRACE);
-                            away = Some(Away { instance, heard, until });
+                            away = Some(DisconnectedPeer { instance, heard, until });
                             info!(raft_node = node, error = %Chain(&end), "the stream of observed state from a node ended");
                         }
                         end
@@ -93,7 +93,7 @@ impl Group {
                 let problem = Chain(&end).to_string();
                 if problem != last_problem {
                     match end {
-                        End::Nonsense(_) | End::OtherHistory => {
+                        End::Undecodable(_) | End::OtherHistory => {
                             warn!(raft_node = node, error = problem, "cannot receive observed state from a node")
                         }
                         _ => debug!(raft_node = node, error = problem, "no observed state from a node"),
@@ -130,7 +130,7 @@ impl Group {
         &self,
         node: u64,
         stream: &mut Streaming<Frame>,
-        away: &mut Option<Away>,
+        away: &mut Option<DisconnectedPeer>,
         heard: &mut Option<(Arc<str>, Timestamp)>,
     ) -> End {
         let inner = &self.inner;
@@ -148,7 +148,7 @@ impl Group {
                 self.note(node, |peer| peer.heard = now);
             }
             match (assembler.take(frame), heard.as_ref()) {
-                (Err(error), _) => return End::Nonsense(error),
+                (Err(error), _) => return End::Undecodable(error),
                 (Ok(None), _) => {}
                 (Ok(Some(Message::Hello { instance, history, timing })), None) => {
                     if !same_history(self.history(), &history) {
@@ -190,13 +190,13 @@ impl Group {
                 }
                 (Ok(Some(Message::Alive(status))), Some(_)) => self.note(node, |peer| peer.status = status),
                 // A hello must be the first frame of a stream, and must not occur again.
-                (Ok(Some(_)), _) => return End::Nonsense(super::wire::DecodeError::Lacks("its place in the stream")),
+                (Ok(Some(_)), _) => return End::Undecodable(super::wire::DecodeError::Lacks("its place in the stream")),
             }
         }
     }
 
     /// Ends the grace period of a disconnected node, unless another node relays its state.
-    fn over(&self, node: u64, away: &mut Option<Away>) {
+    fn over(&self, node: u64, away: &mut Option<DisconnectedPeer>) {
         let through = self.inner.peers.lock().get(&node).is_some_and(|peer| peer.through.is_some());
         match away {
             Some(away) if through => away.until = Deadline::after(GRACE),
@@ -216,7 +216,7 @@ impl Group {
     }
 
     /// Marks all observed state from this process of the node as no longer confirmed.
-    fn gone(&self, node: u64, away: Option<Away>) {
+    fn gone(&self, node: u64, away: Option<DisconnectedPeer>) {
         if let Some(away) = away {
             info!(raft_node = node, instance = %away.instance, "the node is disconnected: the state of its zones is unconfirmed");
             self.inner.observed.lost(node, away.heard);

@@ -9,7 +9,7 @@
 //! their proxies as offline, with the label `ursa.io/observed-as-of`. The stored copies do not change. While any zone is unconfirmed, no Mesh can be deleted,
 //! because the zone may have proxies in it. If only the link between two nodes fails, a third node relays the state ([`relay`]).
 //!
-//! A node also sends its Raft timings in its hello, and its own status every second ([`about`]).
+//! A node also sends its Raft timings in its hello, and its own status every second ([`node_status`]).
 
 use std::{
     collections::BTreeMap,
@@ -32,20 +32,20 @@ use ursa_sync::Claims;
 
 use crate::{pending_deletions::PendingDeletions, questions::ZoneQuestions};
 
-mod about;
 mod authority;
 mod checkpoint;
 mod follow;
+mod node_status;
 mod relay;
 mod serve;
 #[cfg(test)]
 mod tests;
 mod wire;
 
-pub(crate) use about::About;
-pub use about::NodeStatus;
 pub(crate) use authority::ByClaims;
 pub(crate) use checkpoint::Checkpoint;
+pub(crate) use node_status::About;
+pub use node_status::NodeStatus;
 pub use serve::NodeOf;
 
 /// How long a node may be disconnected before its zones count as unobserved. By then, a zone whose node died has connected to another one.

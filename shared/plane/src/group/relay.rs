@@ -18,7 +18,7 @@ use ursa_runtime::{
 use ursa_state::observed::{CopyAt, Holder, Update};
 
 use super::{
-    ALIVE, GRACE, Group, SILENCE, about,
+    ALIVE, GRACE, Group, SILENCE, node_status,
     serve::{history_bytes, same_history},
     wire::{self, Assembler, MAX_FRAME_BYTES, Message, Readable},
 };
@@ -62,7 +62,10 @@ pub(super) async fn tell(
         let updates: Vec<Update> = updates.map(|update| readable.only(update)).collect();
         sent.extend(news);
         drop(view);
-        let status = group.peers().get(&of).and_then(|peer| peer.status.as_ref().map(about::status_to));
+        let status = group
+            .peers()
+            .get(&of)
+            .and_then(|peer| peer.status.as_ref().map(node_status::status_to));
         let alive = wire::frame(Body::Alive(Alive { status }));
         for frame in frames.drain(..).chain(updates.into_iter().flat_map(wire::frames)).chain([alive]) {
             tokio::select! {
@@ -80,7 +83,7 @@ pub(super) async fn tell(
 }
 
 /// A node whose relayed stream has ended.
-struct Unheard {
+struct EndedRelay {
     instance: String,
     heard: Timestamp,
     until: Deadline,
@@ -97,7 +100,7 @@ impl Group {
     pub fn follow_through(self, node: u64, ways: Vec<(u64, Channel)>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut ticker = heartbeat::every(ALIVE, &cancel);
-            let mut unheard: Option<Unheard> = None;
+            let mut unheard: Option<EndedRelay> = None;
             while ticker.tick().await {
                 for (via, channel) in &ways {
                     if self.hears(node).is_some() || self.hears(*via).is_none() {
@@ -140,9 +143,9 @@ impl Group {
     }
 
     /// Handles relayed frames until the stream ends or a direct stream opens. Returns `None` if nothing was received.
-    async fn hear_through(&self, node: u64, via: u64, stream: &mut Streaming<Frame>) -> Option<Unheard> {
+    async fn hear_through(&self, node: u64, via: u64, stream: &mut Streaming<Frame>) -> Option<EndedRelay> {
         let mut assembler = Assembler::default();
-        let mut unheard: Option<Unheard> = None;
+        let mut unheard: Option<EndedRelay> = None;
         while self.hears(node).is_none()
             && let Ok(Ok(Some(frame))) = within(SILENCE, stream.message()).await
         {
@@ -165,7 +168,7 @@ impl Group {
                         peer.instance.clone_from(&instance);
                         peer.through = Some(via);
                     });
-                    unheard = Some(Unheard {
+                    unheard = Some(EndedRelay {
                         instance,
                         heard: now,
                         until: Deadline::after(GRACE),

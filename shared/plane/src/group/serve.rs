@@ -17,7 +17,7 @@ use ursa_runtime::{CancellationToken, OnExit, Tasks, heartbeat, lease::within};
 use ursa_state::{HistoryId, observed::Follower};
 
 use super::{
-    ALIVE, Group, about, relay,
+    ALIVE, Group, node_status, relay,
     wire::{self, Readable},
 };
 
@@ -130,7 +130,7 @@ type Sender = mpsc::Sender<Result<Frame, Status>>;
 
 /// A keep-alive frame with the state of this node.
 fn alive(group: &Group) -> Frame {
-    let status = Some(about::status_to(&(group.inner.about.status)()));
+    let status = Some(node_status::status_to(&(group.inner.about.status)()));
     wire::frame(Body::Alive(Alive { status }))
 }
 
@@ -143,7 +143,7 @@ async fn tell(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel
     let hello = Hello {
         instance: inner.claims.node().to_string(),
         history: history_bytes(group.history()),
-        timing: Some(about::timing_to(inner.about.timing)),
+        timing: Some(node_status::timing_to(inner.about.timing)),
     };
     let mut frames = vec![wire::frame(Body::Hello(hello)), alive(group)];
     claims.mark_changed();

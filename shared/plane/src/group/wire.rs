@@ -17,7 +17,7 @@ use ursa_state::{
 };
 use ursa_sync::claims::{Claim, StreamKind};
 
-use super::about::{self, NodeStatus};
+use super::node_status::{self, NodeStatus};
 use crate::config::Timing;
 
 /// The target size of a frame. Resources are added to a frame until it has about this size.
@@ -249,10 +249,10 @@ impl Assembler {
                 return Ok(Some(Message::Hello {
                     instance: hello.instance,
                     history: hello.history,
-                    timing: hello.timing.map(about::timing_of),
+                    timing: hello.timing.map(node_status::timing_of),
                 }));
             }
-            Body::Alive(alive) => return Ok(Some(Message::Alive(alive.status.map(about::status_of)))),
+            Body::Alive(alive) => return Ok(Some(Message::Alive(alive.status.map(node_status::status_of)))),
             Body::Claims(set) => {
                 let claims = set.claims.into_iter().map(claim).collect::<Result<_, _>>()?;
                 return Ok(Some(Message::Claims(claims)));

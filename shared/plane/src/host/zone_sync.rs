@@ -39,7 +39,7 @@ impl Host {
     }
 
     /// Enables forwarding questions about proxies to their zones, whichever node a zone is connected to.
-    pub fn ask_zones(&self, lines: ursa_sync::server::ZoneLines) {
+    pub fn ask_zones(&self, lines: ursa_sync::server::QuestionStreams) {
         let questions = ZoneQuestions::new(lines, self.plane.store.clone());
         if let Some(group) = &self.group {
             group.serve_questions(questions.clone());

@@ -160,9 +160,9 @@ fn where_all_ask_for_one_sni_its_rules_go_before_those_for_all() {
     let rules = Arc::new(of(&policies(Kind::MeshTimeout, [("p", spec)]), "http"));
     let request = |rules: &InboundRules| rules.for_all::<Value>().map(|conf| conf["http"]["requestTimeout"].clone());
     assert_eq!(request(&rules), Some(json!("2s")));
-    assert_eq!(request(&rules.asking_for("s")), Some(json!("1s")));
-    assert_eq!(rules.asking_for("s").iter().count(), 3);
-    assert_eq!(request(&rules.asking_for("t")), Some(json!("2s")));
+    assert_eq!(request(&rules.for_fixed_sni("s")), Some(json!("1s")));
+    assert_eq!(rules.for_fixed_sni("s").iter().count(), 3);
+    assert_eq!(request(&rules.for_fixed_sni("t")), Some(json!("2s")));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::config::Secret;
 use ursa_runtime::{CancellationToken, fs};
 
-use super::client::{Client, ControlPlane, Error, Failure, Outcome, Question, reason};
+use super::client::{Client, ControlPlane, Error, Failure, Outcome, RequestKind, reason};
 
 /// Maximum token size. A typical one has a few KiB.
 const MAX_TOKEN: u64 = 64 * 1024;
@@ -31,14 +31,14 @@ impl Client {
     ///
     /// # Errors
     /// The control plane rejects the token, or no control plane responds in time.
-    pub(crate) async fn change_token(
+    pub(crate) async fn exchange_token(
         &self,
         mesh: &str,
         name: &str,
         file: &Path,
         cancel: &CancellationToken,
     ) -> Result<Secret<String>, Error> {
-        let question = Question {
+        let question = RequestKind {
             what: "token of this Pod",
             path: "/token",
             judge,

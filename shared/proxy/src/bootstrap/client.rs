@@ -217,7 +217,7 @@ pub(super) enum Outcome<T> {
 }
 
 /// A type of request to the control plane.
-pub(super) struct Question<T> {
+pub(super) struct RequestKind<T> {
     /// Name of the request in the log.
     pub(super) what: &'static str,
     pub(super) path: &'static str,
@@ -276,7 +276,7 @@ impl Client {
     pub fn fetch<'a>(&'a self, request: &'a BootstrapRequest, cancel: &'a CancellationToken) -> BoxFuture<'a, Result<Bootstrap, Error>> {
         Box::pin(async move {
             let body = Bytes::from(serde_json::to_vec(request).expect("text, numbers and maps with text keys are always JSON"));
-            let question = Question {
+            let question = RequestKind {
                 what: "bootstrap",
                 path: "/bootstrap",
                 judge,
@@ -313,11 +313,11 @@ impl Client {
     /// Tries each control plane in turn until one succeeds. Returns that control plane and its result. Calls `body` for each attempt.
     pub(super) async fn ask<T>(
         &self,
-        question: Question<T>,
+        question: RequestKind<T>,
         body: impl Fn() -> Result<Bytes, Error>,
         cancel: &CancellationToken,
     ) -> Result<(&ControlPlane, T), Error> {
-        let Question { what, path, judge } = question;
+        let RequestKind { what, path, judge } = question;
         let deadline = Deadline::after(self.retry.max_duration);
         let mut pause = Backoff::new(FIRST_PAUSE.min(self.retry.backoff), self.retry.backoff);
         let mut log = RetryLog::default();

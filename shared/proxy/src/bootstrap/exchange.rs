@@ -1,4 +1,4 @@
-//! The reconnect loop of [`super::questions`] and [`super::traffic`]. When a connection fails, it tries the next control plane. After the last one it
+//! The reconnect loop of [`super::admin_queries`] and [`super::traffic`]. When a connection fails, it tries the next control plane. After the last one it
 //! backs off.
 use std::error::Error;
 use std::time::Duration;

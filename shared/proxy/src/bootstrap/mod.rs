@@ -3,21 +3,21 @@
 //! It fetches Envoy's bootstrap with Kuma's `POST /bootstrap`, as kuma-dp does. It uses Ursa's own routes to get a Pod's token, watch the names of
 //! the mesh, answer admin queries, report traffic and withdraw a proxy that shuts down.
 mod account;
+mod admin_queries;
 mod answer;
 mod client;
 mod exchange;
 mod names;
-mod questions;
 mod request;
 mod traffic;
 mod transparent;
 mod withdraw;
 
+pub use admin_queries::AdminRelay;
 pub use answer::{Bootstrap, InvalidAnswer};
 pub use client::{Client, ControlPlane, Error, Failure, InvalidAddress, Retry};
 pub(crate) use names::METRICS;
 pub use names::{NameRecord, Names, NamesFeed};
-pub use questions::Questions;
 pub use request::{BootstrapRequest, EnvoyVersion, KumaDpVersion, MetricsResources, ProxyResources, SpireResources, Version};
 pub use traffic::Traffic;
 pub use transparent::{DNS_PORT, Flow, IpFamilyMode, Redirect, TransparentProxy, VirtualNetworks};

@@ -192,7 +192,7 @@ impl NamesFeed {
     ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let mut version = None;
-            let mut pauses = Pauses::new(topic);
+            let mut pauses = RetryState::new(topic);
             loop {
                 let mut refused = true;
                 for control_plane in self.client.control_planes_of_envoy() {
@@ -223,7 +223,7 @@ impl NamesFeed {
         control_plane: &ControlPlane,
         version: &mut Option<String>,
         changed: &mut (impl FnMut(T) + Send),
-        pauses: &mut Pauses,
+        pauses: &mut RetryState,
     ) -> Interruption {
         let connected = within(CONNECT_DEADLINE, self.client.connect(control_plane)).await;
         let mut session = match connected.unwrap_or(Err(Failure::Timeout(CONNECT_DEADLINE))) {
@@ -305,7 +305,7 @@ fn judge<T: DeserializeOwned>(status: StatusCode, body: &[u8]) -> Result<Option<
 }
 
 /// Backoff and logging state of one watch.
-struct Pauses {
+struct RetryState {
     topic: &'static Topic,
     soon: Backoff,
     late: Backoff,
@@ -315,7 +315,7 @@ struct Pauses {
     logged: BTreeMap<String, String>,
 }
 
-impl Pauses {
+impl RetryState {
     fn new(topic: &'static Topic) -> Self {
         Self {
             topic,

@@ -296,13 +296,13 @@ pub struct Part<'a> {
 }
 
 /// Labels that all samples of a part get.
-struct Own {
+struct ExtraLabels {
     names: Vec<String>,
     /// The labels in text format.
     text: String,
 }
 
-impl Own {
+impl ExtraLabels {
     fn of(part: &Part<'_>) -> Self {
         let plain = |name: &str| name.replace(|c: char| !is_of_name(c, false), "_");
         let names: Vec<String> = part.labels.iter().map(|(name, _)| plain(name)).collect();
@@ -321,8 +321,8 @@ impl Own {
 
 /// Merges all parts into one text, in which each metric appears once.
 pub fn write(parts: &[Part<'_>]) -> String {
-    let own: Vec<Own> = parts.iter().map(Own::of).collect();
-    let mut metrics: BTreeMap<&str, Vec<(&Family<'_>, &Own)>> = BTreeMap::new();
+    let own: Vec<ExtraLabels> = parts.iter().map(ExtraLabels::of).collect();
+    let mut metrics: BTreeMap<&str, Vec<(&Family<'_>, &ExtraLabels)>> = BTreeMap::new();
     for (part, own) in parts.iter().zip(&own) {
         for family in &part.families {
             metrics.entry(family.name).or_default().push((family, own));
@@ -349,7 +349,7 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     let _ = writeln!(out, "{text}");
 }
 
-fn write_sample(out: &mut String, sample: &Sample<'_>, own: &Own) {
+fn write_sample(out: &mut String, sample: &Sample<'_>, own: &ExtraLabels) {
     out.push_str(sample.name);
     let mut separator = '{';
     for (name, value) in sample.labels().filter(|(name, _)| own.names.iter().all(|own| own != name)) {

@@ -30,7 +30,7 @@ use push::Pushes;
 use settings::{Metrics, Settings};
 
 /// The parts of the process that [`start`] needs.
-pub struct Site {
+pub struct MetricsContext {
     /// Owns the metrics tasks, which end after Envoy.
     pub tasks: Tasks,
     pub registry: SharedRegistry,
@@ -45,8 +45,8 @@ pub struct Site {
 }
 
 /// Starts to serve and to send metrics.
-pub fn start(site: Site) {
-    let Site {
+pub fn start(site: MetricsContext) {
+    let MetricsContext {
         tasks,
         registry,
         feed,

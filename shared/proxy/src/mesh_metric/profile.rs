@@ -51,8 +51,8 @@ const SYSTEM: &str = "system_";
 #[derive(Debug)]
 pub struct Profile {
     base: Base,
-    exclude: Vec<Test>,
-    include: Vec<Test>,
+    exclude: Vec<NameMatcher>,
+    include: Vec<NameMatcher>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,14 +63,14 @@ enum Base {
 }
 
 #[derive(Debug)]
-enum Test {
+enum NameMatcher {
     Prefix(String),
     Exact(String),
     Contains(String),
     Regex(Regex),
 }
 
-impl Test {
+impl NameMatcher {
     fn of(selector: &Selector) -> Option<Self> {
         let text = selector.matching.clone();
         match selector.kind.as_str() {
@@ -110,7 +110,7 @@ impl Profile {
         let profiles = sidecar.and_then(|sidecar| sidecar.profiles.clone()).unwrap_or_default();
         let names = profiles.append_profiles.unwrap_or_default();
         let has = |name: &str| names.iter().any(|profile| profile.name == name);
-        let tests = |selectors: Option<Vec<Selector>>| selectors.iter().flatten().filter_map(Test::of).collect();
+        let tests = |selectors: Option<Vec<Selector>>| selectors.iter().flatten().filter_map(NameMatcher::of).collect();
         Self {
             base: if has("All") {
                 Base::All
@@ -130,7 +130,7 @@ impl Profile {
             Base::Basic => BASIC.iter().any(|part| name.contains(part)) || BASIC_PREFIXES.iter().any(|prefix| name.starts_with(prefix)),
             Base::None => false,
         };
-        let any = |tests: &[Test]| tests.iter().any(|test| test.takes(name));
+        let any = |tests: &[NameMatcher]| tests.iter().any(|test| test.takes(name));
         // Leave out the call outcome counters. Their format is internal, and the zone exports the same data.
         let of_base = of_base && !name.starts_with("envoy_ursa_");
         (of_base && !any(&self.exclude)) || any(&self.include)

@@ -15,7 +15,7 @@ use axum::{
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ursa_api::history::Named;
+use ursa_api::history::ChangeSummary;
 use ursa_model::{Kind, ResourceKey, Scope, Violations};
 use ursa_state::{Applied, Catalog, Change, Expect, Op, Revision};
 
@@ -367,7 +367,7 @@ fn answer(call: &Call, applied: &Applied, after: Option<&Catalog>, warnings: Vec
     }
     let entry = after.and_then(|after| recorded(after, applied));
     let changes = entry.iter().flat_map(|entry| &entry.changes);
-    let named = changes.map(|(key, operation)| Named::of(key, *operation)).collect();
+    let named = changes.map(|(key, operation)| ChangeSummary::of(key, *operation)).collect();
     json(StatusCode::OK, &done(call, applied.revision, false, named, warnings))
 }
 

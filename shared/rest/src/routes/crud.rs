@@ -13,7 +13,7 @@ use ursa_state::{Catalog, Expect, Op, Put};
 use super::{Answer, watch};
 use crate::{
     Api, body,
-    call::{Call, Early, json, set_revision, shown, tag},
+    call::{Call, ProvisionalCall, json, set_revision, shown, tag},
     check,
     envelope::Overview,
     error::Error,
@@ -22,7 +22,7 @@ use crate::{
     rules::{self, Document},
     wait::{self, Wait},
     warnings,
-    write::{Decide, Decision, NO_VERSION, Write, WriteId, decide_and_commit, now_ns},
+    write::{Decision, NO_VERSION, PlanWrite, Write, WriteId, decide_and_commit, now_ns},
 };
 use ursa_backend::{Site, defaults};
 use ursa_diagnosis::connected::Connections;
@@ -88,7 +88,7 @@ fn key(kind: Kind, mesh: &str, name: &str) -> Option<ResourceKey> {
 }
 
 /// Creates or replaces a resource.
-pub(super) async fn put(kind: Kind, Early(mut call): Early, body: Body) -> Answer {
+pub(super) async fn put(kind: Kind, ProvisionalCall(mut call): ProvisionalCall, body: Body) -> Answer {
     call.require_write(kind)?;
     let format = body::format(&call.headers)?;
     let wait = wait::asked(&call)?;
@@ -136,7 +136,7 @@ struct Replacement {
     document: Document,
 }
 
-impl Decide for Replacement {
+impl PlanWrite for Replacement {
     async fn decide(&self, call: &Call, repeat: bool) -> Result<Decision, Error> {
         decide_put(call, &self.request, &self.document, repeat).await
     }
@@ -144,7 +144,7 @@ impl Decide for Replacement {
 
 struct Removal(Request);
 
-impl Decide for Removal {
+impl PlanWrite for Removal {
     async fn decide(&self, call: &Call, repeat: bool) -> Result<Decision, Error> {
         decide_delete(call, &self.0, repeat)
     }
@@ -156,7 +156,7 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
         call.require_change(&subject, Some(&document.spec))?;
     }
     let mut plan = plan_put(call.api(), &call.catalog, request.kind, mesh, call.param("name"), document).await?;
-    if let Some(expect) = asked_for(call, &plan.subject, repeat)?
+    if let Some(expect) = requested_precondition(call, &plan.subject, repeat)?
         && let Some(Op::Put(put)) = plan.ops.first_mut()
     {
         put.expect = expect;
@@ -171,7 +171,7 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
 
 /// Checks `If-Match` and `If-None-Match`. Returns `None` if they are absent or met. If they are not met and the request may be a retry, returns a precondition
 /// that fails unless the store recognizes the request id. Source: RFC 9110, section 13.1.
-fn asked_for(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
+fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
     let present = call.catalog.get(subject).map(|resource| tag(resource));
     let names = |header: HeaderName| {
         let tags = call
@@ -307,7 +307,7 @@ fn preview(key: &ResourceKey, spec: &serde_json::Value, labels: &ursa_model::Lab
 }
 
 /// Deletes a resource and what it owns.
-pub(super) async fn delete(kind: Kind, Early(mut call): Early) -> Answer {
+pub(super) async fn delete(kind: Kind, ProvisionalCall(mut call): ProvisionalCall) -> Answer {
     call.require_write(kind)?;
     if call.mesh().is_err() {
         call.refresh().await?;
@@ -344,7 +344,7 @@ fn decide_delete(call: &Call, request: &Request, repeat: bool) -> Result<Decisio
     };
     let ops = vec![Op::Delete {
         key: subject.clone(),
-        expect: asked_for(call, &subject, repeat)?.unwrap_or(expect),
+        expect: requested_precondition(call, &subject, repeat)?.unwrap_or(expect),
     }];
     let write = request.write(&subject, ops, Vec::new());
     Ok(Decision {

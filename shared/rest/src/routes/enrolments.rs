@@ -29,7 +29,7 @@ use super::{
     tokens::{MACHINE_LIFE, life, refuse, sign},
 };
 use crate::{
-    Entrance,
+    EnrolmentEndpoint,
     call::{Call, json},
     error::Error,
     write::{Write, WriteId, commit_with, now_ns, rejected},
@@ -82,7 +82,7 @@ fn write(subject: String, ops: Vec<Op>, id: WriteId) -> Write {
     }
 }
 
-fn entrance(call: &Call) -> Result<&Entrance, Error> {
+fn entrance(call: &Call) -> Result<&EnrolmentEndpoint, Error> {
     let entrance = call.api().entrance.as_ref();
     entrance.ok_or_else(|| Error::bad_request("machines cannot enrol at this address"))
 }

@@ -5,7 +5,7 @@
 
 use http::StatusCode;
 use serde::Serialize;
-use ursa_api::history::{Entry, Named, Valued};
+use ursa_api::history::{ChangeSummary, ChangeWithValues, Entry};
 use ursa_model::ResourceKey;
 use ursa_state::{Change, KeyFilter, LogEntry, Operation};
 
@@ -18,14 +18,14 @@ use crate::{
 };
 
 /// A change with its values. The values are left out for a caller who may see that the resource changed, but not its content.
-pub(super) fn valued(change: &Change, has_values: bool) -> Valued<Envelope<'_>> {
+pub(super) fn valued(change: &Change, has_values: bool) -> ChangeWithValues<Envelope<'_>> {
     let operation = match (&change.before, &change.after) {
         (None, _) => Operation::Create,
         (_, None) => Operation::Delete,
         _ => Operation::Update,
     };
-    Valued {
-        named: Named::of(&change.key, operation),
+    ChangeWithValues {
+        named: ChangeSummary::of(&change.key, operation),
         before: change.before.as_deref().filter(|_| has_values).map(Envelope),
         after: change.after.as_deref().filter(|_| has_values).map(Envelope),
     }
@@ -112,7 +112,11 @@ fn shown(entry: &LogEntry, is_admin: bool) -> Entry {
         revision: entry.revision,
         time: entry.at.rfc3339(),
         actor: if is_admin { entry.actor.to_string() } else { String::new() },
-        changes: entry.changes.iter().map(|(key, operation)| Named::of(key, *operation)).collect(),
+        changes: entry
+            .changes
+            .iter()
+            .map(|(key, operation)| ChangeSummary::of(key, *operation))
+            .collect(),
     }
 }
 

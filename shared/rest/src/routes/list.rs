@@ -83,7 +83,7 @@ async fn list_past(kind: Kind, point: Point, call: Call) -> Answer {
             itself.flatten().ok_or(Error::not_found("Failed to retrieve Mesh"))?;
         }
         let wanted = |key: &ResourceKey| key.kind() == kind && (mesh.is_empty() || key.mesh() == mesh);
-        Ok((revision, past.those(KeyFilter::Matching(&wanted), revision).map_err(failed)?))
+        Ok((revision, past.list_at(KeyFilter::Matching(&wanted), revision).map_err(failed)?))
     })
     .await?;
     let matching: Vec<Arc<Resource>> = all.into_iter().filter(|r| filter.matches(r)).collect();

@@ -17,7 +17,7 @@ use ursa_model::{Kind, Scope, kind::ALL};
 use crate::{
     Api, absent,
     auth::Authenticator,
-    call::{Call, Early},
+    call::{Call, ProvisionalCall},
     envelope,
     error::Error,
     feed::Feeds,
@@ -183,8 +183,8 @@ fn kind_routes(mut router: Routes, api: &Api, kind: Kind, segment: &str) -> Rout
     let item = if api.is_read_only(kind) {
         read_only(why_read_only(api, kind), item)
     } else {
-        item.put(async move |call: Early, body: Body| crud::put(kind, call, body).await)
-            .delete(async move |call: Early| crud::delete(kind, call).await)
+        item.put(async move |call: ProvisionalCall, body: Body| crud::put(kind, call, body).await)
+            .delete(async move |call: ProvisionalCall| crud::delete(kind, call).await)
     };
     router = router
         .route(&collection, get(async move |call: Call| list::get(kind, false, call).await))

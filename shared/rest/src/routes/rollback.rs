@@ -10,7 +10,7 @@ use axum::{
 };
 use http::StatusCode;
 use serde::Deserialize;
-use ursa_api::history::{Left, Named, RolledBack};
+use ursa_api::history::{ChangeSummary, RolledBack, SkippedResource};
 use ursa_model::{Kind, ResourceKey};
 use ursa_rollout::Active;
 use ursa_state::{Applied, Catalog, Change, KeyFilter, LogEntry, Op, OpResult};
@@ -144,7 +144,7 @@ fn answer(call: &Call, to: u64, applied: &Applied, after: Option<&Catalog>, skip
     }
     let entry = after.and_then(|after| recorded(after, applied));
     let changes = entry.iter().flat_map(|entry| &entry.changes);
-    let named = changes.map(|(key, operation)| Named::of(key, *operation)).collect();
+    let named = changes.map(|(key, operation)| ChangeSummary::of(key, *operation)).collect();
     json(StatusCode::OK, &done(call, to, applied.revision, false, named, skipped, warnings))
 }
 
@@ -179,7 +179,7 @@ fn done<T>(
         changes,
         skipped: skipped
             .iter()
-            .map(|left| Left {
+            .map(|left| SkippedResource {
                 resource: (&left.key).into(),
                 reason: left.reason.clone(),
             })

@@ -15,7 +15,7 @@ use ursa_model::{
     kind::access_role::{Access, Action, token_tags},
     name,
 };
-use ursa_pki::token::{self, Claimed, Claims, DataplaneClaims, Family, IssueError, Issued, UserClaims, ZoneClaims, stored::NoKey};
+use ursa_pki::token::{self, Claims, DataplaneClaims, Family, IssueError, Issued, UnverifiedClaims, UserClaims, ZoneClaims, stored::NoKey};
 use ursa_runtime::error::Chain;
 
 use super::{Answer, fields::Fields, text};
@@ -137,7 +137,8 @@ pub(super) async fn renew(call: Call, body: Body) -> Answer {
     let mut fields = Fields::read(&call, body).await?;
     let shown = fields.text("token");
     fields.end()?;
-    let claimed = Claimed::of(shown.trim()).ok_or_else(|| Error::invalid_field(INVALID, "token", "is not a zone or proxy token"))?;
+    let claimed =
+        UnverifiedClaims::of(shown.trim()).ok_or_else(|| Error::invalid_field(INVALID, "token", "is not a zone or proxy token"))?;
     match claimed.kind {
         token::Kind::Zone => renewed::<ZoneClaims>(&call, shown.trim(), Family::zone(), claimed, |claims| Some(claims.zone.clone())).await,
         _ => {
@@ -157,7 +158,7 @@ async fn renewed<C: Claims + Send + 'static>(
     call: &Call,
     shown: &str,
     family: Family,
-    claimed: Claimed,
+    claimed: UnverifiedClaims,
     subject: impl FnOnce(&C) -> Option<String>,
 ) -> Answer {
     let secrets = keys::of_family(&call.catalog, &family, &claimed.mesh);

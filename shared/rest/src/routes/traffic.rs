@@ -13,7 +13,7 @@ use serde::de::{IntoDeserializer, value};
 use ursa_diagnosis::incident;
 use ursa_model::{Kri, Timestamp, duration::GoDuration};
 use ursa_traffic::{
-    Callee, Picture, Query, Window,
+    Callee, Query, TrafficSummary, Window,
     history::Tier,
     picture::{ListOptions, Missing, Sort},
     timeline::{self, History, Step},
@@ -34,7 +34,7 @@ pub(super) async fn get(call: Call) -> Answer {
         size: call.query.size()?,
     };
     let (windows, missing) = asked(&call, wanted).await?;
-    Ok(json(StatusCode::OK, &Picture::of(&windows, missing, options)))
+    Ok(json(StatusCode::OK, &TrafficSummary::of(&windows, missing, options)))
 }
 
 pub(super) async fn history(call: Call) -> Answer {

@@ -14,12 +14,12 @@ use ursa_traffic::Query;
 use super::{Answer, health};
 use crate::call::{Call, json};
 use ursa_diagnosis::why::{
-    self, Asked, Ends, Finding, calls,
+    self, CallEndpoints, CallQuery, Finding, calls,
     counters::{Answered, refusals},
 };
 
 pub(super) async fn get(call: Call) -> Answer {
-    let mut explanation = why::explain(&Asked {
+    let mut explanation = why::explain(&CallQuery {
         catalog: &call.catalog,
         mesh: call.mesh()?,
         here: call.api().site.zone_name(),
@@ -55,7 +55,7 @@ async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
     serde_json::from_slice(&answer).ok().filter(|loaded: &Loaded| loaded.on_demand)
 }
 
-async fn counted(call: &Call, ends: &Ends) -> Vec<Finding> {
+async fn counted(call: &Call, ends: &CallEndpoints) -> Vec<Finding> {
     let called: OptionFuture<_> = ends.called.as_ref().map(|called| statistics(call, &called.proxy)).into();
     let (caller, called) = join(statistics(call, &ends.caller), called).await;
     refusals(ends, &caller, called.as_ref())

@@ -3,7 +3,7 @@
 use super::*;
 use crate::Info;
 use parking_lot::Mutex;
-use ursa_backend::{Backend, BoxFuture, Freshness, NotEarly, ProposeError, Unavailable};
+use ursa_backend::{Backend, BoxFuture, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
 use ursa_state::{Applied, Catalog};
 
 const PATH: &str = "/meshes/default/meshtrafficpermissions/p";
@@ -14,7 +14,7 @@ enum Outcome {
     Committed,
     Deposed,
     /// The caller does not learn the outcome. The value says whether the proposal was committed.
-    Doubt(bool),
+    OutcomeUnknown(bool),
 }
 
 /// A node that believes it is the leader.
@@ -49,18 +49,18 @@ impl Backend for Leader {
         Box::pin(async { Some((self.old.clone().unwrap_or_else(|| self.memory.now()), 5)) })
     }
 
-    fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, NotEarly>> {
+    fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, ProvisionalProposeError>> {
         assert_eq!(term, 5);
         self.seen.lock().push("early");
         Box::pin(async move {
             match self.outcome {
                 Outcome::Committed => Ok(self.memory.propose(set).await?),
-                Outcome::Deposed => Err(NotEarly::Deposed),
-                Outcome::Doubt(committed) => {
+                Outcome::Deposed => Err(ProvisionalProposeError::Deposed),
+                Outcome::OutcomeUnknown(committed) => {
                     if committed {
                         self.memory.propose(set).await?;
                     }
-                    Err(NotEarly::Doubt)
+                    Err(ProvisionalProposeError::OutcomeUnknown)
                 }
             }
         })
@@ -182,7 +182,7 @@ async fn a_leader_that_was_deposed_decides_again() {
 async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
     for committed in [false, true] {
         let server = Server::global().await;
-        let (late, leader) = led(&server, None, Outcome::Doubt(committed));
+        let (late, leader) = led(&server, None, Outcome::OutcomeUnknown(committed));
         let before = late.memory.now().durable.revision();
         late.put(PATH, a_permission("default", "p")).await.is(201);
         assert_eq!(seen(&leader), ["early", "barrier", "propose"]);
@@ -206,7 +206,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
     ];
     for (later, status) in failures {
         let server = Server::global().await;
-        let (late, _) = led_until(&server, None, Outcome::Doubt(true), Some(later.clone()));
+        let (late, _) = led_until(&server, None, Outcome::OutcomeUnknown(true), Some(later.clone()));
         late.put(PATH, a_permission("default", "p")).await.is(504);
         assert!(late.memory.now().get(&key()).is_some(), "{later}");
         let (never, _) = led_until(&server, None, Outcome::Deposed, Some(later));
@@ -217,7 +217,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
     server.put("/meshes/m", json!({"type": "Mesh", "name": "m"})).await.is(201);
     let old = server.memory.now();
     server.delete("/meshes/m").await.is(200);
-    let (late, _) = led(&server, Some(old), Outcome::Doubt(false));
+    let (late, _) = led(&server, Some(old), Outcome::OutcomeUnknown(false));
     let path = "/meshes/m/meshtrafficpermissions/q";
     late.put(path, a_permission("m", "q")).await.is(504);
 }

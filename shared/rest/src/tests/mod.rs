@@ -15,7 +15,7 @@ use ursa_runtime::Stages;
 use ursa_state::{Changeset, Command, Op, Put, RequestId};
 use uuid::Uuid;
 
-use crate::{Api, Entrance, Info, oidc::Provider, router, testing::Memory};
+use crate::{Api, EnrolmentEndpoint, Info, oidc::Provider, router, testing::Memory};
 use ursa_backend::{Site, bootstrap, keys};
 
 mod auth;
@@ -165,7 +165,7 @@ impl Server {
         let stages = Stages::default();
         let config = json!({"store": {"data_dir": "/x"}, "password": "*****"});
         let mut api = Api::new(site, Arc::new(memory.clone()), info, config, stages.clone());
-        api.entrance = Some(Entrance {
+        api.entrance = Some(EnrolmentEndpoint {
             ca_pem: "a CA".into(),
             port: 5685,
         });

@@ -1,6 +1,6 @@
 //! Writes: revisions, latency stages, retries, and errors of the store.
 
-use ursa_runtime::{serve::Ending, stages};
+use ursa_runtime::{serve::ShutdownSignal, stages};
 
 use ursa_state::observed::Observation;
 
@@ -259,10 +259,10 @@ fn progress(server: &Server, zone: &str, stored: Option<u64>, instance: &str) {
 }
 
 async fn put_waiting(server: &Server, wait: &str, label: &str) -> Got {
-    put_waiting_until(server, wait, label, Ending::default()).await
+    put_waiting_until(server, wait, label, ShutdownSignal::default()).await
 }
 
-async fn put_waiting_until(server: &Server, wait: &str, label: &str, ending: Ending) -> Got {
+async fn put_waiting_until(server: &Server, wait: &str, label: &str, ending: ShutdownSignal) -> Got {
     let mut body = a_permission("default", "p");
     body["labels"] = json!({"a": label});
     let request = Request::put(format!("{PATH}?wait={wait}"))
@@ -279,7 +279,7 @@ async fn a_wait_ends_with_the_server_and_claims_nothing() {
     let server = Server::global().await;
     server.put("/zones/east", json!({"type": "Zone", "name": "east"})).await.is(201);
     progress(&server, "east", Some(0), "i-1");
-    let ending = Ending::default();
+    let ending = ShutdownSignal::default();
     let mut waiting = Box::pin(put_waiting_until(&server, "50s", "x", ending.clone()));
     assert!(futures::poll!(&mut waiting).is_pending(), "it waits");
     ending.0.cancel();

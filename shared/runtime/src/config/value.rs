@@ -16,11 +16,11 @@ use serde_json::{Map, Value};
 pub(super) struct Problem {
     /// The keys that lead to the value, outermost first. A list item is named by its index.
     pub(super) path: Vec<String>,
-    pub(super) what: What,
+    pub(super) what: ProblemKind,
 }
 
 #[derive(Debug)]
-pub(super) enum What {
+pub(super) enum ProblemKind {
     /// The key is unknown. Contains the known keys.
     Unknown(&'static [&'static str]),
     /// The value is wrong, for this reason.
@@ -36,7 +36,7 @@ impl Problem {
     fn wrong(what: impl Into<String>) -> Self {
         Self {
             path: Vec::new(),
-            what: What::Wrong(what.into()),
+            what: ProblemKind::Wrong(what.into()),
         }
     }
 
@@ -50,9 +50,9 @@ impl Problem {
         let from = source.map(|name| format!(" in {name}")).unwrap_or_default();
         let key = shown_path(&self.path);
         match &self.what {
-            What::Wrong(what) if key.is_empty() => format!("{what}{from}"),
-            What::Wrong(what) => format!("`{key}`{from}: {what}"),
-            What::Unknown(known) => match (nearest(self.path.last().map_or("", String::as_str), known), known.is_empty()) {
+            ProblemKind::Wrong(what) if key.is_empty() => format!("{what}{from}"),
+            ProblemKind::Wrong(what) => format!("`{key}`{from}: {what}"),
+            ProblemKind::Unknown(known) => match (nearest(self.path.last().map_or("", String::as_str), known), known.is_empty()) {
                 (Some(near), _) => {
                     let parents = self.path.split_last().map_or(&[][..], |(_, parents)| parents);
                     let meant = shown_path(&[parents, &[near.to_owned()]].concat());
@@ -116,7 +116,7 @@ impl de::Error for Problem {
     fn unknown_field(field: &str, expected: &'static [&'static str]) -> Self {
         Self {
             path: vec![field.to_owned()],
-            what: What::Unknown(expected),
+            what: ProblemKind::Unknown(expected),
         }
     }
 

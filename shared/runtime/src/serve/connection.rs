@@ -29,8 +29,8 @@ use tokio_util::sync::CancellationToken;
 use tower::Service as _;
 use tracing::debug;
 
-use super::leftover::{self, About};
-use super::{ConnectionInfo, Ending, Limits, PeerTls, TURN};
+use super::leftover::{self, RequestInfo};
+use super::{ConnectionInfo, Limits, PeerTls, ShutdownSignal, TURN};
 use crate::error::Chain;
 use crate::lease::{Deadline, within};
 use crate::tasks::{OnExit, Tasks, panic_message};
@@ -160,7 +160,7 @@ where
     let service = App {
         app: server.app.clone(),
         peer,
-        ending: Ending(server.draining.clone()),
+        ending: ShutdownSignal(server.draining.clone()),
         tasks: server.tasks.clone(),
         seen: seen.clone(),
         max_discarded: server.limits.max_discarded_body,
@@ -246,12 +246,12 @@ where
     }
 }
 
-/// The service that hyper calls. It adds [`ConnectionInfo`] and [`Ending`] to each request, and confines a panic to its request.
+/// The service that hyper calls. It adds [`ConnectionInfo`] and [`ShutdownSignal`] to each request, and confines a panic to its request.
 #[derive(Clone)]
 struct App {
     app: Router,
     peer: ConnectionInfo,
-    ending: Ending,
+    ending: ShutdownSignal,
     tasks: Tasks,
     seen: Arc<AtomicBool>,
     max_discarded: usize,
@@ -278,7 +278,7 @@ impl Service<Request<Incoming>> for App {
             parts.extensions.insert(peer);
             parts.extensions.insert(ending);
             let grpc = is_grpc(&parts.headers);
-            let about = About::of(parts.version, &parts.headers, grpc);
+            let about = RequestInfo::of(parts.version, &parts.headers, grpc);
             let (body, left) = leftover::watch(body);
             let request = Request::from_parts(parts, body);
             let answer = match AssertUnwindSafe(async move { app.call(request).await }).catch_unwind().await {

@@ -78,14 +78,14 @@ impl Drop for Watched {
 }
 
 /// The properties of a request that decide whether the rest of its body may be discarded.
-pub(super) struct About {
+pub(super) struct RequestInfo {
     version: Version,
     /// The client sent `Expect`. It sends its body only after `100 Continue`, and not after a final response.
     waits: bool,
     grpc: bool,
 }
 
-impl About {
+impl RequestInfo {
     pub(super) fn of(version: Version, headers: &HeaderMap, grpc: bool) -> Self {
         Self {
             version,
@@ -97,7 +97,7 @@ impl About {
 
 impl Leftover {
     /// Reads and discards up to `max` bytes of the unread body. Call it when the response is ready.
-    pub(super) async fn discard(self, about: About, max: usize, tasks: &Tasks) {
+    pub(super) async fn discard(self, about: RequestInfo, max: usize, tasks: &Tasks) {
         let left = self.0.lock().take();
         let Some(mut body) = left.filter(|_| !about.grpc && !about.waits) else {
             return;

@@ -194,7 +194,7 @@ async fn draining_finishes_what_runs_and_takes_nothing_new() {
 #[tokio::test]
 async fn who_waits_for_long_is_told_that_the_server_ends() {
     let (begun, mut begins) = mpsc::channel(1);
-    let handler = move |Extension(Ending(ending)): Extension<Ending>| async move {
+    let handler = move |Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>| async move {
         begun.send(()).await.unwrap();
         let waited = ending.run_until_cancelled(std::future::pending::<()>()).await;
         format!("{waited:?}")

@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use super::{Error, given, provider, unusable_ca};
 
 #[derive(Debug)]
-struct Given {
+struct PinnedOrSignedVerifier {
     certificates: Vec<CertificateDer<'static>>,
     signed: Arc<WebPkiServerVerifier>,
     /// Server names that are accepted in addition to the one that the client used.
@@ -44,14 +44,14 @@ pub fn server_verifier_of(ca_pem: &[u8], names: Vec<ServerName<'static>>) -> Res
     let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
         .build()
         .map_err(|error| unusable_ca(error.to_string()))?;
-    Ok(Arc::new(Given {
+    Ok(Arc::new(PinnedOrSignedVerifier {
         certificates,
         signed,
         names,
     }))
 }
 
-impl Given {
+impl PinnedOrSignedVerifier {
     fn verify(
         &self,
         server: &CertificateDer<'_>,
@@ -77,7 +77,7 @@ impl Given {
     }
 }
 
-impl ServerCertVerifier for Given {
+impl ServerCertVerifier for PinnedOrSignedVerifier {
     fn verify_server_cert(
         &self,
         server: &CertificateDer<'_>,

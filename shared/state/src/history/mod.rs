@@ -41,7 +41,7 @@ pub const MAX_BYTES: u64 = 1 << 30;
 
 /// The size limits of a [`History`]. Only tests use other values than the defaults.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Window {
+pub(crate) struct HistoryLimits {
     pub(crate) recent: usize,
     pub(crate) recent_changes: usize,
     pub(crate) recent_bytes: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Window {
     pub(crate) bytes: u64,
 }
 
-impl Default for Window {
+impl Default for HistoryLimits {
     fn default() -> Self {
         Self {
             recent: RECENT,
@@ -67,7 +67,7 @@ impl Default for Window {
 
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
+pub struct HistorySize {
     pub revisions: u64,
     /// Size of the old values in blocks before compression. `packed_bytes` is the size of the blocks themselves.
     pub bytes: u64,
@@ -78,13 +78,13 @@ pub struct Kept {
 /// The changes of each retained revision. Recent revisions are kept as they were applied, and older ones are packed into blocks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    pub(crate) window: Window,
+    pub(crate) window: HistoryLimits,
     recent: RedBlackTreeMapSync<Revision, Arc<RevisionChanges>>,
     recent_changes: usize,
     recent_bytes: u64,
     /// The blocks, keyed by their last revision.
     blocks: RedBlackTreeMapSync<Revision, Arc<Block>>,
-    packed: Kept,
+    packed: HistorySize,
     /// Changes up to and including this revision are forgotten.
     floor: Revision,
 }
@@ -182,7 +182,7 @@ impl History {
     }
 
     /// Removes the newest revision, to build the view of an earlier one.
-    pub(crate) fn take_back(&mut self, newest: Revision) {
+    pub(crate) fn remove_newest(&mut self, newest: Revision) {
         self.drop_recent(newest);
     }
 
@@ -237,8 +237,8 @@ impl History {
         self.packed.revisions + self.recent.size() as u64
     }
 
-    pub(crate) fn kept(&self) -> Kept {
-        Kept {
+    pub(crate) fn kept(&self) -> HistorySize {
+        HistorySize {
             revisions: self.revisions(),
             ..self.packed
         }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Limits that are small enough for a test script to reach all of them.
-const SMALL: Window = Window {
+const SMALL: HistoryLimits = HistoryLimits {
     recent: 4,
     recent_changes: 9,
     recent_bytes: 600,
@@ -158,7 +158,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
         prop_assert_eq!(&got, &content, "at {}", at);
         let of_one_mesh = |key: &ResourceKey| key.mesh() == "m1";
         let some: Vec<Arc<Resource>> = content.values().filter(|r| of_one_mesh(&r.key)).cloned().collect();
-        prop_assert_eq!(past.those(KeyFilter::Matching(&of_one_mesh), at).unwrap(), some);
+        prop_assert_eq!(past.list_at(KeyFilter::Matching(&of_one_mesh), at).unwrap(), some);
         if revision > past.oldest() {
             prop_assert_eq!((then.revision(), then.time()), (revision, time));
         }

@@ -19,7 +19,7 @@ use ursa_model::{Resource, ResourceKey, Timestamp};
 
 use crate::{
     change::{Change, GlobalRevision, Revision},
-    history::{History, Kept, Run},
+    history::{History, HistorySize, Run},
     view::View,
 };
 use walk::{Flow, VisitedRevision, visit};
@@ -97,7 +97,7 @@ impl Past<'_> {
     }
 
     /// Returns the size of the retained history.
-    pub fn kept(&self) -> Kept {
+    pub fn kept(&self) -> HistorySize {
         self.0.history.kept()
     }
 
@@ -160,7 +160,7 @@ impl Past<'_> {
     ///
     /// # Errors
     /// See [`PastError`].
-    pub fn those(&self, wanted: KeyFilter<'_>, at: Revision) -> Result<Vec<Arc<Resource>>, PastError> {
+    pub fn list_at(&self, wanted: KeyFilter<'_>, at: Revision) -> Result<Vec<Arc<Resource>>, PastError> {
         self.check(at)?;
         let now = self.0.iter().filter(|r| wanted.has(&r.key));
         let mut all: BTreeMap<ResourceKey, Arc<Resource>> = now.map(|r| (r.key.clone(), r.clone())).collect();

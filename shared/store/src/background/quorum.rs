@@ -22,7 +22,7 @@ use crate::raft::Timings;
 use crate::store::{Inner, Store};
 
 /// State of the node at a tick.
-struct Found {
+struct TickSample {
     /// The term in which this node leads, if it does.
     leads: Option<u64>,
     voters: Vec<u64>,
@@ -129,7 +129,7 @@ fn adapt(peers: &Peers, base: &Timings) -> bool {
     has_changed
 }
 
-fn look(store: &Store, peers: &Peers) -> Found {
+fn look(store: &Store, peers: &Peers) -> TickSample {
     let metrics = store.inner().raft.metrics();
     let metrics = metrics.borrow_watched();
     let leads = metrics.current_leader == Some(peers.node_id());
@@ -153,7 +153,7 @@ fn look(store: &Store, peers: &Peers) -> Found {
     let committing_after = (leads && committed < metrics.last_log_index).then(|| committed.map_or(0, |index| index + 1));
     let leads = leads.then_some(metrics.current_term);
     drop(metrics);
-    Found {
+    TickSample {
         leads,
         voters,
         next: store.furthest(&[]),

@@ -10,7 +10,7 @@ use ursa_runtime::{Backoff, CancellationToken};
 
 use crate::log::Refused;
 use crate::net::Peers;
-use crate::store::room::Room;
+use crate::store::disk_space::WriteCapacity;
 use crate::store::{Inner, Store};
 
 /// Minimum and maximum interval between test writes to a disk that refuses writes. This must poll, because file systems send no event when
@@ -75,7 +75,9 @@ pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: wat
 
 /// Returns the member that should take over from a leader whose disk refuses writes.
 fn next(store: &Store) -> Option<u64> {
-    let Room::Elsewhere(well) = store.room() else { return None };
+    let WriteCapacity::Elsewhere(well) = store.room() else {
+        return None;
+    };
     let mut tried = Vec::new();
     loop {
         let next = store.furthest(&tried)?;

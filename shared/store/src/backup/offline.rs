@@ -43,7 +43,7 @@ impl SoleMember {
 
 /// Turns the folder into a group of one that continues from `state` in a new history. `term` is a term that the old group has reached. Returns the
 /// new state.
-pub(super) async fn go_on(
+pub(super) async fn start_new_history(
     disk: &Arc<dyn Disk>,
     (snapshots, log): (&Arc<Snapshots>, &Log<Entry>),
     state: &State,

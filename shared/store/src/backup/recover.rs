@@ -14,11 +14,11 @@ use tokio_rustls::TlsConnector;
 use ursa_model::Timestamp;
 use ursa_runtime::lease;
 use ursa_runtime::lock::{self, DataLock};
-use ursa_state::{By, GAP, HistoryId, HistoryOrigin, RecoveryOrigin, State};
+use ursa_state::{GAP, HistoryId, HistoryOrigin, OriginKind, RecoveryOrigin, State};
 use uuid::Uuid;
 
 use super::disk::Overlay;
-use super::offline::{SoleMember, go_on};
+use super::offline::{SoleMember, start_new_history};
 use super::restore::{of_the_group, own_address};
 use crate::codec::{Members, Payload};
 use crate::disk::{self, Disk};
@@ -37,14 +37,14 @@ const ANSWER: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// A summary of a state at one revision, with which an operator can compare data folders.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Point {
+pub struct StateSummary {
     pub revision: u64,
     /// Time of its newest change.
     pub changed: Timestamp,
     pub resources: usize,
 }
 
-impl Point {
+impl StateSummary {
     fn of(state: &State) -> Self {
         let view = state.view();
         Self {
@@ -66,8 +66,8 @@ pub struct Survey {
     pub last: Option<EntryId>,
     pub committed: Option<EntryId>,
     /// The committed state. The entries after it may or may not have been acknowledged; a recovery treats them as committed.
-    pub sure: Point,
-    pub all: Point,
+    pub sure: StateSummary,
+    pub all: StateSummary,
     /// Number of uncommitted changesets.
     pub doubtful: u64,
     /// Describes entries that are missing from the end of the log. The cause is damage, or a power loss on a disk that did not sync.
@@ -113,7 +113,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
     let snapshot = machine.state().clone();
     let Members { mut voters, mut nodes } = machine.stored_members().members;
     let committed_index = known.committed.map_or(0, |id| id.index).max(snapshot.applied_index());
-    let (mut state, mut sure, mut doubtful) = (snapshot.clone(), Point::of(&snapshot), 0);
+    let (mut state, mut sure, mut doubtful) = (snapshot.clone(), StateSummary::of(&snapshot), 0);
     let mut committed = known.committed.max(covered);
     // Without a snapshot, start at entry 0, which holds the initial membership.
     let mut next = covered.map_or(0, |covered| covered.index + 1);
@@ -137,7 +137,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
                 }
             }
             if id.index <= committed_index {
-                (sure, committed) = (Point::of(&state), committed.max(Some(id)));
+                (sure, committed) = (StateSummary::of(&state), committed.max(Some(id)));
             }
         }
         next = newest + 1;
@@ -153,7 +153,7 @@ async fn read(dir: &Path, node: u64, stored: &Stored) -> Result<(Survey, State),
         last: known.last.max(covered),
         committed,
         sure,
-        all: Point::of(&state),
+        all: StateSummary::of(&state),
         doubtful,
         lacking: stored.lacking.clone(),
         members: nodes.into_iter().map(|(id, peer)| (id, peer.address)).collect(),
@@ -236,14 +236,14 @@ pub fn recover<'a>(
             address,
         };
         let anew = RecoveryOrigin {
-            by: By::Recover,
+            by: OriginKind::Recover,
             history: HistoryId(Uuid::new_v4().as_u128()),
             index: 0,
             gap: GAP,
             at,
             forget: of_the_group(),
         };
-        let state = go_on(disk, (&stored.snapshots, &stored.log), &state, (member, survey.term), anew).await?;
+        let state = start_new_history(disk, (&stored.snapshots, &stored.log), &state, (member, survey.term), anew).await?;
         super::settle(&**disk, &mut stored.folder, Some(&state))?;
         stored.log.close().await.map_err(OpenError::from)?;
         let origin = state.view().origin().cloned();

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_state::{By, GAP, HistoryId, HistoryOrigin, RecoveryOrigin, State};
+use ursa_state::{GAP, HistoryId, HistoryOrigin, OriginKind, RecoveryOrigin, State};
 use uuid::Uuid;
 
 use super::Head;
-use super::offline::{SoleMember, go_on};
+use super::offline::{SoleMember, start_new_history};
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::store::{Opening, StoreConfig, open_stored};
@@ -149,16 +149,16 @@ pub fn restore<'a>(
             address,
         };
         let anew = RecoveryOrigin {
-            by: By::Restore,
+            by: OriginKind::Restore,
             history: HistoryId(Uuid::new_v4().as_u128()),
             index: 0,
             gap: GAP,
             at,
             forget: of_the_group(),
         };
-        let state = go_on(disk, (&stored.snapshots, &stored.log), state, (member, head.term), anew).await?;
+        let state = start_new_history(disk, (&stored.snapshots, &stored.log), state, (member, head.term), anew).await?;
         let node_file = stored.folder.part("node.json");
-        stored.folder.used_for(state.history_id()).map_err(io("write", &node_file))?;
+        stored.folder.set_history(state.history_id()).map_err(io("write", &node_file))?;
         stored.log.close().await.map_err(OpenError::from)?;
         disk.remove(&mark).map_err(io("remove", &mark))?;
         disk.sync_dir(dir).map_err(io("sync", dir))?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use ursa_model::Timestamp;
 use ursa_pki::age::Identity;
 use ursa_runtime::tasks::Tasks;
-use ursa_state::{By, GAP, HistoryId, State};
+use ursa_state::{GAP, HistoryId, OriginKind, State};
 
 use super::recover::{self, Survey};
 use super::restore::{self, RestoreError};
@@ -165,7 +165,7 @@ async fn a_restored_node_goes_on_in_a_history_of_its_own() {
     assert!(view.history_id() == history && history != old.view().history_id());
     assert_eq!(
         (origin.by, origin.history, origin.revision),
-        (By::Restore, head.history, head.revision)
+        (OriginKind::Restore, head.history, head.revision)
     );
     assert_eq!(view.origin(), Some(&origin));
     assert_eq!(view.revision(), origin.begins);
@@ -308,7 +308,7 @@ async fn a_recovered_node_is_the_old_one_or_the_new_one_whenever_the_power_goes(
         let next = put(&store, "c", 3).await.unwrap();
         if is_new {
             let origin = view.origin().unwrap();
-            assert_eq!((origin.by, origin.history, origin.revision), (By::Recover, old, revision));
+            assert_eq!((origin.by, origin.history, origin.revision), (OriginKind::Recover, old, revision));
             assert!(next > GAP);
         }
         let history = view.history_id();

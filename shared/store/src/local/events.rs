@@ -13,7 +13,7 @@ use ursa_runtime::error::Chain;
 use ursa_runtime::{Backoff, CancellationToken, heartbeat};
 use ursa_state::events::{Event, Filter, Reason, Recorder, Report, Subject};
 
-use super::{ANSWER, Batch, Db, Error, Local, Table, WHOLE};
+use super::{Batch, Db, Error, FULL_SCAN_TIMEOUT, Local, OP_TIMEOUT, Table};
 
 /// An event that is repeated within this time counts as the same event.
 const REPEAT_WINDOW: Duration = Duration::from_secs(3600);
@@ -33,7 +33,7 @@ const ALL: (&[u8], &[u8]) = (&[0; 8], &[u8::MAX; 8]);
 
 /// Limits for the stored events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Keep {
+pub struct Retention {
     /// Maximum age of an event. With `None`, events are not deleted because of their age.
     pub max_age: Option<Duration>,
     /// Maximum total size of the events, in bytes. sled needs a few times as much on disk.
@@ -47,7 +47,7 @@ pub struct EventLog(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     local: Local,
-    keep: Keep,
+    keep: Retention,
     /// The node that reports the events.
     node: u64,
     /// Id of the newest event.
@@ -107,7 +107,7 @@ impl Writer {
                     count: event.count,
                     size: value.size(),
                 };
-                writer.recent.insert(event.likeness(), recent);
+                writer.recent.insert(event.dedup_hash(), recent);
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -120,8 +120,8 @@ impl Writer {
         let (now, mut batch) = (now(), Batch::default());
         let before = self.told;
         for report in reports {
-            let likeness = report.likeness();
-            let again = self.recent.get(&likeness).copied();
+            let dedup_hash = report.dedup_hash();
+            let again = self.recent.get(&dedup_hash).copied();
             let again = again.filter(|recent| recent.id.saturating_add(micros(REPEAT_WINDOW)) >= now);
             if let Some(recent) = again {
                 batch.remove(Table::Events, &recent.id.to_be_bytes());
@@ -156,7 +156,7 @@ impl Writer {
                 count: event.count,
                 size,
             };
-            self.recent.insert(likeness, recent);
+            self.recent.insert(dedup_hash, recent);
             batch.put(Table::Events, &event.id.to_be_bytes(), content);
         }
         if self.told > before {
@@ -166,7 +166,7 @@ impl Writer {
     }
 
     /// Deletes the oldest events until the limits are met.
-    fn forget(&mut self, db: &Db, keep: &Keep) -> Result<(), Error> {
+    fn forget(&mut self, db: &Db, keep: &Retention) -> Result<(), Error> {
         let now = now();
         let oldest = keep.max_age.map_or(0, |age| now.saturating_sub(micros(age)));
         let mut batch = Batch::default();
@@ -185,7 +185,7 @@ impl Writer {
 }
 
 impl EventLog {
-    pub fn new(local: Local, node: u64, keep: Keep) -> Self {
+    pub fn new(local: Local, node: u64, keep: Retention) -> Self {
         Self(Arc::new(Inner {
             local,
             keep,
@@ -248,7 +248,7 @@ impl EventLog {
                             tracing::warn!(error = %Chain(&error), "events cannot be written: it will be tried again");
                         }
                         if backoff.wait(&cancel).await && !matches!(error, Error::Refused) {
-                            self.0.local.mend().await;
+                            self.0.local.reopen().await;
                         }
                     }
                 }
@@ -260,10 +260,10 @@ impl EventLog {
         self.0.local.takes()?;
         let mut state = match writer.take() {
             Some(state) => state,
-            None => self.0.local.ask(WHOLE, Writer::load).await?,
+            None => self.0.local.ask(FULL_SCAN_TIMEOUT, Writer::load).await?,
         };
         let (node, keep) = (self.0.node, self.0.keep);
-        let state = self.0.local.ask(ANSWER, move |db| {
+        let state = self.0.local.ask(OP_TIMEOUT, move |db| {
             state.write(db, node, reports)?;
             if state.bytes > keep.max_bytes {
                 state.forget(db, &keep)?;
@@ -281,7 +281,7 @@ impl EventLog {
         self.0.local.takes()?;
         let Some(mut state) = writer.take() else { return Ok(()) };
         let keep = self.0.keep;
-        let state = self.0.local.ask(ANSWER, move |db| {
+        let state = self.0.local.ask(OP_TIMEOUT, move |db| {
             state.forget(db, &keep)?;
             db.flush()?;
             Ok(state)
@@ -342,7 +342,7 @@ impl EventLog {
         if first > last {
             return Ok((Vec::new(), None));
         }
-        let read = self.0.local.ask(ANSWER, move |db| {
+        let read = self.0.local.ask(OP_TIMEOUT, move |db| {
             let (mut found, mut reached) = (Vec::new(), None);
             let range = (&first.to_be_bytes()[..], &last.to_be_bytes()[..]);
             db.scan(Table::Events, range, backwards, |key, value| {

@@ -56,15 +56,15 @@ pub enum Error {
 /// Name of the database's folder in the data folder.
 const DIR: &str = "local";
 /// Folder in which earlier versions had a copy of the replicated state. It is deleted.
-const BEFORE: &str = "cache";
+const LEGACY_CACHE_DIR: &str = "cache";
 /// Timeout of a database operation. sled can hang on damaged files, and callers must not hang with it.
-const ANSWER: Duration = Duration::from_secs(10);
-/// Like [`ANSWER`], but for reading the whole database at startup or copying it. It is enough for 1 GiB on a slow disk.
-const WHOLE: Duration = Duration::from_secs(5 * 60);
+const OP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Like [`OP_TIMEOUT`], but for reading the whole database at startup or copying it. It is enough for 1 GiB on a slow disk.
+const FULL_SCAN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Timeout for reading a database that may be damaged. Reading 64 MiB takes a second.
 const RESCUE: Duration = Duration::from_secs(30);
 /// Time limit for rescuing the observed state. The zones send the rest again.
-const ENOUGH: Duration = Duration::from_secs(10);
+const RESCUE_COPY_LIMIT: Duration = Duration::from_secs(10);
 
 /// A key and its value.
 type Row = (Vec<u8>, Vec<u8>);
@@ -102,7 +102,7 @@ impl Local {
     /// `None` for a simulated disk, because sled needs real files. `refused` tells whether the disk refuses writes.
     pub(crate) fn open(disk: &dyn Disk, folder: &Folder, keys: &Keys, refused: watch::Receiver<Option<Refused>>) -> Option<Self> {
         let local = Self::new(disk.real_path(&folder.part(DIR))?, keys.clone(), refused);
-        let before = disk.real_path(&folder.part(BEFORE));
+        let before = disk.real_path(&folder.part(LEGACY_CACHE_DIR));
         let opening = local.clone();
         let thread = std::thread::Builder::new().name("store-local".to_owned());
         let started = thread.spawn(move || {
@@ -177,7 +177,7 @@ impl Local {
         let (from, to, keys) = (path.to_owned(), next.clone(), self.0.keys.clone());
         let (done, answer) = mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name("store-rescue".to_owned());
-        let started = thread.spawn(move || done.send(Db::rescue(&from, &to, &keys, Deadline::after(ENOUGH))));
+        let started = thread.spawn(move || done.send(Db::rescue(&from, &to, &keys, Deadline::after(RESCUE_COPY_LIMIT))));
         let problem = match started.map(|_| answer.recv_timeout(RESCUE)) {
             Ok(Ok(Ok((db, events)))) => {
                 tracing::info!(
@@ -216,7 +216,7 @@ impl Local {
     /// Opening takes too long, or the database is closed.
     async fn opened(&self) -> Result<(), Error> {
         let mut opened = self.0.opened.subscribe();
-        match lease::within(WHOLE, opened.wait_for(|opened| *opened)).await {
+        match lease::within(FULL_SCAN_TIMEOUT, opened.wait_for(|opened| *opened)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Error::Closed),
             Err(_) => Err(Error::Slow),
@@ -251,7 +251,7 @@ impl Local {
     pub fn apply(&self, batch: Batch) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.takes()?;
-            self.ask(ANSWER, move |db| db.apply(batch)).await
+            self.ask(OP_TIMEOUT, move |db| db.apply(batch)).await
         })
     }
 
@@ -262,7 +262,7 @@ impl Local {
     pub fn flush(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.takes()?;
-            self.ask(ANSWER, Db::flush).await
+            self.ask(OP_TIMEOUT, Db::flush).await
         })
     }
 
@@ -276,7 +276,7 @@ impl Local {
     /// # Errors
     /// See [`Error`].
     pub fn get(&self, table: Table, key: Vec<u8>) -> BoxFuture<'_, Result<Option<Vec<u8>>, Error>> {
-        Box::pin(self.ask(ANSWER, move |db| db.get(table, &key)))
+        Box::pin(self.ask(OP_TIMEOUT, move |db| db.get(table, &key)))
     }
 
     /// Reads all rows of a table, ordered by key.
@@ -284,7 +284,7 @@ impl Local {
     /// # Errors
     /// See [`Error`].
     pub fn all(&self, table: Table) -> BoxFuture<'_, Result<Vec<Row>, Error>> {
-        Box::pin(self.ask(WHOLE, move |db| {
+        Box::pin(self.ask(FULL_SCAN_TIMEOUT, move |db| {
             let mut all = Vec::new();
             db.scan(table, (&[], &[u8::MAX; 64]), false, |key, value| {
                 all.push((key.to_vec(), value.open()?));
@@ -305,7 +305,7 @@ impl Local {
         mut state: T,
         mut see: impl FnMut(&mut T, &[u8], &[u8]) + Send + 'static,
     ) -> BoxFuture<'_, Result<T, Error>> {
-        Box::pin(self.ask(ANSWER, move |db| {
+        Box::pin(self.ask(OP_TIMEOUT, move |db| {
             db.scan(table, (&first, &last), false, |key, value| {
                 see(&mut state, key, &value.open()?);
                 Ok(std::ops::ControlFlow::Continue(()))
@@ -329,7 +329,7 @@ impl Local {
     }
 
     /// Reopens the database after an error. Creates an empty database if the old one is damaged.
-    pub(crate) async fn mend(&self) {
+    pub(crate) async fn reopen(&self) {
         let local = self.clone();
         let mended = tokio::task::spawn_blocking(move || {
             {
@@ -343,7 +343,7 @@ impl Local {
             }
             local.begin(&marks::boot_id());
         });
-        if lease::within(WHOLE, mended).await.is_err() {
+        if lease::within(FULL_SCAN_TIMEOUT, mended).await.is_err() {
             tracing::warn!("no events are kept until their database can be opened: it took too long");
         }
     }
@@ -361,7 +361,7 @@ impl Local {
             State::Without => local.0.keys.active_id().is_some() && !marks::databases(&local.0.dir).is_empty(),
             State::Closed => false,
         });
-        match lease::within(ANSWER, asked).await {
+        match lease::within(OP_TIMEOUT, asked).await {
             Ok(answer) => answer.map_err(|_| Error::Closed),
             Err(_) => Err(Error::Slow),
         }
@@ -376,7 +376,7 @@ impl Local {
         self.opened().await?;
         let local = self.clone();
         let done = tokio::task::spawn_blocking(move || local.copy_to_active());
-        match lease::within(WHOLE, done).await {
+        match lease::within(FULL_SCAN_TIMEOUT, done).await {
             Ok(answer) => answer.map_err(|_| Error::Closed)?,
             Err(_) => Err(Error::Slow),
         }
@@ -420,7 +420,7 @@ impl Local {
             let _ = opened.wait_for(|opened| *opened).await;
             tokio::task::spawn_blocking(move || local.end()).await
         };
-        let problem = match lease::within(ANSWER, closed).await {
+        let problem = match lease::within(OP_TIMEOUT, closed).await {
             Ok(Ok(Ok(()))) => return,
             Ok(Ok(Err(error))) => Chain(&error).to_string(),
             Ok(Err(error)) => error.to_string(),

@@ -7,7 +7,7 @@ use ursa_runtime::CancellationToken;
 use ursa_state::events::{Event, Filter, Reason, Recorder, Report, Subject};
 use ursa_test_kit::wait;
 
-use super::events::{EventLog, Keep};
+use super::events::{EventLog, Retention};
 use super::*;
 
 /// Opens the database as if the machine had this boot id.
@@ -119,12 +119,12 @@ async fn one_that_cannot_be_made_is_made_later() {
     let local = open(&at, "boot");
     assert!(matches!(local.all(Table::Events).await, Err(Error::Closed)));
     std::fs::remove_file(&at).unwrap();
-    local.mend().await;
+    local.reopen().await;
     put(&local, 0..3).await;
     assert_eq!(count(&local).await, 3);
 }
 
-const KEEP: Keep = Keep {
+const KEEP: Retention = Retention {
     max_age: None,
     max_bytes: 1 << 20,
 };
@@ -134,7 +134,7 @@ fn report(reason: Reason, name: &str, message: &str) -> Report {
 }
 
 /// Stores these reports, then stops the writer.
-async fn keep(local: &Local, keep: Keep, reports: impl IntoIterator<Item = Report>) -> EventLog {
+async fn keep(local: &Local, keep: Retention, reports: impl IntoIterator<Item = Report>) -> EventLog {
     let log = EventLog::new(local.clone(), 7, keep);
     let (recorder, queue) = Recorder::new();
     reports.into_iter().for_each(|report| recorder.record(report));
@@ -193,7 +193,7 @@ async fn what_happens_again_is_one_event_that_moves_to_the_newest_end() {
 async fn the_oldest_are_forgotten_by_size_and_by_age() {
     let dir = tempfile::tempdir().unwrap();
     let local = open(dir.path(), "boot");
-    let small = Keep { max_bytes: 20_000, ..KEEP };
+    let small = Retention { max_bytes: 20_000, ..KEEP };
     let many = |from: u32| (from..from + 400).map(|n| report(Reason::ProxyConnected, &n.to_string(), "connected"));
     let log = keep(&local, small, many(0)).await;
     let left = all(&log).await;
@@ -206,7 +206,7 @@ async fn the_oldest_are_forgotten_by_size_and_by_age() {
     let log = keep(&local, small, many(1000)).await;
     assert_eq!(all(&log).await.len(), left.len(), "it counts what was there before");
 
-    let brief = Keep {
+    let brief = Retention {
         max_age: Some(Duration::ZERO),
         ..KEEP
     };

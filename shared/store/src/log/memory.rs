@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::part::Part;
+use super::segment_file::SegmentFile;
 use super::{EntryId, Error, Failure, Item, Refused, Vote};
 
 /// The position of an entry's record on disk.
@@ -29,7 +29,11 @@ struct Slot<E> {
 #[derive(Debug)]
 pub(super) enum Found<E> {
     Here(E),
-    On { id: EntryId, place: RecordPosition, part: Part },
+    On {
+        id: EntryId,
+        place: RecordPosition,
+        part: SegmentFile,
+    },
 }
 
 /// The index and the newest entries.
@@ -43,7 +47,7 @@ pub(super) struct Memory<E> {
     slots: VecDeque<Slot<E>>,
     /// The entry before the first slot.
     base: Option<EntryId>,
-    pub files: BTreeMap<u64, Part>,
+    pub files: BTreeMap<u64, SegmentFile>,
     /// Slots before this index do not cache their entry. They keep only its position on disk.
     cached_from: u64,
     cached_bytes: usize,
@@ -141,7 +145,7 @@ impl<E> Memory<E> {
     }
 
     /// Updates the positions of entries whose file was rewritten. Entries that were truncated meanwhile stay removed.
-    pub(super) fn moved(&mut self, seq: u64, part: Part, places: &[(EntryId, RecordPosition, RecordPosition)]) {
+    pub(super) fn moved(&mut self, seq: u64, part: SegmentFile, places: &[(EntryId, RecordPosition, RecordPosition)]) {
         for (id, from, to) in places {
             if let Some(slot) = self.slot(id.index).filter(|slot| slot.term == id.term && slot.place == Some(*from)) {
                 slot.place = Some(*to);

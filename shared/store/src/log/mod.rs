@@ -14,18 +14,18 @@
 //! - [`record`]: the bytes of a record. [`segment`]: names, header and head of a file. [`recover`]: reads everything when the log is
 //!   opened.
 //! - [`writer`]: the only code that writes. [`room`]: preallocated space. [`memory`]: the index and the newest entries.
-//! - [`part`]: encrypts and decrypts entries. [`rewrite`]: re-encrypts a file with another key.
+//! - [`segment_file`]: encrypts and decrypts entries. [`rewrite`]: re-encrypts a file with another key.
 //!
 //! `crate::raft` connects the log to openraft.
 mod error;
 mod handle;
 mod memory;
-mod part;
 pub(crate) mod record;
 mod recover;
 mod rewrite;
 mod room;
 mod segment;
+mod segment_file;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
 mod writer;

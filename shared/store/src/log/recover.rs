@@ -10,10 +10,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::memory::{Memory, RecordPosition};
-use super::part::{Part, content_len};
 use super::record::{self, Content, Invalid};
 use super::rewrite;
 use super::segment::{self, Head, Header, Sealing};
+use super::segment_file::{SegmentFile, content_len};
 use super::writer::{self, Current, Writer};
 use super::{Error, Item, Options};
 use crate::defects::{self, Defect};
@@ -39,7 +39,7 @@ struct Scan<'a, E> {
 }
 
 /// The valid part of a file.
-struct Good {
+struct ValidPrefix {
     file: Arc<dyn DiskFile>,
     key: Option<Arc<DataKey>>,
     /// End of the valid records.
@@ -145,7 +145,7 @@ fn create<E: Item>(disk: &Arc<dyn Disk>, dir: &Path, options: Options, keys: &Ke
 
 /// Truncates the file after the last valid record, rewrites the data that is not proven to be on disk, and syncs. The rewrite is needed
 /// because a page can be readable without being on disk, after a failed sync or a killed process. A sync alone would not write such a page.
-fn make_durable(disk: &dyn Disk, dir: &Path, good: &Good) -> io::Result<()> {
+fn make_durable(disk: &dyn Disk, dir: &Path, good: &ValidPrefix) -> io::Result<()> {
     if good.len > good.end {
         good.file.set_len(good.end)?;
     }
@@ -172,7 +172,7 @@ fn remove_leftovers(disk: &dyn Disk, dir: &Path, numbers: &[u64], first_needed: 
 impl<E: Item> Scan<'_, E> {
     /// Reads the consecutively numbered files up to the newest one. Returns `None` if there is no log. Removes an incomplete newest file
     /// from `numbers`.
-    fn run(mut self, numbers: &mut Vec<u64>) -> Result<Option<(Self, u64, Good)>, Error> {
+    fn run(mut self, numbers: &mut Vec<u64>) -> Result<Option<(Self, u64, ValidPrefix)>, Error> {
         let Some(newest) = numbers.last().copied() else { return Ok(None) };
         let run = run_of(numbers);
         let mut last = None;
@@ -180,7 +180,7 @@ impl<E: Item> Scan<'_, E> {
             let path = segment::path(self.dir, seq);
             let file = self.disk.open(&path).map_err(failed("open", &path))?;
             let bytes = disk::read_all(&*file, MAX_FILE).map_err(failed("read", &path))?;
-            if seq == newest && is_unborn(&bytes, seq) && (last.is_some() || seq == 1) {
+            if seq == newest && is_incomplete(&bytes, seq) && (last.is_some() || seq == 1) {
                 tracing::warn!(path = %path.display(), bytes = bytes.len(), "removed a part of the log whose creation was interrupted");
                 self.disk.remove(&path).map_err(failed("remove", &path))?;
                 self.disk.sync_dir(self.dir).map_err(failed("sync", self.dir))?;
@@ -190,7 +190,7 @@ impl<E: Item> Scan<'_, E> {
             check_header(&bytes, seq, &path)?;
             let (end, proven) = self.records(&bytes, seq, seq == newest, &path)?;
             let key = self.key(&path)?;
-            let part = Part {
+            let part = SegmentFile {
                 file: file.clone(),
                 key: key.clone(),
             };
@@ -199,7 +199,7 @@ impl<E: Item> Scan<'_, E> {
             self.previous = Some((seq, self.known_end(end, &path)?));
             last = Some((
                 seq,
-                Good {
+                ValidPrefix {
                     file,
                     key,
                     end,
@@ -411,7 +411,7 @@ fn run_of(numbers: &[u64]) -> std::ops::RangeInclusive<u64> {
 
 /// Whether the creation of this file was interrupted: it has no valid header or head record, and no later record proves that it ever had
 /// one.
-fn is_unborn(bytes: &[u8], seq: u64) -> bool {
+fn is_incomplete(bytes: &[u8], seq: u64) -> bool {
     let torn = match segment::check_header(bytes, seq) {
         Header::Bad => true,
         Header::Good => matches!(record::decode(bytes, seq, segment::HEADER), Err(Invalid::NotARecord(_))),

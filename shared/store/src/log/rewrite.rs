@@ -10,9 +10,9 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::memory::{Memory, RecordPosition};
-use super::part::{self, Part};
 use super::record::{self, Content, Invalid};
 use super::segment::{self, Head, Sealing};
+use super::segment_file::{self, SegmentFile};
 use super::{EntryId, Error};
 use crate::disk::{self, Disk};
 use crate::seal::DataKey;
@@ -26,7 +26,7 @@ const MAX_FILE: u64 = 1 << 32;
 pub(super) struct Rewritten {
     pub seq: u64,
     aside: PathBuf,
-    part: Part,
+    part: SegmentFile,
     /// The old and the new position of each entry.
     places: Vec<(EntryId, RecordPosition, RecordPosition)>,
     /// Receives the result of the rename.
@@ -55,7 +55,7 @@ pub(super) fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// Writes the new file. Blocks on the disk.
-pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &Part, key: Arc<DataKey>) -> Result<Rewritten, Error> {
+pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &SegmentFile, key: Arc<DataKey>) -> Result<Rewritten, Error> {
     let path = segment::path(dir, seq);
     let bytes = disk::read_all(&*old.file, MAX_FILE).map_err(failed("read", &path))?;
     let (content, places) = reseal(&bytes, &path, seq, old, &key)?;
@@ -73,7 +73,7 @@ pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &Part, key: Ar
     Ok(Rewritten {
         seq,
         aside,
-        part: Part { file, key: Some(key) },
+        part: SegmentFile { file, key: Some(key) },
         places,
         done: None,
     })
@@ -81,7 +81,7 @@ pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &Part, key: Ar
 
 type Resealed = (Vec<u8>, Vec<(EntryId, RecordPosition, RecordPosition)>);
 
-fn reseal(bytes: &[u8], path: &Path, seq: u64, old: &Part, key: &DataKey) -> Result<Resealed, Error> {
+fn reseal(bytes: &[u8], path: &Path, seq: u64, old: &SegmentFile, key: &DataKey) -> Result<Resealed, Error> {
     let damaged = |at: usize, reason: &str| Error::Damaged {
         path: path.to_owned(),
         offset: at as u64,
@@ -104,9 +104,9 @@ fn reseal(bytes: &[u8], path: &Path, seq: u64, old: &Part, key: &DataKey) -> Res
                 head = Some((known, sealing));
             }
             Content::Entry(id, payload) => {
-                let content = part::unseal(old.key.as_deref(), id, seq, at as u64, payload);
+                let content = segment_file::unseal(old.key.as_deref(), id, seq, at as u64, payload);
                 let content = content.map_err(|error| damaged(at, &error.to_string()))?;
-                let sealed = part::seal(Some(key), id, seq, buf.len() as u64, content).map_err(failed("encrypt", path))?;
+                let sealed = segment_file::seal(Some(key), id, seq, buf.len() as u64, content).map_err(failed("encrypt", path))?;
                 let (offset, size) = record::encode(&mut buf, seq, 0, 0, &Content::Entry(id, &sealed));
                 let place = |offset, size| RecordPosition {
                     segment: seq,

@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 use super::handle::{Done, Guard};
 use super::memory::{Memory, RecordPosition};
-use super::part::{self, Part};
 use super::record::{self, Content};
 use super::rewrite::Rewritten;
 use super::segment::{self, Head, Sealing};
+use super::segment_file::{self, SegmentFile};
 use super::{EntryId, Failure, Item, Options, Refused, Vote};
 use crate::defects::{self, Defect};
 use crate::disk::{self, Disk, DiskFile};
@@ -341,7 +341,7 @@ impl<E: Item> Writer<E> {
 
     fn append(&mut self, entry: &E) -> io::Result<RecordPosition> {
         let (id, begin) = (entry.id(), self.current.written + self.buf.len() as u64);
-        let payload = part::seal(self.current.key.as_deref(), id, self.current.seq, begin, entry.encode())?;
+        let payload = segment_file::seal(self.current.key.as_deref(), id, self.current.seq, begin, entry.encode())?;
         let (offset, size) = self.put(&Content::Entry(id, &payload));
         self.head.last = Some(id);
         let newest = self.newest_in.entry(self.current.seq).or_default();
@@ -393,7 +393,7 @@ impl<E: Item> Writer<E> {
     /// Registers the current file and puts its header and head into the buffer.
     pub(super) fn open_current(&mut self) {
         let seq = self.current.seq;
-        let part = Part {
+        let part = SegmentFile {
             file: self.current.file.clone(),
             key: self.current.key.clone(),
         };

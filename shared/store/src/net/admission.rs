@@ -69,7 +69,7 @@ async fn send_hello(peers: &Peers, node: u64, words: Bytes) -> Result<HelloAnswe
             HELLO_WAIT * peers.shared.clock.scale(),
         )
         .await?;
-    let hello: HelloAnswer = wire::decode(&answer).map_err(CallError::Unheard)?;
+    let hello: HelloAnswer = wire::decode(&answer).map_err(CallError::InvalidResponse)?;
     let roster = &peers.shared.roster;
     for (id, address) in hello.members.iter().filter(|(id, _)| !roster.has_left(**id)) {
         peers.learn(*id, address);

@@ -52,7 +52,7 @@ pub(crate) enum CallError {
     /// A response arrived but cannot be used, because its sender is not the known node or it cannot be decoded. The call may have had its
     /// effect.
     #[error("invalid response: {0}")]
-    Unheard(Refusal),
+    InvalidResponse(Refusal),
 }
 
 /// Translates a gRPC status. tonic reports `Unavailable` when there is no connection, and other codes when a connection breaks during a

@@ -61,7 +61,7 @@ pub(crate) struct PresentedIdentity {
 
 /// The identity of a member, as this node recorded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Met {
+struct RecordedIdentity {
     instance: Instance,
     /// Whether the member stores the instance ids under which others may know it.
     keeps: bool,
@@ -69,9 +69,9 @@ struct Met {
 
 /// Everything that is stored about a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Written", into = "Written")]
+#[serde(try_from = "StoredEntry", into = "StoredEntry")]
 struct Entry {
-    met: Option<Met>,
+    met: Option<RecordedIdentity>,
     /// This node's instance ids that the member may know, oldest first.
     ours: Vec<Uuid>,
     /// The part of its log that the member has acknowledged.
@@ -80,7 +80,7 @@ struct Entry {
 
 /// An [`Entry`] in the file. The first three fields are all set or all missing.
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct StoredEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     folder: Option<Uuid>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -95,13 +95,13 @@ struct Written {
     acked: Option<AckedIndex>,
 }
 
-impl TryFrom<Written> for Entry {
+impl TryFrom<StoredEntry> for Entry {
     type Error = String;
 
-    fn try_from(written: Written) -> Result<Self, String> {
+    fn try_from(written: StoredEntry) -> Result<Self, String> {
         let keeps = written.keeps;
         let met = match (written.folder, written.start, written.instance_id) {
-            (Some(folder), Some(start), Some(instance_id)) => Some(Met {
+            (Some(folder), Some(start), Some(instance_id)) => Some(RecordedIdentity {
                 instance: Instance {
                     folder,
                     start,
@@ -117,7 +117,7 @@ impl TryFrom<Written> for Entry {
     }
 }
 
-impl From<Entry> for Written {
+impl From<Entry> for StoredEntry {
     fn from(entry: Entry) -> Self {
         let instance = entry.met.map(|met| met.instance);
         Self {
@@ -133,7 +133,7 @@ impl From<Entry> for Written {
 
 /// The result of comparing a member's presented identity with the recorded one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Judged {
+enum IdentityCheck {
     Same,
     /// The member is new, or runs a later process on the same folder. Its identity must be recorded.
     Note,
@@ -144,30 +144,32 @@ enum Judged {
     Doubled,
 }
 
-fn judge(known: Option<&Met>, found: &PresentedIdentity) -> Judged {
+fn judge(known: Option<&RecordedIdentity>, found: &PresentedIdentity) -> IdentityCheck {
     // A program that does not store instance ids cannot be asked for an introduction.
     let later = match &found.past {
-        Some(past) if !past.contains(&found.instance.instance_id) => Judged::Introduce,
-        _ => Judged::Note,
+        Some(past) if !past.contains(&found.instance.instance_id) => IdentityCheck::Introduce,
+        _ => IdentityCheck::Note,
     };
-    let Some(Met { instance, keeps }) = known else { return later };
+    let Some(RecordedIdentity { instance, keeps }) = known else {
+        return later;
+    };
     if instance.folder != found.instance.folder {
-        return Judged::OtherFolder;
+        return IdentityCheck::OtherFolder;
     }
     if instance.instance_id == found.instance.instance_id {
-        return Judged::Same;
+        return IdentityCheck::Same;
     }
     let past = found.past.as_deref().unwrap_or_default();
     if past.contains(&instance.instance_id) {
         later
     } else if *keeps || !past.is_empty() {
-        Judged::OlderCopy
+        IdentityCheck::OlderCopy
     } else {
         // The member did not store instance ids when it was recorded, so only the start counts can be compared.
         match instance.start.cmp(&found.instance.start) {
             Ordering::Less => later,
-            Ordering::Equal => Judged::Doubled,
-            Ordering::Greater => Judged::OlderCopy,
+            Ordering::Equal => IdentityCheck::Doubled,
+            Ordering::Greater => IdentityCheck::OlderCopy,
         }
     }
 }
@@ -194,18 +196,18 @@ fn possible(before: &[Uuid], known: Option<Uuid>, instance_id: Uuid) -> Vec<Uuid
 
 /// Whether `peers.json` must exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Missing {
+pub(crate) enum IfMissing {
     /// There are no other members, so the file may be missing.
-    Fine,
+    Ignore,
     /// The file is created now, so that its loss is noticed later.
-    Made,
+    Create,
     /// The node was admitted to a group, so the file must exist.
-    Lost,
+    Fail,
 }
 
 /// The known members.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct KnownPeers {
     /// The id of this node.
     node: u64,
     disk: Arc<dyn Disk>,
@@ -218,23 +220,23 @@ pub(crate) struct Known {
     writing: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Known {
+impl KnownPeers {
     /// Reads the file. Blocks on the disk.
     ///
     /// # Errors
     /// The file cannot be read or parsed, or it is missing and must exist.
-    pub(crate) fn open(disk: Arc<dyn Disk>, folder: &Folder, missing: Missing) -> Result<Self, OpenError> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, folder: &Folder, missing: IfMissing) -> Result<Self, OpenError> {
         let path = folder.part("peers.json");
         let entries = match disk::read_file(&*disk, &path, MAX_FILE) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| folder::Error::Damaged {
                 path: path.clone(),
                 reason: error.to_string(),
             })?,
-            Err(error) if error.kind() == ErrorKind::NotFound && missing == Missing::Lost => {
+            Err(error) if error.kind() == ErrorKind::NotFound && missing == IfMissing::Fail => {
                 return Err(OpenError::PeersLost { path });
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                if missing == Missing::Made {
+                if missing == IfMissing::Create {
                     disk::write_atomic(&*disk, &path, b"{}\n").map_err(|source| OpenError::Io {
                         action: "write",
                         path: path.clone(),
@@ -300,7 +302,7 @@ impl Known {
         if self.admit(node, &found)? {
             return Ok(());
         }
-        let met = Met {
+        let met = RecordedIdentity {
             instance: found.instance,
             keeps: found.past.is_some(),
         };
@@ -381,15 +383,15 @@ impl Known {
     fn admit(&self, node: u64, found: &PresentedIdentity) -> Result<bool, Refusal> {
         let known = self.entries.lock().get(&node).and_then(|entry| entry.met);
         match judge(known.as_ref(), found) {
-            Judged::Same => Ok(true),
-            Judged::Note => Ok(false),
-            Judged::Introduce => Err(Refusal::Introduce {
+            IdentityCheck::Same => Ok(true),
+            IdentityCheck::Note => Ok(false),
+            IdentityCheck::Introduce => Err(Refusal::Introduce {
                 node,
                 known: known.map(|met| met.instance.instance_id),
             }),
-            Judged::OtherFolder => Err(Refusal::OtherFolder { node }),
-            Judged::OlderCopy => Err(Refusal::OlderCopy { node }),
-            Judged::Doubled => Err(Refusal::Doubled { node }),
+            IdentityCheck::OtherFolder => Err(Refusal::OtherFolder { node }),
+            IdentityCheck::OlderCopy => Err(Refusal::OlderCopy { node }),
+            IdentityCheck::Doubled => Err(Refusal::Doubled { node }),
         }
     }
 }

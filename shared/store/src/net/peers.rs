@@ -29,7 +29,7 @@ use super::call::{CallError, ConnectionClass, Method, call_error};
 use super::connections::{Connections, transfer_time};
 use super::dial::Dialer;
 use super::disks::Disks;
-use super::known::{Instance, Known, PresentedIdentity};
+use super::known::{Instance, KnownPeers, PresentedIdentity};
 use super::roster::Roster;
 use super::round_trips::RoundTrips;
 use super::tls::Identity;
@@ -64,7 +64,7 @@ pub(crate) struct Shared {
     pub(crate) node: u64,
     pub(crate) me: Instance,
     pub(crate) history: RwLock<Option<HistoryId>>,
-    pub(crate) known: Known,
+    pub(crate) known: KnownPeers,
     /// Last entry of this node's log when it was opened.
     log_end: Option<EntryId>,
     /// The feature levels that this node supports. `level` is the group's level as far as this node knows, and `announced` holds the levels
@@ -124,7 +124,7 @@ impl fmt::Debug for Peers {
 pub(crate) struct Parts {
     pub(crate) me: Instance,
     pub(crate) history: Option<HistoryId>,
-    pub(crate) known: Known,
+    pub(crate) known: KnownPeers,
     pub(crate) log_end: Option<EntryId>,
     pub(crate) levels: Levels,
     pub(crate) level: watch::Receiver<u32>,
@@ -474,7 +474,7 @@ impl Shared {
     /// Checks that an answer is from `node` and returns its content.
     ///
     /// # Errors
-    /// [`CallError::Refused`], [`CallError::Unheard`].
+    /// [`CallError::Refused`], [`CallError::InvalidResponse`].
     pub(crate) async fn hear(&self, node: u64, answer: peer::Answer) -> Result<Bytes, CallError> {
         let heard = self.hear_unnoted(node, answer).await;
         match &heard {
@@ -486,7 +486,7 @@ impl Shared {
                 self.dial.refused(node, refusal);
                 self.told_of_me(node, refusal);
             }
-            Err(CallError::Unheard(refusal)) => self.dial.refused(node, refusal),
+            Err(CallError::InvalidResponse(refusal)) => self.dial.refused(node, refusal),
             Err(CallError::Unreachable(_) | CallError::Broken(_) | CallError::Timeout(_)) => {}
         }
         heard
@@ -497,13 +497,13 @@ impl Shared {
         match answer.result {
             Some(AnswerResult::Payload(payload)) => {
                 let checked = self.check_answer(node, answer.from).await;
-                checked.map(|()| payload).map_err(CallError::Unheard)
+                checked.map(|()| payload).map_err(CallError::InvalidResponse)
             }
             Some(AnswerResult::Refusal(refusal)) => {
-                let refusal = super::wire::decode(&refusal).map_err(CallError::Unheard)?;
+                let refusal = super::wire::decode(&refusal).map_err(CallError::InvalidResponse)?;
                 Err(CallError::Refused(self.introduced(node, refusal).await))
             }
-            None => Err(CallError::Unheard(malformed("an answer without content"))),
+            None => Err(CallError::InvalidResponse(malformed("an answer without content"))),
         }
     }
 

@@ -116,7 +116,7 @@ pub(crate) async fn arrived(peers: &Peers, node: u64, id: &str, size: u64) -> Re
     let ask = wire::encode(&SnapshotAsk { id: id.to_owned(), size });
     match peers.call(node, ConnectionClass::Snapshots, Method::SnapshotAt, ask, ASK).await {
         Ok(answer) => {
-            let have: SnapshotHave = wire::decode(&answer).map_err(CallError::Unheard)?;
+            let have: SnapshotHave = wire::decode(&answer).map_err(CallError::InvalidResponse)?;
             Ok(if have.offset < size { have.offset } else { 0 })
         }
         // The follower may run an older version without this call, so start from the beginning.

@@ -23,7 +23,7 @@ use crate::codec::StoredMembers;
 #[cfg(feature = "defects")]
 use crate::defects::{self, Defect};
 use crate::disk;
-use crate::level::{self, Noted};
+use crate::level::{self, LevelFile};
 use crate::log::EntryId;
 use crate::snapshot::{self, Loaded, Meta, RaftSnapshot, Snapshots};
 
@@ -44,7 +44,7 @@ pub(crate) struct Machine {
     /// Newest entry whose effect is in the newest view.
     seen: watch::Sender<Option<EntryId>>,
     disk: Arc<dyn disk::Disk>,
-    noted: Noted,
+    noted: LevelFile,
     /// Feature level of the applied state.
     level: watch::Sender<u32>,
     policy: SnapshotPolicy,
@@ -80,7 +80,7 @@ impl Machine {
         disk: Arc<dyn disk::Disk>,
         snapshots: Arc<Snapshots>,
         loaded: Option<Loaded>,
-        noted: Noted,
+        noted: LevelFile,
         snapshot_every: u64,
     ) -> Result<Self, String> {
         let views = watch::Sender::new(View::default());

@@ -97,7 +97,7 @@ impl Connection {
             CallError::Timeout(limit) => RPCError::Timeout(self.timeout(action, limit)),
             // Report the member as unreachable, so that openraft backs off. A fast retry is useless until an operator corrects the
             // configuration.
-            CallError::Refused(refusal) | CallError::Unheard(refusal) => RPCError::Unreachable(Unreachable::from_string(refusal)),
+            CallError::Refused(refusal) | CallError::InvalidResponse(refusal) => RPCError::Unreachable(Unreachable::from_string(refusal)),
         }
     }
 
@@ -110,7 +110,7 @@ impl Connection {
     }
 
     fn understood<T: DeserializeOwned>(&self, action: RPCTypes, answer: Result<Bytes, CallError>) -> Result<T, RPCError<TypeConfig>> {
-        let answer = answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::Unheard));
+        let answer = answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::InvalidResponse));
         answer.map_err(|error| self.failed(action, error))
     }
 
@@ -239,7 +239,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             answer = sending => answer?,
         };
-        let answer: Installed = wire::decode(&answer).map_err(CallError::Unheard).map_err(failed)?;
+        let answer: Installed = wire::decode(&answer).map_err(CallError::InvalidResponse).map_err(failed)?;
         if let Some(last) = &last
             && answer.vote == from_vote(&vote)
         {

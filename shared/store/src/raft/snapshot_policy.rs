@@ -2,19 +2,20 @@
 //! written almost continuously, so the cost of a change would grow with the size of the state. With large entries, the log would fill the
 //! disk before the count is reached.
 //!
-//! So a snapshot is made when the log since the last one is large compared to that snapshot. It is made at the latest after [`MOST`] + 1 times the
-//! usual number of entries, or [`MOST`] pieces of [`PIECE`] bytes. This limits the log that a start has to replay. Snapshots are written by a thread
+//! So a snapshot is made when the log since the last one is large compared to that snapshot. It is made at the latest after [`MAX_POSTPONEMENTS`] + 1 times the
+//! usual number of entries, or [`MAX_POSTPONEMENTS`] pieces of [`LOG_BYTES_PER_REQUEST`] bytes.
+//! This limits the log that a start has to replay. Snapshots are written by a thread
 //! of low priority (`disk::run_aside`).
 use std::sync::atomic::AtomicBool;
 
 use tokio::sync::Notify;
 
 /// A requested snapshot is never postponed if the last one was at most this many bytes. Such a snapshot takes a second to write.
-const SMALL: u64 = 16 << 20;
+const SMALL_SNAPSHOT_BYTES: u64 = 16 << 20;
 /// A snapshot is requested after this many bytes of log, regardless of the number of entries.
-const PIECE: u64 = 128 << 20;
-/// Maximum number of times that a snapshot is postponed. Each time is either the usual number of entries or [`PIECE`] bytes.
-const MOST: u64 = 4;
+const LOG_BYTES_PER_REQUEST: u64 = 128 << 20;
+/// Maximum number of times that a snapshot is postponed. Each time is either the usual number of entries or [`LOG_BYTES_PER_REQUEST`] bytes.
+const MAX_POSTPONEMENTS: u64 = 4;
 
 /// Requests between the state machine and the store.
 #[derive(Debug, Default)]
@@ -45,16 +46,16 @@ impl SnapshotPolicy {
 
     /// Counts an entry. Returns whether to request a snapshot.
     pub(super) fn grow(&mut self, bytes: usize) -> bool {
-        let pieces = self.bytes / PIECE;
+        let pieces = self.bytes / LOG_BYTES_PER_REQUEST;
         self.entries += 1;
         self.bytes += bytes as u64;
-        self.bytes / PIECE > pieces
+        self.bytes / LOG_BYTES_PER_REQUEST > pieces
     }
 
     /// Whether to make a requested snapshot now. `last` is the size of the last one in bytes.
     pub(super) fn is_now(&self, last: u64) -> bool {
-        let much = self.entries > self.every.saturating_mul(MOST) || self.bytes >= MOST * PIECE;
-        last <= SMALL || self.bytes >= last.saturating_mul(2) || much
+        let much = self.entries > self.every.saturating_mul(MAX_POSTPONEMENTS) || self.bytes >= MAX_POSTPONEMENTS * LOG_BYTES_PER_REQUEST;
+        last <= SMALL_SNAPSHOT_BYTES || self.bytes >= last.saturating_mul(2) || much
     }
 
     /// Resets the counts, because a snapshot is being made or was received.
@@ -77,12 +78,12 @@ mod tests {
 
     #[test]
     fn a_large_snapshot_waits_for_as_much_news_but_not_for_ever() {
-        assert!(after(1, 1).is_now(0) && after(1, 1).is_now(SMALL));
-        let large = SMALL + 1;
+        assert!(after(1, 1).is_now(0) && after(1, 1).is_now(SMALL_SNAPSHOT_BYTES));
+        let large = SMALL_SNAPSHOT_BYTES + 1;
         assert!(!after(100, 1000).is_now(large));
         assert!(after(100, 400_000).is_now(large), "there is twice as much news");
         assert!(!after(400, 1000).is_now(large) && after(401, 1000).is_now(large));
-        let few = usize::try_from(PIECE).unwrap();
+        let few = usize::try_from(LOG_BYTES_PER_REQUEST).unwrap();
         assert!(!after(3, few).is_now(u64::MAX) && after(4, few).is_now(u64::MAX));
         let mut policy = after(401, 1000);
         policy.reset();
@@ -92,7 +93,7 @@ mod tests {
     #[test]
     fn one_is_asked_for_once_for_each_long_piece_of_log() {
         let mut policy = SnapshotPolicy::new(100);
-        let quarter = usize::try_from(PIECE / 4).unwrap();
+        let quarter = usize::try_from(LOG_BYTES_PER_REQUEST / 4).unwrap();
         let snapshot_requests: Vec<bool> = (0..8).map(|_| policy.grow(quarter)).collect();
         assert_eq!(snapshot_requests, [false, false, false, true, false, false, false, true]);
     }

@@ -8,7 +8,7 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use super::{Confirmed, Entries, Machine, TypeConfig};
 use crate::disk::{Disk, RealDisk, SimDisk};
 use crate::folder::Folder;
-use crate::level::{Levels, Noted};
+use crate::level::{LevelFile, Levels};
 use crate::log::{Log, Options};
 use crate::snapshot::Snapshots;
 
@@ -28,7 +28,7 @@ fn build(disk: Arc<dyn Disk>, dir: &Path) -> (Entries, Machine) {
     let confirmed = Arc::new(Confirmed::open(&*disk, dir, &log.state()).unwrap());
     let entries = Entries::new(log, confirmed, disk.clone());
     let (folder, _) = Folder::open(disk.clone(), &dir.join("folder"), 1).unwrap();
-    let noted = Noted::open(disk.clone(), &folder, Levels::BUILT).unwrap();
+    let noted = LevelFile::open(disk.clone(), &folder, Levels::BUILT).unwrap();
     (entries, Machine::new(disk, Arc::new(snapshots), loaded, noted, 20_000).unwrap())
 }
 

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroizing;
 
-use super::key::{Cipher, DataKey, KEY, KeyId, Location, Sealed, random};
+use super::key::{Cipher, DataKey, DecryptError, KEY, KeyId, Location, random};
 
 /// A lenient base64 decoder for keys that users provide.
 pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -92,9 +92,9 @@ impl Kek {
         Ok((DataKey::new(id, &key), wrapped))
     }
 
-    pub(super) fn unwrap(&self, id: KeyId, wrapped: &[u8]) -> Result<DataKey, Sealed> {
+    pub(super) fn unwrap(&self, id: KeyId, wrapped: &[u8]) -> Result<DataKey, DecryptError> {
         let key = Zeroizing::new(self.cipher.open(&Location::Key(id), wrapped)?);
-        let key: &[u8; KEY] = key.as_slice().try_into().map_err(|_| Sealed)?;
+        let key: &[u8; KEY] = key.as_slice().try_into().map_err(|_| DecryptError)?;
         Ok(DataKey::new(id, key))
     }
 

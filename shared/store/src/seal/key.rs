@@ -98,10 +98,10 @@ impl Location<'_> {
 /// The content was not encrypted with this key for this location, or has been changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("decryption failed: the data was not written here, or has been changed since")]
-pub struct Sealed;
+pub struct DecryptError;
 
-impl From<Sealed> for io::Error {
-    fn from(error: Sealed) -> Self {
+impl From<DecryptError> for io::Error {
+    fn from(error: DecryptError) -> Self {
         Self::new(io::ErrorKind::InvalidData, error)
     }
 }
@@ -135,13 +135,13 @@ impl Cipher {
         Ok(out)
     }
 
-    pub(super) fn open(&self, place: &Location<'_>, sealed: &[u8]) -> Result<Vec<u8>, Sealed> {
-        let (nonce, rest) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(Sealed)?;
+    pub(super) fn open(&self, place: &Location<'_>, sealed: &[u8]) -> Result<Vec<u8>, DecryptError> {
+        let (nonce, rest) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(DecryptError)?;
         let mut text = rest.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
         let len = match self.0.open_in_place(nonce, Aad::from(place.bytes()), &mut text) {
             Ok(content) => content.len(),
-            Err(_) => return Err(Sealed),
+            Err(_) => return Err(DecryptError),
         };
         text.truncate(len);
         Ok(text)
@@ -192,7 +192,7 @@ impl DataKey {
     ///
     /// # Errors
     /// The content was not encrypted with this key for this location.
-    pub(crate) fn open(&self, place: &Location<'_>, sealed: &[u8]) -> Result<Vec<u8>, Sealed> {
+    pub(crate) fn open(&self, place: &Location<'_>, sealed: &[u8]) -> Result<Vec<u8>, DecryptError> {
         self.cipher.open(place, sealed)
     }
 }

@@ -35,7 +35,7 @@ use std::path::PathBuf;
 
 pub use kek::{BadKek, Kek};
 pub(crate) use key::{DataKey, Location, OVERHEAD};
-pub use key::{KeyId, Sealed};
+pub use key::{DecryptError, KeyId};
 pub use ring::Keys;
 
 /// How the data keys of a folder are wrapped.

@@ -54,16 +54,16 @@ fn what_is_sealed_opens_only_with_its_key_at_its_place() {
         Location::Value(b"key"),
         Location::Key(KeyId(file)),
     ] {
-        assert_eq!(key.open(&other, &sealed), Err(Sealed), "{other:?}");
+        assert_eq!(key.open(&other, &sealed), Err(DecryptError), "{other:?}");
     }
-    assert_eq!(DataKey::ephemeral().unwrap().open(&at, &sealed), Err(Sealed));
+    assert_eq!(DataKey::ephemeral().unwrap().open(&at, &sealed), Err(DecryptError));
     for bit in 0..sealed.len() * 8 {
         let mut changed = sealed.clone();
         changed[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(key.open(&at, &changed), Err(Sealed), "bit {bit}");
+        assert_eq!(key.open(&at, &changed), Err(DecryptError), "bit {bit}");
     }
     for len in 0..sealed.len() {
-        assert_eq!(key.open(&at, &sealed[..len]), Err(Sealed), "cut to {len}");
+        assert_eq!(key.open(&at, &sealed[..len]), Err(DecryptError), "cut to {len}");
     }
     let block = |number, last| Location::Block { file: &file, number, last };
     let sealed = key.seal(&block(1, false), b"").unwrap();

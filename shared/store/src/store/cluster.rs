@@ -23,7 +23,7 @@ use crate::error::{Error, OpenError};
 use crate::folder::Folder;
 use crate::log::Log;
 use crate::net::disks::Disks;
-use crate::net::known::{Instance, Known};
+use crate::net::known::{Instance, KnownPeers};
 use crate::net::peers::Parts;
 use crate::net::roster::Roster;
 use crate::net::server::Service;
@@ -62,7 +62,7 @@ pub(super) fn peers(
     config: &StoreConfig,
     identity: Arc<Identity>,
     folder: &Folder,
-    known: Known,
+    known: KnownPeers,
     log: &Log<Entry>,
     machine: &Machine,
 ) -> Peers {

@@ -58,7 +58,7 @@ pub(super) async fn pass_on(peers: &Peers, route: Route, proposal: &Proposal, de
     let answer = peers
         .call(route.via, ConnectionClass::Requests, Method::Propose, payload, wait)
         .await?;
-    wire::decode(&answer).map_err(CallError::Unheard)
+    wire::decode(&answer).map_err(CallError::InvalidResponse)
 }
 
 pub(super) async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline) -> Barrier {
@@ -70,7 +70,7 @@ pub(super) async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline)
     let answer = peers
         .call(route.via, ConnectionClass::Requests, Method::Barrier, wire::encode(&call), wait)
         .await;
-    let answer = answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::Unheard));
+    let answer = answer.and_then(|bytes| wire::decode(&bytes).map_err(CallError::InvalidResponse));
     answer.unwrap_or_else(|error| Barrier::NoQuorum { reason: error.to_string() })
 }
 

@@ -7,9 +7,9 @@ use crate::backup;
 use crate::disk::Disk;
 use crate::error::OpenError;
 use crate::folder::Folder;
-use crate::level::Noted;
+use crate::level::LevelFile;
 use crate::log::{self, Log};
-use crate::net::known::{Known, Missing};
+use crate::net::known::{IfMissing, KnownPeers};
 use crate::raft::{Confirmed, Entry, Machine};
 use crate::seal::Keys;
 use crate::snapshot::Snapshots;
@@ -24,7 +24,7 @@ pub(crate) struct Stored {
     pub(crate) lacking: Option<String>,
     pub(crate) folder: Folder,
     pub(super) keys: Keys,
-    pub(super) known: Known,
+    pub(super) known: KnownPeers,
     pub(crate) log: Log<Entry>,
     pub(super) confirmed: Arc<Confirmed>,
     pub(crate) snapshots: Arc<Snapshots>,
@@ -47,16 +47,16 @@ pub(crate) enum Opening {
 pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: Opening) -> Result<Stored, OpenError> {
     let (mut folder, lock) = Folder::open(disk.clone(), &config.data_dir, config.node_id)?;
     let keys = Keys::open(&mut folder, config.encryption.as_ref())?;
-    let noted = Noted::open(disk.clone(), &folder, config.levels())?;
+    let noted = LevelFile::open(disk.clone(), &folder, config.levels())?;
     let (snapshots, loaded, mut damaged) = Snapshots::open(disk.clone(), &folder.part("snapshots"), &keys)?;
     backup::settle(&**disk, &mut folder, loaded.as_ref().map(|loaded| &loaded.state))?;
     let missing = match (&config.cluster, opening) {
-        (None, _) | (_, Opening::Alone) => Missing::Fine,
-        _ if folder.has_place() => Missing::Lost,
-        _ => Missing::Made,
+        (None, _) | (_, Opening::Alone) => IfMissing::Ignore,
+        _ if folder.is_admitted() => IfMissing::Fail,
+        _ => IfMissing::Create,
     };
-    let known = Known::open(disk.clone(), &folder, missing)?;
-    if missing == Missing::Made && folder.is_used() {
+    let known = KnownPeers::open(disk.clone(), &folder, missing)?;
+    if missing == IfMissing::Create && folder.is_used() {
         // The node was a group of one, so it counts as admitted.
         let founder = folder.is_founder();
         folder.formed(founder).map_err(|source| OpenError::Io {

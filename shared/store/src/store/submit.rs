@@ -21,8 +21,8 @@ use ursa_runtime::lease::{self, Deadline};
 use ursa_state::{Applied, Changeset, Command, HistoryId, RequestId, Revision, View};
 
 use super::Store;
+use super::disk_space::WriteCapacity;
 use super::forward::{Route, Routes, ask_barrier, pass_on, patience, upload_time};
-use super::room::Room;
 use crate::codec::Proposal;
 use crate::defects::{self, Defect};
 use crate::error::Error;
@@ -40,7 +40,7 @@ enum Retry {
     /// Nothing was changed. The value is the node to ask next, if known.
     Elsewhere(Option<u64>),
     /// The request may have been accepted.
-    Doubt(String),
+    OutcomeUnknown(String),
     /// Nothing was changed, for this reason.
     NotNow(String),
 }
@@ -158,16 +158,16 @@ impl Store {
                             Ok((index, applied)) => return self.seen_here(index, deadline).await.map(|()| applied),
                             Err(Ok(retry)) => retry,
                             // This attempt was refused, but an earlier one may have been accepted.
-                            Err(Err(Error::NoSpace(why))) if doubt.is_some() => Retry::Doubt(why),
+                            Err(Err(Error::NoSpace(why))) if doubt.is_some() => Retry::OutcomeUnknown(why),
                             Err(Err(error)) => return Err(error),
                         },
-                        () = replaced(&mut leads, leader) => Retry::Doubt("the leader changed".to_owned()),
+                        () = replaced(&mut leads, leader) => Retry::OutcomeUnknown("the leader changed".to_owned()),
                     }
                 }
             };
             match retry {
                 Retry::Elsewhere(to) => hint = to.filter(|to| Some(*to) != leader),
-                Retry::Doubt(reason) => doubt = Some(reason),
+                Retry::OutcomeUnknown(reason) => doubt = Some(reason),
                 Retry::NotNow(reason) => not_now = Some(reason),
             }
             if deadline.has_passed() {
@@ -194,14 +194,14 @@ impl Store {
     ) -> Result<(u64, Applied), Result<Retry, Error>> {
         let proposed = if route.via == peers.node_id() {
             let here = self.submit_here(proposal, deadline, None).await;
-            here.map_err(|fatal| Ok(Retry::Doubt(self.died(&fatal))))?
+            here.map_err(|fatal| Ok(Retry::OutcomeUnknown(self.died(&fatal))))?
         } else {
             pass_on(peers, route, &proposal, deadline).await.map_err(|error| Ok(retry(error)))?
         };
         match proposed {
             Proposed::Done { index, applied } => Ok((index, applied)),
             Proposed::NotLeader { leader } => Err(Ok(Retry::Elsewhere(leader))),
-            Proposed::Unknown { reason } => Err(Ok(Retry::Doubt(reason))),
+            Proposed::Unknown { reason } => Err(Ok(Retry::OutcomeUnknown(reason))),
             Proposed::TooLarge { bytes, limit } => Err(Err(Error::TooLarge { bytes, limit })),
             Proposed::Invalid { reason } => Err(Err(Error::Invalid(reason))),
             Proposed::NoSpace { reason } => Err(Err(Error::NoSpace(reason))),
@@ -263,10 +263,10 @@ impl Store {
             return Ok(Proposed::NotLeader { leader });
         }
         match self.room_known().await {
-            Room::Enough | Room::NotKnown(_) => {}
+            WriteCapacity::Enough | WriteCapacity::NotKnown(_) => {}
             // This leader is about to transfer leadership because of its disk, see `background::space`.
-            Room::Elsewhere(_) => return Ok(Proposed::NotLeader { leader: None }),
-            Room::Nowhere(reason) => return Ok(Proposed::NoSpace { reason }),
+            WriteCapacity::Elsewhere(_) => return Ok(Proposed::NotLeader { leader: None }),
+            WriteCapacity::Nowhere(reason) => return Ok(Proposed::NoSpace { reason }),
         }
         let raft = &self.inner.raft;
         let write = async {
@@ -517,8 +517,8 @@ fn retry(error: CallError) -> Retry {
     match error {
         CallError::Refused(refusal) => Retry::NotNow(refusal.to_string()),
         // `Unreachable` also leaves the outcome unknown, because tonic reports it as well when a connection times out during a call.
-        error @ (CallError::Unreachable(_) | CallError::Broken(_) | CallError::Timeout(_) | CallError::Unheard(_)) => {
-            Retry::Doubt(error.to_string())
+        error @ (CallError::Unreachable(_) | CallError::Broken(_) | CallError::Timeout(_) | CallError::InvalidResponse(_)) => {
+            Retry::OutcomeUnknown(error.to_string())
         }
     }
 }
@@ -534,11 +534,11 @@ mod tests {
         let refusal = Refusal::NotReady { node: 2 };
         assert!(matches!(retry(CallError::Refused(refusal.clone())), Retry::NotNow(_)));
         let doubtful = [
-            CallError::Unheard(refusal),
+            CallError::InvalidResponse(refusal),
             CallError::Unreachable(String::new()),
             CallError::Broken(String::new()),
             CallError::Timeout(std::time::Duration::from_secs(2)),
         ];
-        assert!(doubtful.into_iter().all(|error| matches!(retry(error), Retry::Doubt(_))));
+        assert!(doubtful.into_iter().all(|error| matches!(retry(error), Retry::OutcomeUnknown(_))));
     }
 }

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use tonic::{Code, Request};
 use ursa_proto::peer::{EventReport, EventReports, events_client::EventsClient};
 
-use super::zone_acks::Live;
+use super::zone_acks::ActiveSession;
 use ursa_runtime::lease::within;
 
 /// Delay before refused events are sent again on the same session. A node without a quorum refuses calls long before it ends its sessions.
@@ -14,7 +14,7 @@ const RETRY: Duration = Duration::from_secs(10);
 
 /// Sends this zone's events to the global.
 #[derive(Clone)]
-pub struct EventsToGlobal(pub(super) watch::Receiver<Option<Live>>);
+pub struct EventsToGlobal(pub(super) watch::Receiver<Option<ActiveSession>>);
 
 impl EventsToGlobal {
     /// Waits for a session and sends `reports`. After a failure it retries, after a pause or on the next session. Drops the reports if the global

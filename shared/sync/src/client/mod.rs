@@ -35,7 +35,7 @@ use ursa_state::{GlobalRevision, question::Respondent};
 
 use crate::{
     deletions::Deletions,
-    digest::Tally,
+    digest::StoredDigests,
     distribution::Distributor,
     mapping::Class,
     metrics::Metrics,
@@ -152,7 +152,7 @@ pub struct KdsClient {
     /// The zone's own content in its wire form; kept across connections.
     distributor: Mutex<Distributor>,
     /// Digests of the global's content that is stored here; kept across connections.
-    tally: Mutex<Tally>,
+    tally: Mutex<StoredDigests>,
     /// The time from which the current session counts as healthy. It is `None` until the session has received content.
     flowing: Mutex<Option<Deadline>>,
     deletions: Deletions,
@@ -197,7 +197,7 @@ impl KdsClient {
                 endpoints,
                 status,
                 distributor,
-                tally: Mutex::new(Tally::new(Site::Zone)),
+                tally: Mutex::new(StoredDigests::new(Site::Zone)),
                 flowing: Mutex::new(None),
                 deletions: Deletions::default(),
                 live: zone_acks::Sessions::default(),

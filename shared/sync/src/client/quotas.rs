@@ -5,12 +5,12 @@ use tokio::sync::watch;
 use tonic::{Request, Status};
 use ursa_proto::peer::{QuotaAnswer, QuotaRequest, quotas_client::QuotasClient};
 
-use super::zone_acks::Live;
+use super::zone_acks::ActiveSession;
 use crate::quotas::Quotas;
 
 /// Requests quota from the connected global. Fails at once while the zone is disconnected.
 #[derive(Clone)]
-pub struct SharedQuotas(pub(super) watch::Receiver<Option<Live>>);
+pub struct SharedQuotas(pub(super) watch::Receiver<Option<ActiveSession>>);
 
 impl Quotas for SharedQuotas {
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>> {

@@ -29,11 +29,12 @@ use ursa_runtime::{
 };
 use ursa_state::Catalog;
 
-use super::{ClientStatus, KdsClient, admin, metadata, zone_acks::Live};
+use super::{ClientStatus, KdsClient, admin, metadata, zone_acks::ActiveSession};
 use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES, deletions,
-    digest::{self, Tally},
+    digest::{self, StoredDigests},
     distribution::{Distribution, Distributor},
+    driver::{self, Applier, Contents, Outcome, Wire},
     mapping::Recipient,
     metrics::Metrics,
     peer::{FEATURES_HEADER, Features, RESUME_HEADER, ROUND_TRIP_HEADER, heartbeat},
@@ -42,7 +43,6 @@ use crate::{
     revision,
     scope::Site,
     sender::{self, Sender},
-    shell::{self, Applier, Contents, Outcome, Wire},
     storing,
 };
 
@@ -167,7 +167,7 @@ pub(super) fn failure(address: &str, status: &Status) -> String {
 }
 
 /// Returns the digests of the global's resources in the zone's store, and the value of the resume header that reports them.
-fn resume_point(client: &KdsClient, kinds: &[Kind]) -> (Tally, Option<String>) {
+fn resume_point(client: &KdsClient, kinds: &[Kind]) -> (StoredDigests, Option<String>) {
     let catalog = client.parts.source.peek();
     let mut tally = client.tally.lock();
     tally.update(&catalog);
@@ -241,14 +241,14 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         }
     };
     let wire = Wire { outbound: tx, wrap: |m| m };
-    let end = shell::run_receiver(
+    let end = driver::run_receiver(
         receiver,
         Some(opening),
         response.into_inner(),
         applier,
         wire,
         observe,
-        shell::Signals {
+        driver::Signals {
             deletions: &client.deletions.open(deletions::GLOBAL, Site::Zone.grace()),
             // A zone does not need the global's process id. A Kuma global sends none, and an Ursa global is identified by its store's
             // history.
@@ -358,7 +358,7 @@ impl Contents for OwnContent<'_> {
 /// The ZoneToGlobalSync stream: the global subscribes, the zone sends.
 async fn up(session: &Session<'_>) -> String {
     let client = session.client;
-    let (tx, rx) = mpsc::channel(shell::OUTBOUND_QUEUE);
+    let (tx, rx) = mpsc::channel(driver::OUTBOUND_QUEUE);
     let response = match session.sync().zone_to_global_sync(session.request(ReceiverStream::new(rx))).await {
         Ok(response) => response,
         Err(status) => return failure(session.address, &status),
@@ -412,13 +412,13 @@ async fn up(session: &Session<'_>) -> String {
     let wire = Wire { outbound: tx, wrap: |m| m };
     metrics.announce(zone);
     let _active = Active::new(metrics, zone);
-    let _shown = client.live.show(Live {
+    let _shown = client.live.show(ActiveSession {
         number: session.number,
         channel: session.channel.clone(),
         metadata: session.request(()).metadata().clone(),
         stored: stored_seen,
     });
-    let end = shell::run_sender(sender, Vec::new(), response.into_inner(), contents, wire, observe, || 1).await;
+    let end = driver::run_sender(sender, Vec::new(), response.into_inner(), contents, wire, observe, || 1).await;
     failure(session.address, &end.status())
 }
 

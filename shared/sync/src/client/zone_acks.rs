@@ -25,14 +25,14 @@ pub enum Unknown {
     #[error("the global control plane did not say that it has stored the change (a stock one never does)")]
     NotStored,
     #[error("the global control plane does not tell what other zones have stored")]
-    Untold,
+    Unsupported,
     #[error("the global control plane did not answer: {0}")]
     NoAnswer(String),
 }
 
 /// A session on which this zone currently sends its resources.
 #[derive(Clone)]
-pub(super) struct Live {
+pub(super) struct ActiveSession {
     pub(super) number: u64,
     pub(super) channel: Channel,
     /// gRPC metadata of every call.
@@ -43,13 +43,13 @@ pub(super) struct Live {
 
 /// Publishes the current session.
 #[derive(Default)]
-pub(super) struct Sessions(watch::Sender<Option<Live>>);
+pub(super) struct Sessions(watch::Sender<Option<ActiveSession>>);
 
 /// Keeps a session published until it is dropped.
 pub(super) struct SessionGuard<'a>(&'a Sessions);
 
 impl Sessions {
-    pub(super) fn show(&self, live: Live) -> SessionGuard<'_> {
+    pub(super) fn show(&self, live: ActiveSession) -> SessionGuard<'_> {
         self.0.send_replace(Some(live));
         SessionGuard(self)
     }
@@ -58,7 +58,7 @@ impl Sessions {
         ZoneAcks(self.subscribe())
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Option<Live>> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<ActiveSession>> {
         self.0.subscribe()
     }
 }
@@ -71,7 +71,7 @@ impl Drop for SessionGuard<'_> {
 
 /// Asks the global whether the other zones have stored this zone's changes.
 #[derive(Clone)]
-pub struct ZoneAcks(watch::Receiver<Option<Live>>);
+pub struct ZoneAcks(watch::Receiver<Option<ActiveSession>>);
 
 impl ZoneAcks {
     /// Waits at most `limit` until the other zones have stored this zone's changes up to revision `own`. It waits only for zones that are
@@ -88,7 +88,7 @@ impl ZoneAcks {
     async fn ask(&self, own: GlobalRevision, time: Deadline, so_far: &mut Unknown) -> Result<Zones, Unknown> {
         let mut sessions = self.0.clone();
         let mut asked = None;
-        let other = |asked: Option<u64>| move |live: &Option<Live>| live.as_ref().is_some_and(|l| asked != Some(l.number));
+        let other = |asked: Option<u64>| move |live: &Option<ActiveSession>| live.as_ref().is_some_and(|l| asked != Some(l.number));
         while let Ok(live) = sessions.wait_for(other(asked)).await.map(|live| live.clone()) {
             let Some(mut live) = live else { continue };
             asked = Some(live.number);
@@ -99,7 +99,7 @@ impl ZoneAcks {
                 continue;
             }
             match live.others(time.remaining().saturating_sub(MARGIN)).await {
-                Ok(zones) => return zones.ok_or(Unknown::Untold),
+                Ok(zones) => return zones.ok_or(Unknown::Unsupported),
                 // The next session may give an answer.
                 Err(status) => *so_far = Unknown::NoAnswer(format!("{:?}: {}", status.code(), status.message())),
             }
@@ -108,7 +108,7 @@ impl ZoneAcks {
     }
 }
 
-impl Live {
+impl ActiveSession {
     /// Asks the global which zones have not stored the changes yet. Returns `None` if the global does not support this.
     async fn others(&self, wait: Duration) -> Result<Option<Zones>, Status> {
         let mut request = Request::new(ZoneHealthCheckRequest {});

@@ -122,7 +122,7 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
                 continue;
             };
             match stored {
-                Some(stored) if !site.owns(stored) => match give_way(site, catalog, stored, &upsert.incoming) {
+                Some(stored) if !site.owns(stored) => match resolve_name_conflict(site, catalog, stored, &upsert.incoming) {
                     Some(kept) => {
                         batch.ops.extend(kept);
                         answer.keys.insert(key, upsert.wire_name);
@@ -183,7 +183,7 @@ fn implied(
 /// A standalone zone creates signing keys and a deployment id at its first start. Every global does the same, under the same names. The zone's
 /// resources are replaced, because otherwise the global's tokens would not work in the zone. A replaced Secret is saved under a name with
 /// [`KEPT_PREFIX`]. Kuma refuses the global's resource instead (`pkg/kds/store/sync.go`).
-fn give_way(site: &Site, catalog: &Catalog, stored: &Resource, incoming: &Incoming) -> Option<Vec<Op>> {
+fn resolve_name_conflict(site: &Site, catalog: &Catalog, stored: &Resource, incoming: &Incoming) -> Option<Vec<Op>> {
     if let Site::Global { zone, .. } = site {
         return (stored.zone() == Some(zone.as_str())).then(Vec::new);
     }

@@ -27,7 +27,7 @@ use ursa_state::{Catalog, GlobalRevision, HistoryId};
 
 use crate::{
     FULL_SET_TYPE_URL, PROGRESS_TYPE_URL, RESUMED_TYPE_URL,
-    digest::{self, Hash, Tally},
+    digest::{self, Hash, StoredDigests},
     peer::Identity,
     revision,
     scope::Site,
@@ -155,7 +155,7 @@ pub struct Receiver {
     cluster_id: Option<String>,
     cluster_id_named: bool,
     /// Digests of the peer's content that is stored here.
-    tally: Tally,
+    tally: StoredDigests,
     /// Names on the wire of resources that are refused at present. Digests of their kinds cannot be compared.
     tainted: BTreeMap<Kind, BTreeSet<String>>,
     /// Kinds that were requested again and still differ. They are not requested once more, because that would not help either.
@@ -177,7 +177,7 @@ impl Receiver {
     pub fn new(config: Config) -> Self {
         let first_seen = config.kinds.iter().map(|k| (*k, false)).collect();
         Self {
-            tally: Tally::new(config.site.clone()),
+            tally: StoredDigests::new(config.site.clone()),
             config,
             first_seen,
             open: Pending::default(),
@@ -195,7 +195,7 @@ impl Receiver {
 
     /// Takes over digests that are kept across streams, so that they need not be computed from scratch.
     #[must_use]
-    pub fn with_tally(mut self, tally: Tally) -> Self {
+    pub fn with_tally(mut self, tally: StoredDigests) -> Self {
         self.tally = tally;
         self
     }
@@ -488,7 +488,7 @@ impl Receiver {
             self.deletions.insert(kind, deletions);
         }
         self.drop_returned(&batch, catalog, out);
-        self.believe(&mut batch);
+        self.update_known_peer(&mut batch);
         // At the global, a new history of the zone must be stored even if the batch is empty.
         let identity =
             matches!(self.config.site, Site::Global { .. }) && batch.peer.is_some_and(|at| known.map(|k| k.history) != Some(at.history));
@@ -505,7 +505,7 @@ impl Receiver {
 
     /// Updates the known history and revision of the peer's store, for this stream and the next one. An unproven peer stays unproven while its deletions are
     /// pending. Otherwise the next stream would trust it and carry out all those deletions.
-    fn believe(&mut self, batch: &mut Batch) {
+    fn update_known_peer(&mut self, batch: &mut Batch) {
         let Some(at) = batch.peer else { return };
         if self.deletions.values().all(|deletions| deletions.keys.is_empty()) {
             self.config.known = Some(at);
@@ -548,7 +548,7 @@ impl Receiver {
             }
         }
         for answer in answers {
-            self.taint(&answer);
+            self.track_refused(&answer);
             let mut request = DeltaDiscoveryRequest {
                 node: Some(self.config.identity.bare_node()),
                 type_url: answer.type_url,
@@ -574,7 +574,7 @@ impl Receiver {
 
     /// Updates the set of refused resources. It removes the resources that the peer sent again or left out of a complete set, and adds the newly refused
     /// ones.
-    fn taint(&mut self, answer: &pending::Answer) {
+    fn track_refused(&mut self, answer: &pending::Answer) {
         let Ok(kind) = answer.type_url.parse::<Kind>() else { return };
         let tainted = self.tainted.entry(kind).or_default();
         if answer.full {

@@ -21,11 +21,11 @@ use crate::{
     claims::ClaimGuard,
     digest,
     distribution::Distribution,
+    driver::{self, End, Wire},
     mapping::{Class, Recipient},
     metrics::Metrics,
     peer::{Features, Peer},
     sender::{CHUNK_BYTES, Config, Report, STOCK_BYTES, Sender},
-    shell::{self, End, Wire},
     storing,
 };
 
@@ -110,7 +110,7 @@ async fn serve(
     info!(version = peer.version[0], instance = peer.instance, line = ?peer.line(), progress = peer.features.contains(Features::PROGRESS), from, "the zone is connected");
     let observe = |report: Report| connected.observe(report);
     let wire = Wire { outbound: tx, wrap: Ok };
-    shell::run_sender(sender, vec![first], inbound, contents, wire, observe, || inner.slowdown())
+    driver::run_sender(sender, vec![first], inbound, contents, wire, observe, || inner.slowdown())
         .await
         .status()
 }

@@ -13,10 +13,10 @@ use ursa_state::{Catalog, GlobalRevision, Role, observed::Observation};
 
 use crate::{
     distribution::{Distribution, Distributor},
+    driver::Contents,
     mapping::{Class, Problem},
     metrics::Metrics,
     ports::Source,
-    shell::Contents,
 };
 
 /// Maximum number of changed resources with which a zone can resume. A zone that missed more gets complete sets, which are cheaper because

@@ -44,13 +44,13 @@ use crate::{
     MAX_DECODED_BYTES, MAX_MESSAGE_BYTES,
     claims::{ClaimGuard, Claims, Refused, StreamKind},
     deletions::Deletions,
+    driver::{OUTBOUND_QUEUE, QUEUE_TO_ZONE},
     events::Listener,
     mapping::Problem,
     metrics::Metrics,
     peer::{FEATURES_HEADER, Features, HEARTBEAT, HEARTBEAT_HEADER, ROUND_TRIP_HEADER},
     ports::{Alone, Quorum, Sink, Source, ZoneAuth},
     quotas::Quotas,
-    shell::{OUTBOUND_QUEUE, QUEUE_TO_ZONE},
 };
 
 mod caller;
@@ -68,8 +68,8 @@ use caller::Caller;
 use gate::{Admission, Gate};
 use hub::Hub;
 use insight::Insights;
-use questions::{Exchange, Line};
-pub use questions::{NameInZone, ZoneLines};
+use questions::{Exchange, QuestionStream};
+pub use questions::{NameInZone, QuestionStreams};
 
 /// Interval at which the lag of zones is measured. It does not delay the delivery of changes.
 const LAG_PERIOD: Duration = Duration::from_secs(1);
@@ -145,7 +145,7 @@ struct Inner {
     progressed: Notify,
     deletions: Deletions,
     waiters: zone_acks::Waiters,
-    lines: ZoneLines,
+    lines: QuestionStreams,
     quotas: OnceLock<Arc<dyn Quotas>>,
     listener: OnceLock<Arc<dyn Listener>>,
     /// Text of the last refusal that was logged.
@@ -184,7 +184,7 @@ impl KdsServer {
                 progressed: Notify::new(),
                 deletions: Deletions::default(),
                 waiters: zone_acks::Waiters::default(),
-                lines: ZoneLines::default(),
+                lines: QuestionStreams::default(),
                 quotas: OnceLock::new(),
                 listener: OnceLock::new(),
                 last_denied: Mutex::default(),
@@ -253,7 +253,7 @@ impl KdsServer {
     }
 
     /// Returns a handle that asks the zones connected to this node about their proxies.
-    pub fn zone_lines(&self) -> ZoneLines {
+    pub fn zone_lines(&self) -> QuestionStreams {
         self.inner.lines.clone()
     }
 
@@ -416,7 +416,7 @@ impl KdsServer {
     fn listen<E: Exchange>(
         &self,
         request: Request<Streaming<E::Answer>>,
-        line: Line,
+        line: QuestionStream,
         which: insight::Stream,
     ) -> Result<Response<BoxStream<E::Question>>, Status> {
         let caller = self.inner.caller(&request)?;
@@ -472,15 +472,15 @@ impl GlobalKdsService for KdsServer {
         &self,
         request: Request<Streaming<XdsConfigResponse>>,
     ) -> Result<Response<Self::StreamXDSConfigsStream>, Status> {
-        self.listen::<questions::Configs>(request, Line::Configs, insight::Stream::ConfigDump)
+        self.listen::<questions::Configs>(request, QuestionStream::Configs, insight::Stream::ConfigDump)
     }
 
     async fn stream_stats(&self, request: Request<Streaming<StatsResponse>>) -> Result<Response<Self::StreamStatsStream>, Status> {
-        self.listen::<questions::Stats>(request, Line::Stats, insight::Stream::Stats)
+        self.listen::<questions::Stats>(request, QuestionStream::Stats, insight::Stream::Stats)
     }
 
     async fn stream_clusters(&self, request: Request<Streaming<ClustersResponse>>) -> Result<Response<Self::StreamClustersStream>, Status> {
-        self.listen::<questions::Clusters>(request, Line::Clusters, insight::Stream::Clusters)
+        self.listen::<questions::Clusters>(request, QuestionStream::Clusters, insight::Stream::Clusters)
     }
 }
 

@@ -17,7 +17,7 @@ use ursa_proto::kds::{
     clusters_response, stats_response, xds_config_response,
 };
 use ursa_runtime::lease::within;
-use ursa_state::question::{MAX_QUESTIONS, NoAnswer, Question, ZONE_PATIENCE};
+use ursa_state::question::{MAX_QUESTIONS, NoAnswer, Question, ZONE_TIMEOUT};
 
 use super::gate::{Admission, Closing};
 
@@ -30,13 +30,13 @@ pub struct NameInZone {
 
 /// One of the three streams on which a zone receives questions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Line {
+pub(super) enum QuestionStream {
     Configs,
     Stats,
     Clusters,
 }
 
-impl Line {
+impl QuestionStream {
     fn of(question: &Question) -> Self {
         match question {
             Question::Stats { .. } => Self::Stats,
@@ -49,22 +49,22 @@ impl Line {
 type Outcome = Result<Bytes, String>;
 
 /// A question on its way to the zone.
-pub(super) struct Asked {
+pub(super) struct PendingQuestion {
     id: String,
     proxy: NameInZone,
     question: Question,
     answer: oneshot::Sender<Outcome>,
 }
 
-type Open = BTreeMap<(ZoneName, Line), mpsc::Sender<Asked>>;
+type Open = BTreeMap<(ZoneName, QuestionStream), mpsc::Sender<PendingQuestion>>;
 
 /// The open question streams of all zones. A newer stream replaces an older one of the same zone. Clones share the streams.
 #[derive(Clone, Default)]
-pub struct ZoneLines(Arc<Mutex<Open>>);
+pub struct QuestionStreams(Arc<Mutex<Open>>);
 
-impl ZoneLines {
+impl QuestionStreams {
     /// Registers a new stream of a zone, and returns its queue of questions.
-    pub(super) fn open(&self, zone: &ZoneName, line: Line) -> mpsc::Receiver<Asked> {
+    pub(super) fn open(&self, zone: &ZoneName, line: QuestionStream) -> mpsc::Receiver<PendingQuestion> {
         let (questions, asked) = mpsc::channel(MAX_QUESTIONS);
         let mut lines = self.0.lock();
         lines.retain(|_, line| !line.is_closed());
@@ -77,12 +77,12 @@ impl ZoneLines {
         let line = {
             let lines = self.0.lock();
             lines
-                .get(&(zone.clone(), Line::of(&question)))
+                .get(&(zone.clone(), QuestionStream::of(&question)))
                 .filter(|line| !line.is_closed())
                 .cloned()
         }?;
         let (answer, outcome) = oneshot::channel();
-        let asked = Asked {
+        let asked = PendingQuestion {
             id: uuid::Uuid::new_v4().to_string(),
             proxy,
             question,
@@ -91,14 +91,14 @@ impl ZoneLines {
         if line.try_send(asked).is_err() {
             return Some(Err(NoAnswer::Busy));
         }
-        Some(match within(ZONE_PATIENCE, outcome).await {
+        Some(match within(ZONE_TIMEOUT, outcome).await {
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(why))) => Err(NoAnswer::Unanswered(why)),
             Ok(Err(_)) => Err(NoAnswer::unanswered(format_args!(
                 "the connection of zone {zone} ended before it answered"
             ))),
             Err(_) => Err(NoAnswer::unanswered(format_args!(
-                "zone {zone} did not answer within {ZONE_PATIENCE:?}"
+                "zone {zone} did not answer within {ZONE_TIMEOUT:?}"
             ))),
         })
     }
@@ -224,7 +224,7 @@ impl Exchange for Clusters {
 
 /// Forwards questions and answers until the stream ends. Returns the status with which it ends.
 pub(super) async fn run<E: Exchange>(
-    mut asked: mpsc::Receiver<Asked>,
+    mut asked: mpsc::Receiver<PendingQuestion>,
     mut answers: Streaming<E::Answer>,
     questions: mpsc::Sender<Result<E::Question, Status>>,
     mut admission: Admission,
@@ -257,7 +257,7 @@ pub(super) async fn run<E: Exchange>(
             },
             next = asked.recv() => {
                 // A newer stream of the zone took over.
-                let Some(Asked { id, proxy, question, answer }) = next else {
+                let Some(PendingQuestion { id, proxy, question, answer }) = next else {
                     return Status::cancelled("a newer stream of the zone took over");
                 };
                 open.retain(|_, (asker, _)| !asker.is_closed());

@@ -24,11 +24,11 @@ use super::{
 };
 use crate::{
     claims, deletions,
+    driver::{self, Applier, Outcome, Wire},
     metrics::Metrics,
     peer::{Features, Identity},
     receiver::{Batch, Config, PendingDeletions, Receiver, Report},
     scope::Site,
-    shell::{self, Applier, Outcome, Wire},
     storing,
 };
 
@@ -129,7 +129,7 @@ async fn serve(
     };
     let observe = |report: Report| observe(inner, &caller.zone, report);
     let wire = Wire { outbound: tx, wrap: Ok };
-    let signals = shell::Signals {
+    let signals = driver::Signals {
         deletions: &inner.deletions.open(caller.zone.as_str(), grace),
         process: &|| match caller.instance.as_str() {
             "" => inner.insights.process(&caller.zone).unwrap_or_default(),
@@ -138,10 +138,10 @@ async fn serve(
         kept: &|| zone_resource(inner, &caller.zone).is_some_and(|zone| deletions::is_kept(&zone)),
         stop,
     };
-    let end = shell::run_receiver(receiver, None, inbound, applier, wire, observe, signals).await;
+    let end = driver::run_receiver(receiver, None, inbound, applier, wire, observe, signals).await;
     match end {
-        shell::End::Cancelled if claim.lost.is_cancelled() => Status::cancelled(storing::TAKEN_OVER),
-        shell::End::Cancelled => why.status(),
+        driver::End::Cancelled if claim.lost.is_cancelled() => Status::cancelled(storing::TAKEN_OVER),
+        driver::End::Cancelled => why.status(),
         end => end.status(),
     }
 }

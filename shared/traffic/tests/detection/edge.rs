@@ -1,6 +1,6 @@
 //! Tests when the trouble of one edge is noticed, and when it ends.
 use ursa_traffic::Counts;
-use ursa_traffic::detector::{Kind, Level, Step, Trouble, Usual, Watch};
+use ursa_traffic::detector::{Kind, Level, MeanShares, Step, Trouble, Watch};
 
 const NOW: u64 = 1_800_000_000;
 /// Trouble ends after this many seconds without a call.
@@ -34,7 +34,7 @@ impl Calls {
             failed,
             ..Step::default()
         };
-        self.watch.take(&step, &Usual::default());
+        self.watch.take(&step, &MeanShares::default());
         self.watch.troubles().next()
     }
 
@@ -128,13 +128,13 @@ fn long_steps_are_skipped() {
         ..Step::default()
     };
     let before = calls.watch.health();
-    calls.watch.take(&step, &Usual::default());
+    calls.watch.take(&step, &MeanShares::default());
     assert_eq!(calls.watch.health(), before);
 }
 
 #[test]
 fn timeouts_and_answers_over_the_usual_percentile_are_slow() {
-    let usual = Usual::default();
+    let usual = MeanShares::default();
     let mut watch = Watch::default();
     let mut now = NOW;
     let mut step = |slow: u64, timeouts: u64| {

@@ -1,5 +1,5 @@
 //! Runs four rules on all edges of a mesh, for comparison: this crate's notices, its alarms, fixed limits, and three standard deviations.
-use ursa_traffic::detector::{Kind, Level, Step, Usual, Watch};
+use ursa_traffic::detector::{Kind, Level, MeanShares, Step, Watch};
 
 use crate::mesh::Counts;
 use crate::plain::Plain;
@@ -17,7 +17,7 @@ pub type Verdict = [[bool; 3]; 4];
 pub struct Rules {
     pub watches: Vec<Watch>,
     plain: Vec<[Plain; 3]>,
-    usual: Usual,
+    usual: MeanShares,
     steps: u64,
 }
 
@@ -26,7 +26,7 @@ impl Rules {
         Self {
             watches: vec![Watch::default(); edges],
             plain: (0..edges).map(|_| Default::default()).collect(),
-            usual: Usual::default(),
+            usual: MeanShares::default(),
             steps: 0,
         }
     }
@@ -35,7 +35,7 @@ impl Rules {
     pub fn step(&mut self, counts: &[Counts], mut tell: impl FnMut(usize, Verdict)) {
         self.steps += 1;
         if self.steps.is_multiple_of(30) {
-            self.usual = Usual::of(&self.watches);
+            self.usual = MeanShares::of(&self.watches);
         }
         for (index, count) in counts.iter().enumerate() {
             let step = Step {

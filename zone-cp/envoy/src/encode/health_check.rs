@@ -18,7 +18,7 @@ use super::{
 };
 use crate::plan::{
     cluster::HttpVersion,
-    health_check::{HealthCheck, Question},
+    health_check::{HealthCheck, Probe},
 };
 
 /// Encodes a health check for hosts that speak this HTTP `version`.
@@ -45,17 +45,17 @@ pub(super) fn encode(check: &HealthCheck, version: HttpVersion) -> Message {
     }
 }
 
-fn checker(question: &Question, version: HttpVersion) -> HealthChecker {
+fn checker(question: &Probe, version: HttpVersion) -> HealthChecker {
     let bytes = |hexadecimal: &String| Payload {
         payload: Some(payload::Payload::Text(hexadecimal.clone())),
     };
     match question {
-        Question::Tcp { send, receive } => HealthChecker::TcpHealthCheck(TcpHealthCheck {
+        Probe::Tcp { send, receive } => HealthChecker::TcpHealthCheck(TcpHealthCheck {
             send: send.as_ref().map(bytes),
             receive: receive.iter().map(bytes).collect(),
             ..TcpHealthCheck::default()
         }),
-        Question::Http { path, headers, statuses } => HealthChecker::HttpHealthCheck(HttpHealthCheck {
+        Probe::Http { path, headers, statuses } => HealthChecker::HttpHealthCheck(HttpHealthCheck {
             path: path.clone(),
             request_headers_to_add: header_options(headers),
             expected_statuses: statuses.iter().map(|status| range(i64::from(*status))).collect(),
@@ -66,7 +66,7 @@ fn checker(question: &Question, version: HttpVersion) -> HealthChecker {
             .into(),
             ..HttpHealthCheck::default()
         }),
-        Question::Grpc { service, authority } => HealthChecker::GrpcHealthCheck(GrpcHealthCheck {
+        Probe::Grpc { service, authority } => HealthChecker::GrpcHealthCheck(GrpcHealthCheck {
             service_name: service.clone(),
             authority: authority.clone(),
             ..GrpcHealthCheck::default()

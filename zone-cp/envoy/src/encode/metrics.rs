@@ -31,7 +31,7 @@ use super::{
     common::{address, ads, boolean, duration, pipe},
     listener,
 };
-use crate::plan::metrics::{Tls, Way};
+use crate::plan::metrics::{MetricsListener, Tls};
 
 /// The path at which the sidecar process serves metrics. Source: Kuma, `PrometheusDataplaneStatsPath` in
 /// `pkg/plugins/policies/meshmetric/plugin/v1alpha1/plugin.go`.
@@ -39,18 +39,18 @@ const PROGRAM: &str = "/meshmetric";
 /// Route timeout. The sidecar process takes at most a minute to read its sources.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
-pub(super) fn encode(name: &str, way: &Way) -> Listener {
+pub(super) fn encode(name: &str, way: &MetricsListener) -> Listener {
     let mut to = RouteAction {
         cluster_specifier: Some(ClusterSpecifier::Cluster(name.into())),
         timeout: Some(duration(TIMEOUT)),
         ..RouteAction::default()
     };
     let (at, path, socket) = match way {
-        Way::Scraped { socket, path, tls } => {
+        MetricsListener::Scraped { socket, path, tls } => {
             to.prefix_rewrite = PROGRAM.into();
             (address(socket), PathSpecifier::Path(path.clone()), tls.as_ref().map(secured))
         }
-        Way::Sent { pipe: path, host } => {
+        MetricsListener::Sent { pipe: path, host } => {
             to.host_rewrite_specifier = Some(HostRewriteSpecifier::HostRewriteLiteral(host.clone()));
             (pipe(path), PathSpecifier::Prefix("/".into()), None)
         }

@@ -14,7 +14,7 @@ use ursa_policy::{ResourceRules, callable};
 use ursa_zone_world::world::MeshWorld;
 
 use super::{
-    ForAll, SharedParts, build_to,
+    MeshCache, SharedParts, build_to,
     eds::{EdsCluster, add_endpoints},
     virtual_ips::virtual_socket,
 };
@@ -75,7 +75,7 @@ struct EndpointsPart {
 
 /// Rebuilds the endpoints of a set.
 struct CommonEndpoints {
-    for_all: Arc<ForAll>,
+    for_all: Arc<MeshCache>,
     /// Identifies the set. The reference is weak, so that a set is freed when [`SharedOutbounds`] drops it.
     fixed: Weak<Part>,
     warnings: Vec<String>,
@@ -139,7 +139,7 @@ impl Outbounds {
     }
 
     /// Returns the source that rebuilds its endpoints.
-    pub(super) fn endpoint_source(&self, for_all: &Arc<ForAll>) -> Arc<dyn EndpointSource> {
+    pub(super) fn endpoint_source(&self, for_all: &Arc<MeshCache>) -> Arc<dyn EndpointSource> {
         Arc::new(CommonEndpoints {
             for_all: for_all.clone(),
             fixed: Arc::downgrade(&self.fixed),
@@ -209,7 +209,7 @@ pub(super) fn of(builder: &Builder<'_>) -> Arc<Outbounds> {
 }
 
 /// Returns the set with the current endpoints of this mesh.
-fn up_to_date(known: Arc<Outbounds>, mesh: &MeshWorld, for_all: &ForAll) -> Arc<Outbounds> {
+fn up_to_date(known: Arc<Outbounds>, mesh: &MeshWorld, for_all: &MeshCache) -> Arc<Outbounds> {
     if Arc::ptr_eq(&known.as_of, &mesh.as_of) {
         return known;
     }
@@ -222,7 +222,7 @@ fn with_endpoints(
     fixed: Arc<Part>,
     before: Option<&Arc<EndpointsPart>>,
     mesh: &MeshWorld,
-    for_all: &ForAll,
+    for_all: &MeshCache,
 ) -> Arc<Outbounds> {
     let (mut plan, mut reads) = (Plan::default(), fixed.reads.clone());
     add_endpoints(mesh, &for_all.endpoints, &fixed.eds_clusters, &mut plan, &mut reads);

@@ -7,7 +7,7 @@ use ursa_model::kind::mesh_service::Port;
 use ursa_policy::{Backend, Destination};
 use ursa_zone_world::{changes::Topic, drains::Drains, world::MeshWorld};
 
-use super::ForAll;
+use super::MeshCache;
 use crate::{
     Builder, Plan, Reads, encode,
     endpoints::{self, CachedEndpoints, Reach, SharedEndpoints},
@@ -148,7 +148,7 @@ pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
 
 /// Rebuilds the endpoints of a sidecar's own outbounds.
 struct OwnEndpoints {
-    for_all: Arc<ForAll>,
+    for_all: Arc<MeshCache>,
     clusters: Box<[Arc<EdsCluster>]>,
     warnings: Vec<String>,
 }

@@ -10,7 +10,7 @@ use crate::{endpoints::SharedEndpoints, plan::Plan};
 
 /// Cached results that all proxies of a mesh share.
 #[derive(Debug, Default)]
-pub(crate) struct ForAll {
+pub(crate) struct MeshCache {
     pub(crate) endpoints: SharedEndpoints,
     pub(super) outbounds: SharedOutbounds,
     pub(super) ports: SharedPorts,

@@ -5,7 +5,7 @@ use super::{
     cluster::{Authorities, Members},
     gateway::Transport,
     listener::{FilterChain, Handler},
-    metrics::{Tls, Way},
+    metrics::{MetricsListener, Tls},
     route::{Action, RouteConfig},
     secret,
 };
@@ -60,7 +60,9 @@ pub fn check(plan: &Plan) -> Vec<String> {
         if !plan.clusters.contains_key(name) {
             found.push(format!("listener {name} sends to a cluster that is absent"));
         }
-        let Way::Scraped { socket, tls, .. } = way else { continue };
+        let MetricsListener::Scraped { socket, tls, .. } = way else {
+            continue;
+        };
         if !sockets.insert(socket) {
             found.push(format!("listener {name} shares {socket} with another"));
         }

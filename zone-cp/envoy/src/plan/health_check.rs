@@ -24,12 +24,12 @@ pub struct HealthCheck {
     pub event_log: Option<String>,
     pub logs_all_failures: bool,
     pub reuse_connection: Option<bool>,
-    pub question: Question,
+    pub question: Probe,
 }
 
 /// The request that a health check sends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum Question {
+pub enum Probe {
     /// A TCP check. Its payloads are hexadecimal and never empty.
     Tcp {
         send: Option<String>,

@@ -11,13 +11,13 @@ use crate::snapshot::Settings;
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Metrics {
     /// The listeners by name. Each has a cluster of the same name.
-    pub listeners: BTreeMap<String, Way>,
+    pub listeners: BTreeMap<String, MetricsListener>,
     pub settings: Arc<Settings>,
 }
 
 /// A listener through which metrics pass.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub enum Way {
+pub enum MetricsListener {
     /// Prometheus scrapes the sidecar process through this listener.
     Scraped { socket: Socket, path: String, tls: Option<Tls> },
     /// The sidecar process pushes to the collector `host` through this listener.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use serde::Serialize;
-use ursa_zone_world::given::SecretText;
+use ursa_zone_world::external_sources::SecretText;
 
 /// Name of the SDS secret in which a SPIRE agent serves its own and all federated trust bundles.
 /// Source: SPIRE Agent Configuration Reference, "Envoy SDS Support".

@@ -42,14 +42,14 @@ use crate::{
 };
 
 /// The two filters that call the rate limit service. Each Envoy enables exactly one of them (see [`cluster`]).
-const WAYS: [Way; 2] = [
-    Way {
+const WAYS: [RateLimitFilter; 2] = [
+    RateLimitFilter {
         filter: "envoy.filters.http.ratelimit",
         cluster: "system_ads",
         runtime_key: cluster::BY_ADS_CLUSTER,
         percent: 100,
     },
-    Way {
+    RateLimitFilter {
         filter: "envoy.filters.http.ratelimit.by_own_cluster",
         cluster: cluster::CLUSTER,
         runtime_key: cluster::BY_OWN_CLUSTER,
@@ -59,7 +59,7 @@ const WAYS: [Way; 2] = [
 
 /// A rate limit filter, and the cluster through which it calls the control plane.
 #[derive(Clone, Copy, Serialize)]
-struct Way {
+struct RateLimitFilter {
     filter: &'static str,
     /// Name of the control plane's cluster in the bootstrap.
     cluster: &'static str,
@@ -69,7 +69,7 @@ struct Way {
     percent: u32,
 }
 
-impl Way {
+impl RateLimitFilter {
     fn encode(&self) -> Any {
         pack_any(Filter {
             // This domain is only a placeholder. Each route overrides it with the name of its mesh.
@@ -100,7 +100,7 @@ impl Effect for GlobalRateLimits {
     }
 
     fn inbound_filters(&self) -> Vec<Extension> {
-        WAYS.map(|way| Extension::new(way.filter, way, Way::encode)).into()
+        WAYS.map(|way| Extension::new(way.filter, way, RateLimitFilter::encode)).into()
     }
 
     /// Adds the limits to an inbound. A caller that a rule names is counted separately.

@@ -13,7 +13,7 @@ use ursa_policy::{Backend, ResourceRules};
 use super::{Effect, Inbound};
 use crate::plan::{
     Cluster,
-    health_check::{HealthCheck, Question},
+    health_check::{HealthCheck, Probe},
     protocol::HttpProtocol,
 };
 
@@ -39,7 +39,7 @@ impl Effect for HealthChecks {
         let conf: Option<Conf> = rules.get(&to.kri()).and_then(|rule| rule.conf());
         if let Some(conf) = conf {
             cluster.fails_on_panic = conf.fail_traffic_on_panic == Some(true);
-            cluster.check = Question::of(&conf, &to.port.app_protocol).map(|question| HealthCheck::new(&conf, question));
+            cluster.check = Probe::of(&conf, &to.port.app_protocol).map(|question| HealthCheck::new(&conf, question));
         }
     }
 
@@ -51,7 +51,7 @@ impl Effect for HealthChecks {
 }
 
 impl HealthCheck {
-    fn new(conf: &Conf, question: Question) -> Self {
+    fn new(conf: &Conf, question: Probe) -> Self {
         let or = |duration: Option<GoDuration>, default: Duration| duration.map_or(default, |d| d.0.max(SHORTEST));
         let count = |threshold: Option<i32>, default: u32| threshold.and_then(|n| u32::try_from(n).ok()).unwrap_or(default).max(1);
         Self {
@@ -70,7 +70,7 @@ impl HealthCheck {
     }
 }
 
-impl Question {
+impl Probe {
     /// Chooses the check for a port's protocol, or returns `None` if none applies. An HTTP or gRPC
     /// port gets a TCP check only if the policy disables its `http` or `grpc` section.
     fn of(conf: &Conf, protocol: &str) -> Option<Self> {

@@ -19,7 +19,7 @@ use ursa_model::{
     kind::mesh_jwt::{ClaimToHeader, Conf, HeaderSource, Provider, Sources, TokenNeed},
 };
 use ursa_policy::Matched;
-use ursa_zone_world::given::KeySets;
+use ursa_zone_world::external_sources::KeySets;
 
 use super::{Inbound, forged_headers};
 use crate::{

@@ -23,7 +23,7 @@ use crate::{
         Cluster, Metrics, Secret,
         cluster::{HttpVersion, Members},
         listener::Source,
-        metrics::{Tls, Way},
+        metrics::{MetricsListener, Tls},
     },
     snapshot::Settings,
     tls::Security,
@@ -86,9 +86,9 @@ pub(crate) fn build(builder: &mut Builder<'_>) {
 }
 
 /// A backend's listener name, its listener and its settings for the sidecar process; or why it is left out.
-type BackendResult = Result<(String, Way, Value), String>;
+type BackendResult = Result<(String, MetricsListener, Value), String>;
 
-fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, others: &BTreeMap<String, Way>) -> BackendResult {
+fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, others: &BTreeMap<String, MetricsListener>) -> BackendResult {
     let client = backend.client_id.as_deref().unwrap_or("default-backend");
     let name = format!("{PROMETHEUS}{}", collectors::clean(client));
     if others.contains_key(&name) {
@@ -131,7 +131,7 @@ fn scraped(builder: &mut Builder<'_>, files: &Files, backend: &Prometheus, other
     };
     Ok((
         name,
-        Way::Scraped { socket, path, tls },
+        MetricsListener::Scraped { socket, path, tls },
         json!({"type": "Prometheus", "name": null}),
     ))
 }
@@ -157,7 +157,7 @@ fn sent(builder: &mut Builder<'_>, files: &Files, backend: &OpenTelemetry) -> Ba
         false => format!("{}:{}", collector.host, collector.port),
     };
     let told = json!({"type": "OpenTelemetry", "name": short, "openTelemetry": otel});
-    Ok((name, Way::Sent { pipe, host }, told))
+    Ok((name, MetricsListener::Sent { pipe, host }, told))
 }
 
 fn is_zone_proxy_only(dataplane: &Dataplane) -> bool {

@@ -56,7 +56,7 @@ pub(crate) struct Ways {
 }
 
 /// A parsed match.
-struct Way<'a> {
+struct ParsedMatch<'a> {
     of: &'a Match,
     port: Option<u16>,
     /// The matched network. Absent if the match is for a host name.
@@ -65,7 +65,7 @@ struct Way<'a> {
     name: String,
 }
 
-impl<'a> Way<'a> {
+impl<'a> ParsedMatch<'a> {
     /// Parses a match. Returns `None` for one that validation would reject.
     fn read(of: &'a Match) -> Option<Self> {
         let network = match of.kind {
@@ -169,7 +169,7 @@ fn http(name: &str) -> Handler {
 
 /// Builds the chains that pass these matches, for IPv6 or IPv4.
 pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
-    let mut ways: Vec<Way<'_>> = matches.iter().filter_map(Way::read).filter(|way| way.is_in(ipv6)).collect();
+    let mut ways: Vec<ParsedMatch<'_>> = matches.iter().filter_map(ParsedMatch::read).filter(|way| way.is_in(ipv6)).collect();
     // Exact names come before wildcards. Two policies may have the same match.
     ways.sort_by_key(|way| (way.of.value.starts_with('*'), std::cmp::Reverse(way.of.value.len()), way.of));
     let mut out = Ways {
@@ -182,7 +182,8 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
         out.add(&way.name, way.traffic(speaks), Handler::Tcp(TcpProxy::to(&way.name)));
         out.clusters.insert(way.name.clone(), way.cluster());
     }
-    let (to_networks, to_hosts): (Vec<&Way<'_>>, Vec<&Way<'_>>) = requests.into_iter().partition(|way| way.network.is_some());
+    let (to_networks, to_hosts): (Vec<&ParsedMatch<'_>>, Vec<&ParsedMatch<'_>>) =
+        requests.into_iter().partition(|way| way.network.is_some());
     for way in to_networks {
         out.add(&way.name, way.traffic(Some(Speaks::Http)), http(&way.name));
         out.requests(&way.name, &[way]);
@@ -192,7 +193,7 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
     let ports: BTreeSet<Option<u16>> = to_hosts.iter().map(|way| way.port).collect();
     for port in ports.into_iter().rev() {
         let name = name("http", None, port.map(u32::from));
-        let about: Vec<&Way<'_>> = to_hosts
+        let about: Vec<&ParsedMatch<'_>> = to_hosts
             .iter()
             .filter(|way| way.port.is_none_or(|own| Some(own) == port))
             .copied()
@@ -222,7 +223,7 @@ impl Ways {
     }
 
     /// Builds the routes of a chain, and their clusters.
-    fn requests(&mut self, chain: &str, to: &[&Way<'_>]) {
+    fn requests(&mut self, chain: &str, to: &[&ParsedMatch<'_>]) {
         let mut routes: Vec<Route> = to.iter().map(|way| way.route()).collect();
         routes.dedup();
         if to.iter().all(|way| way.host().is_some()) {
@@ -242,8 +243,8 @@ impl Ways {
 }
 
 /// Returns the ports whose first bytes are inspected before a chain is chosen. Ports where the server speaks first are excluded.
-fn first_bytes(ways: &[Way<'_>]) -> Option<Ports> {
-    let is_silent = |way: &&Way<'_>| way.of.protocol == Protocol::Mysql;
+fn first_bytes(ways: &[ParsedMatch<'_>]) -> Option<Ports> {
+    let is_silent = |way: &&ParsedMatch<'_>| way.of.protocol == Protocol::Mysql;
     let silent: BTreeSet<u16> = ways.iter().filter(is_silent).filter_map(|way| way.port).collect();
     let asked = ways
         .iter()

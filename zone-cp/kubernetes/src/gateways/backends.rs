@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     gateway_api::Reference,
-    routes::{Referrer, Why, rules::Reader},
+    routes::{ConditionFailure, Referrer, rules::Reader},
 };
 
 /// The label that names the Service of an EndpointSlice.
@@ -96,19 +96,19 @@ pub(super) struct Backends<'a> {
 
 impl Backends<'_> {
     /// Resolves a reference into a backend of a MeshHTTPRoute or MeshTCPRoute.
-    pub(super) fn find(&mut self, named: &Reference) -> Result<Value, Why> {
+    pub(super) fn find(&mut self, named: &Reference) -> Result<Value, ConditionFailure> {
         if named.is(crate::routes::KUMA, MULTI_ZONE) {
             return self.context.services.multi_zone(named, Some(self.mesh));
         }
         let (route, services) = (self.route, &self.context.services);
         let namespace = named.namespace.as_deref().unwrap_or(route.namespace);
-        let not_found = |why: &str| Why("BackendNotFound", format!("Service {namespace}/{} {why}", named.name));
+        let not_found = |why: &str| ConditionFailure("BackendNotFound", format!("Service {namespace}/{} {why}", named.name));
         let in_mesh = Reader { route, services }.backend(named);
         match (in_mesh, services.mesh_of(namespace, named)) {
             (Ok(_), Some(mesh)) if mesh != self.mesh => {
                 Err(not_found(&format!("is in mesh {mesh}, and the Gateway in mesh {}", self.mesh)))
             }
-            (Err(Why("BackendNotFound", _)), None) if named.is_service() => self.directly(namespace, named).map_err(not_found),
+            (Err(ConditionFailure("BackendNotFound", _)), None) if named.is_service() => self.directly(namespace, named).map_err(not_found),
             (found, _) => found,
         }
     }

@@ -78,7 +78,7 @@ impl Type {
 }
 
 /// A watch event, with the number of its watch.
-pub(super) type News = (usize, Update<DynamicObject>);
+pub(super) type InventoryUpdate = (usize, Update<DynamicObject>);
 
 type Objects = BTreeMap<(String, String), DynamicObject>;
 
@@ -93,7 +93,7 @@ pub(super) struct Inventory {
 
 impl Inventory {
     /// Starts the watches. Secrets and Deployments are read only in `namespaces`.
-    pub(super) fn follow(client: &Client, namespaces: &[String], to: &mpsc::Sender<News>, host: &Host) -> Self {
+    pub(super) fn follow(client: &Client, namespaces: &[String], to: &mpsc::Sender<InventoryUpdate>, host: &Host) -> Self {
         let everywhere = [Type::Class, Type::Gateway, Type::Grant, Type::Namespace, Type::Service]
             .into_iter()
             .chain(Type::ROUTES);
@@ -129,7 +129,7 @@ impl Inventory {
     }
 
     /// Applies a watch event. Returns whether the inventory changed.
-    pub(super) fn take(&mut self, (number, told): News) -> bool {
+    pub(super) fn take(&mut self, (number, told): InventoryUpdate) -> bool {
         let Some((kind, objects)) = self.watches.get_mut(number) else {
             return false;
         };

@@ -26,7 +26,7 @@ use crate::{
         gateway::{ListenerSpec, Namespaces},
     },
     inject::READINESS,
-    routes::{Referrer, Why},
+    routes::{ConditionFailure, Referrer},
 };
 
 /// Key in `tls.options`. The value `true` enables HTTP/3.
@@ -38,9 +38,9 @@ pub(super) struct Listener {
     /// The kinds of route that the listener accepts.
     pub(super) kinds: Vec<Type>,
     namespaces: Namespaces,
-    pub(super) accepted: Result<(), Why>,
-    pub(super) conflict: Option<Why>,
-    pub(super) resolved: Result<(), Why>,
+    pub(super) accepted: Result<(), ConditionFailure>,
+    pub(super) conflict: Option<ConditionFailure>,
+    pub(super) resolved: Result<(), ConditionFailure>,
     /// Whether the listener needs a certificate and has none.
     lacks_certificate: bool,
     /// The mesh Secrets that the listener uses, each as a name and a spec.
@@ -58,11 +58,11 @@ pub(super) fn of(gateway: &DynamicObject, specs: &List<ListenerSpec>, context: &
         let mut others = usable.iter().filter(|other| other.name != listener.model.name);
         listener.conflict = others.find_map(|other| {
             Some(match listener.model.conflict(other)? {
-                Conflict::Protocol => Why(
+                Conflict::Protocol => ConditionFailure(
                     "ProtocolConflict",
                     format!("listener {} has the same port: HTTP and TLS need different ports", other.name),
                 ),
-                Conflict::Hostname => Why(
+                Conflict::Hostname => ConditionFailure(
                     "HostnameConflict",
                     format!("listener {} has the same port and host name", other.name),
                 ),
@@ -96,15 +96,17 @@ impl Listener {
         let mut listener = Self {
             kinds: kinds.copied().collect(),
             accepted: match protocol {
-                None => Err(Why(
+                None => Err(ConditionFailure(
                     "UnsupportedProtocol",
                     format!("protocol {} is not supported: use HTTP, HTTPS or TLS", spec.protocol),
                 )),
-                Some(_) if spec.port == u32::from(READINESS) => Err(Why("PortUnavailable", format!("port {READINESS} is the proxy's own"))),
+                Some(_) if spec.port == u32::from(READINESS) => {
+                    Err(ConditionFailure("PortUnavailable", format!("port {READINESS} is the proxy's own")))
+                }
                 Some(_) => Ok(()),
             },
             conflict: None,
-            resolved: unknown.map_or(Ok(()), |why| Err(Why("InvalidRouteKinds", why))),
+            resolved: unknown.map_or(Ok(()), |why| Err(ConditionFailure("InvalidRouteKinds", why))),
             lacks_certificate: false,
             secrets: Vec::new(),
             attached_routes: 0,
@@ -127,7 +129,7 @@ impl Listener {
     fn terminate_tls(&mut self, references: &[Reference], gateway: &DynamicObject, context: &Context<'_>) {
         let mut problem = references
             .is_empty()
-            .then(|| Why("InvalidCertificateRef", "tls.certificateRefs must name a Secret".into()));
+            .then(|| ConditionFailure("InvalidCertificateRef", "tls.certificateRefs must name a Secret".into()));
         for named in references {
             match certificate(named, gateway, context) {
                 Ok((secret, refused)) => {
@@ -155,10 +157,10 @@ impl Listener {
     }
 
     /// Returns `Ok` if the listener goes into the MeshGateway.
-    pub(super) fn usable(&self) -> Result<(), Why> {
+    pub(super) fn usable(&self) -> Result<(), ConditionFailure> {
         let needed = [&self.accepted].into_iter().chain(self.lacks_certificate.then_some(&self.resolved));
         let problem = needed.filter_map(|result| result.as_ref().err()).next();
-        problem.map_or(Ok(()), |Why(_, why)| Err(Why("Invalid", why.clone())))
+        problem.map_or(Ok(()), |ConditionFailure(_, why)| Err(ConditionFailure("Invalid", why.clone())))
     }
 
     /// Whether the listener accepts a route of this kind and namespace. `own` is the Gateway's namespace.
@@ -179,8 +181,12 @@ impl Listener {
 
 /// Resolves a certificate reference. Returns the name and spec of the Secret's copy in the mesh, which belongs to this Gateway. If the Secret has
 /// become invalid, returns the last valid copy and the reason.
-fn certificate(named: &Reference, gateway: &DynamicObject, context: &Context<'_>) -> Result<((String, Value), Option<Why>), Why> {
-    let invalid = |why: String| Why("InvalidCertificateRef", why);
+fn certificate(
+    named: &Reference,
+    gateway: &DynamicObject,
+    context: &Context<'_>,
+) -> Result<((String, Value), Option<ConditionFailure>), ConditionFailure> {
+    let invalid = |why: String| ConditionFailure("InvalidCertificateRef", why);
     let (own, name) = (gateway.namespace().unwrap_or_default(), &named.name);
     let referrer = Referrer {
         kind: Type::Gateway.kind(),

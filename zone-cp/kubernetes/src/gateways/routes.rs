@@ -19,7 +19,7 @@ use crate::{
         route::{RouteParents, RouteSpec},
     },
     routes::{
-        Parent, Referrer, Why, put,
+        ConditionFailure, Parent, Referrer, put,
         rules::{ParentKind, Rules, UNSUPPORTED},
     },
 };
@@ -125,7 +125,7 @@ impl Draft<'_> {
                 .filter(|listener| accepted.is_ok() && sections.contains(&listener.model.name));
             listeners.for_each(|listener| listener.attached_routes += 1);
         }
-        let parent = |((reference, _), found): ((Value, Reference), &Result<Vec<String>, Why>)| Parent {
+        let parent = |((reference, _), found): ((Value, Reference), &Result<Vec<String>, ConditionFailure>)| Parent {
             reference,
             accepted: found.as_ref().and(accepted.as_ref()).cloned().map_err(Clone::clone),
             resolved: rules.resolved.clone(),
@@ -135,14 +135,14 @@ impl Draft<'_> {
     }
 
     /// Returns the names of the listeners that a parent reference selects and that accept this route.
-    fn listeners(&self, gateway: &Gateway<'_>, named: &Reference, context: &Context<'_>) -> Result<Vec<String>, Why> {
+    fn listeners(&self, gateway: &Gateway<'_>, named: &Reference, context: &Context<'_>) -> Result<Vec<String>, ConditionFailure> {
         let (own, name) = gateway.name();
         let mut left: Vec<_> = gateway.listeners.iter().collect();
         left.retain(|l| {
             named.section_name.as_ref().is_none_or(|name| *name == l.model.name) && named.port.is_none_or(|port| port == l.model.port)
         });
         if left.is_empty() {
-            return Err(Why(
+            return Err(ConditionFailure(
                 "NoMatchingParent",
                 format!("Gateway {own}/{name} has no listener with that name and port"),
             ));
@@ -154,7 +154,7 @@ impl Draft<'_> {
                 self.kind.kind(),
                 self.namespace
             );
-            return Err(Why("NotAllowedByListeners", why));
+            return Err(ConditionFailure("NotAllowedByListeners", why));
         }
         let hosts = &self.hostnames;
         left.retain(|listener| {
@@ -164,7 +164,7 @@ impl Draft<'_> {
                     .any(|host| hostname::intersection(host, listener.model.host()).is_some())
         });
         if left.is_empty() {
-            return Err(Why(
+            return Err(ConditionFailure(
                 "NoMatchingListenerHostname",
                 "no listener has one of the route's hostnames".into(),
             ));
@@ -172,7 +172,12 @@ impl Draft<'_> {
         Ok(left.into_iter().map(|listener| listener.model.name.clone()).collect())
     }
 
-    fn policy(&self, gateway: &Gateway<'_>, sections: &BTreeSet<&String>, rules: &[Value]) -> Result<(ResourceKey, Value), Why> {
+    fn policy(
+        &self,
+        gateway: &Gateway<'_>,
+        sections: &BTreeSet<&String>,
+        rules: &[Value],
+    ) -> Result<(ResourceKey, Value), ConditionFailure> {
         let kind = if self.kind == Type::TlsRoute {
             Kind::MeshTCPRoute
         } else {
@@ -192,7 +197,7 @@ impl Draft<'_> {
             true => vec![item(None)],
             false => sections.iter().map(|section| item(Some(section))).collect(),
         };
-        let unusable = |why: String| Why(UNSUPPORTED, why);
+        let unusable = |why: String| ConditionFailure(UNSUPPORTED, why);
         let spec = kind
             .written(&json!({"targetRef": gateway.proxies(), "to": to}))
             .map_err(|found| unusable(found.to_string()))?;

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     gateway_api::gateway::{GatewayOptions, GatewaySpec, Infrastructure},
     inject::MESH,
-    routes::Why,
+    routes::ConditionFailure,
 };
 
 /// Annotation that says where the client's address comes from: `ProxyProtocol`, `XForwardedFor`, or `XForwardedFor:N` for N trusted proxies.
@@ -34,8 +34,8 @@ pub(super) struct Settings {
     pub(super) infrastructure: Infrastructure,
 }
 
-fn invalid<T>(why: String) -> Result<T, Why> {
-    Err(Why("Invalid", why))
+fn invalid<T>(why: String) -> Result<T, ConditionFailure> {
+    Err(ConditionFailure("Invalid", why))
 }
 
 impl Settings {
@@ -56,7 +56,13 @@ impl Settings {
     ///
     /// # Errors
     /// The reason why the Gateway is not accepted.
-    pub(super) fn of(gateway: &DynamicObject, spec: &GatewaySpec, inventory: &Inventory, view: &View, zone: &Zone) -> Result<Self, Why> {
+    pub(super) fn of(
+        gateway: &DynamicObject,
+        spec: &GatewaySpec,
+        inventory: &Inventory,
+        view: &View,
+        zone: &Zone,
+    ) -> Result<Self, ConditionFailure> {
         let namespace = gateway.namespace().unwrap_or_default();
         // Reject a Gateway in the control plane's namespace, because every Pod there gets a token that lets it act as an egress.
         if namespace == zone.place.namespace {
@@ -83,7 +89,7 @@ impl Settings {
             .find_map(|object| object.labels().get(MESH));
         let mesh = mesh.map_or("default", String::as_str);
         if !ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some()) {
-            return Err(Why(
+            return Err(ConditionFailure(
                 "Pending",
                 format!("there is no mesh {mesh}: make it, or change the label {MESH}"),
             ));
@@ -104,13 +110,13 @@ impl Settings {
 }
 
 /// Refuses fields that would have no effect.
-fn unsupported(options: &GatewayOptions) -> Result<(), Why> {
+fn unsupported(options: &GatewayOptions) -> Result<(), ConditionFailure> {
     if options.addresses.iter().any(|address| address.value.is_some()) {
         let why = "spec.addresses is not supported: ask your load balancer for the address, by spec.infrastructure.annotations";
-        return Err(Why("UnsupportedAddress", why.into()));
+        return Err(ConditionFailure("UnsupportedAddress", why.into()));
     }
     if options.infrastructure.parameters_ref.is_some() {
-        return Err(Why(
+        return Err(ConditionFailure(
             "InvalidParameters",
             "spec.infrastructure.parametersRef is not supported: leave it out".into(),
         ));
@@ -121,7 +127,7 @@ fn unsupported(options: &GatewayOptions) -> Result<(), Why> {
     Ok(())
 }
 
-fn http_options<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Result<HttpOptions, Why> {
+fn http_options<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Result<HttpOptions, ConditionFailure> {
     let lower = |name: &str| annotation(name).map(str::to_ascii_lowercase);
     let upgrades = annotation(UPGRADES).unwrap_or_default().split(',').map(str::trim);
     let options = HttpOptions {
@@ -149,7 +155,7 @@ fn http_options<'a>(annotation: impl Fn(&str) -> Option<&'a str>) -> Result<Http
     }
 }
 
-fn client_address(text: &str) -> Result<ClientAddress, Why> {
+fn client_address(text: &str) -> Result<ClientAddress, ConditionFailure> {
     let read = || {
         let (source, hops) = match text.split_once(':') {
             Some((source, hops)) => (source, Some(hops.trim().parse().ok()?)),
@@ -166,5 +172,5 @@ fn client_address(text: &str) -> Result<ClientAddress, Why> {
         found.is_empty().then_some(address)
     };
     let why = || format!("annotation {CLIENT_ADDRESS} must be ProxyProtocol, XForwardedFor, or XForwardedFor:2 for two proxies in front");
-    read().ok_or_else(|| Why("Invalid", why()))
+    read().ok_or_else(|| ConditionFailure("Invalid", why()))
 }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     gateway_api::{self, GATEWAY_API, gateway::ClassSpec},
     routes::{
-        Why,
+        ConditionFailure,
         status::{self, Conditions},
     },
 };
@@ -117,7 +117,7 @@ fn of_gateway(gateway: &Gateway<'_>, inventory: &Inventory, now: &str) -> Value 
     let addresses = gateway.made(inventory, Type::Service).map(addresses).unwrap_or_default();
     let running = running(gateway, inventory);
     let programmed = running.clone().and_then(|()| match addresses.is_empty() {
-        true => Err(Why(
+        true => Err(ConditionFailure(
             "AddressNotAssigned",
             "its Service waits for a load balancer; without one, annotate ursa.io/service-type: NodePort".into(),
         )),
@@ -132,18 +132,18 @@ fn of_gateway(gateway: &Gateway<'_>, inventory: &Inventory, now: &str) -> Value 
 }
 
 /// Returns `Ok` if a proxy of the Gateway is ready, or else the reason.
-fn running(gateway: &Gateway<'_>, inventory: &Inventory) -> Result<(), Why> {
+fn running(gateway: &Gateway<'_>, inventory: &Inventory) -> Result<(), ConditionFailure> {
     if gateway.settings.is_err() {
-        return Err(Why(
+        return Err(ConditionFailure(
             "Invalid",
             "it is not accepted; its last accepted settings and listeners stay in force".into(),
         ));
     }
     if let Some(why) = &gateway.failure {
-        return Err(Why("Pending", why.clone()));
+        return Err(ConditionFailure("Pending", why.clone()));
     }
     if gateway.listeners.iter().all(|listener| listener.usable().is_err()) {
-        return Err(Why("Invalid", "no listener can be used: see status.listeners".into()));
+        return Err(ConditionFailure("Invalid", "no listener can be used: see status.listeners".into()));
     }
     let ready = gateway
         .made(inventory, Type::Deployment)
@@ -155,7 +155,10 @@ fn running(gateway: &Gateway<'_>, inventory: &Inventory) -> Result<(), Why> {
             super::workload::name(name)
         )
     };
-    ready.filter(|ready| *ready > 0).map(drop).ok_or_else(|| Why("Pending", why()))
+    ready
+        .filter(|ready| *ready > 0)
+        .map(drop)
+        .ok_or_else(|| ConditionFailure("Pending", why()))
 }
 
 fn addresses(service: &DynamicObject) -> Vec<Value> {
@@ -172,7 +175,7 @@ fn addresses(service: &DynamicObject) -> Vec<Value> {
     given.into_iter().take(MAX_ADDRESSES).map(address).collect()
 }
 
-fn of_listener(gateway: &DynamicObject, listener: &Listener, running: &Result<(), Why>, now: &str) -> Value {
+fn of_listener(gateway: &DynamicObject, listener: &Listener, running: &Result<(), ConditionFailure>, now: &str) -> Value {
     let name = &listener.model.name;
     let known = gateway.data["status"]["listeners"]
         .as_array()
@@ -184,9 +187,9 @@ fn of_listener(gateway: &DynamicObject, listener: &Listener, running: &Result<()
         before: known.map_or(&Value::Null, |known| &known["conditions"]),
         now,
     };
-    let of = |kind, result: &Result<(), Why>| conditions.of(kind, result.as_ref().map(|()| ""));
+    let of = |kind, result: &Result<(), ConditionFailure>| conditions.of(kind, result.as_ref().map(|()| ""));
     let conflicted = match &listener.conflict {
-        Some(Why(reason, message)) => conditions.stated("Conflicted", true, reason, message),
+        Some(ConditionFailure(reason, message)) => conditions.stated("Conflicted", true, reason, message),
         None => conditions.stated("Conflicted", false, "NoConflicts", ""),
     };
     json!({

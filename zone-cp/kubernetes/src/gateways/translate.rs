@@ -29,7 +29,7 @@ use crate::{
     generated::{self, is_ours},
     inject::Sidecar,
     objects::Installation,
-    routes::{Grants, Services, Why, owner, put},
+    routes::{ConditionFailure, Grants, Services, owner, put},
 };
 
 /// Maximum number of backends in a MeshGateway. Requests to further backends get status 500, and the proxy's events name those backends.
@@ -68,7 +68,7 @@ pub(super) struct Gateway<'a> {
     /// The value of [`OWNER`].
     pub(super) owner: String,
     /// The Gateway's settings, or why it is not accepted.
-    pub(super) settings: Result<Settings, Why>,
+    pub(super) settings: Result<Settings, ConditionFailure>,
     /// The mesh in which the backends of its routes must be.
     pub(super) mesh: String,
     /// The part of the spec that `listeners` were read from.
@@ -194,7 +194,7 @@ impl<'a> Gateway<'a> {
     /// Reads a Gateway's listeners. `stored` is its MeshGateway, if it was accepted before.
     fn new(
         object: &'a DynamicObject,
-        settings: Result<Settings, Why>,
+        settings: Result<Settings, ConditionFailure>,
         listener_specs: List<ListenerSpec>,
         stored: Option<&Arc<Resource>>,
         context: &Context<'_>,
@@ -234,10 +234,13 @@ impl<'a> Gateway<'a> {
     }
 
     /// Returns the Gateway's Secrets, its MeshGateway, the record of its listeners, and its routes.
-    fn resources(&mut self, place: &Installation) -> Result<Vec<Put>, Why> {
+    fn resources(&mut self, place: &Installation) -> Result<Vec<Put>, ConditionFailure> {
         let settings = self.settings.as_ref().map_err(Clone::clone)?;
         if self.listeners.iter().all(|listener| listener.accepted.is_err()) {
-            return Err(Why("ListenersNotValid", "no listener is accepted: see status.listeners".into()));
+            return Err(ConditionFailure(
+                "ListenersNotValid",
+                "no listener is accepted: see status.listeners".into(),
+            ));
         }
         let usable = || self.listeners.iter().filter(|listener| listener.usable().is_ok());
         let mut spec = json!({
@@ -251,7 +254,7 @@ impl<'a> Gateway<'a> {
         if settings.http != HttpOptions::default() {
             spec["http"] = json!(settings.http);
         }
-        let invalid = |why: String| Why("Invalid", why);
+        let invalid = |why: String| ConditionFailure("Invalid", why);
         let spec = Kind::MeshGateway.written(&spec).map_err(|found| invalid(found.to_string()))?.spec;
         let resource = |kind, name: &str, spec: &Value| {
             let key = ResourceKey::new(kind, &settings.mesh, name).map_err(|why| invalid(why.to_string()))?;
@@ -262,7 +265,7 @@ impl<'a> Gateway<'a> {
             .map(|(name, spec)| resource(Kind::Secret, name, spec));
         let mut all = secrets
             .chain([resource(Kind::MeshGateway, &self.owner, &spec)])
-            .collect::<Result<Vec<Put>, Why>>()?;
+            .collect::<Result<Vec<Put>, ConditionFailure>>()?;
         all.extend(last_accepted::record(&self.owner, &self.listener_specs, place));
         all.append(&mut self.routes);
         Ok(all)

@@ -52,12 +52,12 @@ fn a_pod_is_a_dataplane_and_the_service_before_it_a_service_of_the_mesh() {
     };
     store(&mut state, vec![Op::Put(mesh)]);
     let mut cluster = Cluster::default();
-    cluster.hear(Heard::Services(Update::Listed(vec![service()], Availability::Served)));
+    cluster.hear(WatchEvent::Services(Update::Listed(vec![service()], Availability::Served)));
     assert!(
         cluster.wanted("shop", state.view(), &place).ops.is_empty(),
         "no Pod of the mesh is behind it"
     );
-    cluster.hear(Heard::Pods(Update::Applied(Box::new(pod("web-1", false)))));
+    cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod("web-1", false)))));
     let ops = cluster.wanted("shop", state.view(), &place).ops;
     store(&mut state, ops);
     let get = |state: &State, kind, name| state.view().get(&ResourceKey::new(kind, "default", name).unwrap()).cloned();
@@ -76,7 +76,7 @@ fn a_pod_is_a_dataplane_and_the_service_before_it_a_service_of_the_mesh() {
     );
     assert!(cluster.wanted("shop", state.view(), &place).ops.is_empty(), "they agree");
 
-    cluster.hear(Heard::Pods(Update::Applied(Box::new(pod("web-1", true)))));
+    cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod("web-1", true)))));
     let ops = cluster.wanted("shop", state.view(), &place).ops;
     assert_eq!(ops.len(), 1);
     store(&mut state, ops);
@@ -85,11 +85,11 @@ fn a_pod_is_a_dataplane_and_the_service_before_it_a_service_of_the_mesh() {
             .get("state")
             .is_none()
     );
-    cluster.hear(Heard::Pods(Update::Deleted(Box::new(pod("web-1", true)))));
+    cluster.hear(WatchEvent::Pods(Update::Deleted(Box::new(pod("web-1", true)))));
     let ops = cluster.wanted("shop", state.view(), &place).ops;
     store(&mut state, ops);
     assert!(get(&state, Kind::Dataplane, "web-1.shop").is_none() && get(&state, Kind::MeshService, "web.shop").is_some());
-    cluster.hear(Heard::Services(Update::Deleted(Box::new(service()))));
+    cluster.hear(WatchEvent::Services(Update::Deleted(Box::new(service()))));
     assert_eq!(cluster.wanted("shop", state.view(), &place).ops.len(), 1);
 }
 
@@ -107,7 +107,7 @@ fn dataplane(cluster: &Cluster) -> Put {
 #[test]
 fn what_the_mesh_does_not_know_of_a_port_is_tcp() {
     let mut cluster = Cluster::default();
-    cluster.hear(Heard::Pods(Update::Applied(Box::new(pod("web-1", true)))));
+    cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod("web-1", true)))));
     let cases = [
         (json!({"port": 80, "appProtocol": "HTTP"}), "redis", "http"),
         (json!({"port": 80, "appProtocol": "kubernetes.io/h2c"}), "redis", "http2"),
@@ -118,7 +118,7 @@ fn what_the_mesh_does_not_know_of_a_port_is_tcp() {
         let mut service = service();
         service.metadata.annotations = Some([("80.service.kuma.io/protocol".to_owned(), annotated.to_owned())].into());
         service.spec.as_mut().unwrap().ports = Some(vec![serde_json::from_value(port.clone()).unwrap()]);
-        cluster.hear(Heard::Services(Update::Applied(Box::new(service))));
+        cluster.hear(WatchEvent::Services(Update::Applied(Box::new(service))));
         assert_eq!(dataplane(&cluster).spec["networking"]["inbound"][0]["protocol"], expected, "{port}");
     }
 }
@@ -131,8 +131,8 @@ fn a_dataplane_is_where_the_node_of_its_pod_is() {
             .unwrap()
     };
     let mut cluster = Cluster::default();
-    cluster.hear(Heard::Pods(Update::Applied(Box::new(pod("web-1", true)))));
-    cluster.hear(Heard::Nodes(Update::Listed(
+    cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod("web-1", true)))));
+    cluster.hear(WatchEvent::Nodes(Update::Listed(
         vec![*node("node-1", "a", "1"), *node("node-2", "b", "1")],
         Availability::Served,
     )));
@@ -146,11 +146,13 @@ fn a_dataplane_is_where_the_node_of_its_pod_is() {
     );
     assert!(!labels.contains_key("heard"));
     assert!(
-        cluster.hear(Heard::Nodes(Update::Applied(node("node-1", "a", "2")))).is_empty(),
+        cluster
+            .hear(WatchEvent::Nodes(Update::Applied(node("node-1", "a", "2"))))
+            .is_empty(),
         "it has not moved"
     );
     assert_eq!(
-        cluster.hear(Heard::Nodes(Update::Applied(node("node-1", "c", "2")))),
+        cluster.hear(WatchEvent::Nodes(Update::Applied(node("node-1", "c", "2")))),
         ["shop".to_owned()].into()
     );
 }
@@ -160,7 +162,7 @@ fn a_pod_that_cannot_be_in_the_mesh_is_told_of() {
     let mut cluster = Cluster::default();
     let mut pod = pod("web-1", true);
     pod.status.as_mut().unwrap().pod_ip = Some("nowhere at all".into());
-    cluster.hear(Heard::Pods(Update::Applied(Box::new(pod))));
+    cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod))));
     let wanted = cluster.wanted("shop", State::default().view(), &place());
     assert!(wanted.ops.is_empty());
     let (key, (_, why)) = wanted.wrong.first_key_value().unwrap();
@@ -177,7 +179,7 @@ fn a_pod_that_asks_another_control_plane_is_told_of() {
         let mut pod = pod("web-1", true);
         let sidecar = json!([{"name": SIDECAR, "args": ["run", format!("--cp-address=https://{asked}.svc:5678")]}]);
         pod.spec.as_mut().unwrap().init_containers = serde_json::from_value(sidecar).unwrap();
-        cluster.hear(Heard::Pods(Update::Applied(Box::new(pod))));
+        cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod))));
         let wanted = cluster.wanted("shop", State::default().view(), &place());
         let told = wanted.wrong.values().any(|(_, why)| why.contains(asked) && why.contains("restart"));
         assert_eq!((wanted.ops.len(), told), (1, is_wrong), "{wanted:?}");
@@ -189,7 +191,7 @@ fn a_pod_lists_what_it_may_call_and_a_wrong_list_leaves_it_in_the_mesh() {
     let with_list = |text: &str| {
         let (mut cluster, mut pod) = (Cluster::default(), pod("web-1", true));
         pod.annotations_mut().insert(reachable::ANNOTATION.into(), text.into());
-        cluster.hear(Heard::Pods(Update::Applied(Box::new(pod))));
+        cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod))));
         cluster
     };
     let spec = dataplane(&with_list("refs: [{kind: MeshService, name: cart}]")).spec;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::Why;
+use super::ConditionFailure;
 use crate::gateway_api::{
     Reference,
     route::{ExternalAuth, Filter, HeaderModifier, Mirror, Redirect},
@@ -30,9 +30,9 @@ pub(super) fn translate(given: &Filter, refer: &mut impl FnMut(&Reference) -> Va
 }
 
 /// Returns an error if the filter is an `ExtensionRef`. Ursa has no custom filters, so such a reference never resolves.
-pub(super) fn unknown_extension(filter: &Filter) -> Option<Why> {
+pub(super) fn unknown_extension(filter: &Filter) -> Option<ConditionFailure> {
     let kind = filter.extension_ref.as_ref()?.kind.as_ref()?;
-    Some(Why("InvalidKind", format!("filters of kind {kind} are not supported")))
+    Some(ConditionFailure("InvalidKind", format!("filters of kind {kind} are not supported")))
 }
 
 /// Translates a header modifier. Header names become lower case, as a MeshHTTPRoute requires.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kube::{ResourceExt, api::DynamicObject};
 
-use super::Why;
+use super::ConditionFailure;
 use crate::gateway_api::{GATEWAY_API, GrantSpec, Part, Reference};
 
 /// The ReferenceGrants of the cluster by namespace, each with its name.
@@ -35,7 +35,7 @@ impl<'a> Referrer<'a> {
     ///
     /// # Errors
     /// No grant allows the reference.
-    pub(crate) fn may_refer(&self, named: &'a Reference, usual_kind: &str) -> Result<&'a str, Why> {
+    pub(crate) fn may_refer(&self, named: &'a Reference, usual_kind: &str) -> Result<&'a str, ConditionFailure> {
         let (namespace, kind) = (
             named.namespace.as_deref().unwrap_or(self.namespace),
             named.kind.as_deref().unwrap_or(usual_kind),
@@ -56,6 +56,6 @@ impl<'a> Referrer<'a> {
             let why = spec.read.as_ref().err()?;
             Some(format!("; ReferenceGrant {grant} cannot be read: {why}"))
         });
-        Err(Why("RefNotPermitted", refusal + &unreadable.unwrap_or_default()))
+        Err(ConditionFailure("RefNotPermitted", refusal + &unreadable.unwrap_or_default()))
     }
 }

@@ -5,7 +5,7 @@
 use serde_json::{Value, json};
 use ursa_model::{Kind, duration::GoDuration, kind::mesh_http_route::UNRESOLVED, labels};
 
-use super::{KUMA, Referrer, Why, filters, matches, services::Services};
+use super::{ConditionFailure, KUMA, Referrer, filters, matches, services::Services};
 use crate::gateway_api::{
     Reference,
     route::{Actions, BackendRef, RouteSpec, Rule, Timeouts},
@@ -31,7 +31,7 @@ pub(crate) struct Rules {
     /// Valid rules for the mesh's route.
     pub(crate) rules: Vec<Value>,
     /// The first reference that does not resolve.
-    pub(crate) resolved: Result<(), Why>,
+    pub(crate) resolved: Result<(), ConditionFailure>,
     /// One sentence for each invalid rule.
     problems: Vec<String>,
     /// Names the fields that have no effect.
@@ -48,7 +48,7 @@ impl Rules {
         kind: &str,
         spec: &RouteSpec,
         parent: ParentKind,
-        mut backend: impl FnMut(&Reference) -> Result<Value, Why>,
+        mut backend: impl FnMut(&Reference) -> Result<Value, ConditionFailure>,
     ) -> Self {
         let mut all = Self {
             rules: Vec::new(),
@@ -90,7 +90,7 @@ impl Rules {
     }
 
     /// Returns the message of the condition `Accepted`. A route is accepted unless all of its rules are invalid.
-    pub(crate) fn accepted(&self) -> Result<String, Why> {
+    pub(crate) fn accepted(&self) -> Result<String, ConditionFailure> {
         if self.problems.is_empty() || self.problems.len() < self.rules.len() {
             return Ok(self.notes.clone());
         }
@@ -101,7 +101,7 @@ impl Rules {
         } else {
             "The route's requests get status 500"
         };
-        Err(Why(UNSUPPORTED, format!("{}. {effect}", problems.join("; "))))
+        Err(ConditionFailure(UNSUPPORTED, format!("{}. {effect}", problems.join("; "))))
     }
 
     /// Returns the message of the condition `PartiallyInvalid`, if a rule is invalid. The Gateway API prescribes its first words.
@@ -113,7 +113,11 @@ impl Rules {
     }
 
     /// Translates the filters, backends and timeout of a rule into its `default`.
-    fn actions(&mut self, actions: &Actions, backend: &mut impl FnMut(&Reference) -> Result<Value, Why>) -> Result<Value, String> {
+    fn actions(
+        &mut self,
+        actions: &Actions,
+        backend: &mut impl FnMut(&Reference) -> Result<Value, ConditionFailure>,
+    ) -> Result<Value, String> {
         let mut missing = actions.filters.iter().find_map(filters::unknown_extension);
         let mut refer = |named: &Reference, gets_calls: bool| {
             backend(named).unwrap_or_else(|why| {
@@ -194,7 +198,7 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Resolves a Service, MeshService or MeshMultiZoneService into a backend of a MeshHTTPRoute.
-    pub(crate) fn backend(&self, named: &Reference) -> Result<Value, Why> {
+    pub(crate) fn backend(&self, named: &Reference) -> Result<Value, ConditionFailure> {
         if named.is(KUMA, Kind::MeshMultiZoneService.name()) {
             return self.services.multi_zone(named, None);
         }
@@ -202,10 +206,13 @@ impl Reader<'_> {
         let called = format!("{} {namespace}/{}", named.kind.as_deref().unwrap_or("Service"), named.name);
         let is_known = named.group.as_deref().unwrap_or_default().is_empty() && named.is_service() || named.is(KUMA, "MeshService");
         if !is_known {
-            return Err(Why("InvalidKind", format!("{called} is neither a Service nor a MeshService")));
+            return Err(ConditionFailure(
+                "InvalidKind",
+                format!("{called} is neither a Service nor a MeshService"),
+            ));
         }
         self.route.may_refer(named, "Service")?;
-        let not_found = |why: String| Why("BackendNotFound", format!("{called} {why}"));
+        let not_found = |why: String| ConditionFailure("BackendNotFound", format!("{called} {why}"));
         let service = self.services.find(namespace, named);
         let service =
             service.ok_or_else(|| not_found("is not in the mesh: it does not exist, or no Pod behind it has a sidecar".into()))?;

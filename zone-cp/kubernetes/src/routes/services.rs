@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, Resource, kind::mesh_service::MeshService, labels};
 use ursa_state::View;
 
-use super::Why;
+use super::ConditionFailure;
 use crate::{
     gateway_api::Reference,
     generated::is_ours,
@@ -50,7 +50,7 @@ impl<'a> Services<'a> {
 
     /// Resolves a MeshMultiZoneService. If `mesh` is given, only that mesh is searched. It needs no ReferenceGrant: it belongs to the whole mesh, and
     /// every sidecar can call it.
-    pub(crate) fn multi_zone(&self, named: &Reference, mesh: Option<&str>) -> Result<Value, Why> {
+    pub(crate) fn multi_zone(&self, named: &Reference, mesh: Option<&str>) -> Result<Value, ConditionFailure> {
         let kind = Kind::MeshMultiZoneService;
         let all = self
             .view
@@ -59,7 +59,7 @@ impl<'a> Services<'a> {
         let named_so = all.filter(|service| service.display_name() == named.name);
         let mut ports = named_so.flat_map(|service| service.spec["ports"].as_array().into_iter().flatten());
         let port = named.port.filter(|wanted| ports.any(|port| port["port"] == *wanted));
-        let why = || Why("BackendNotFound", format!("the mesh has no {kind} {} with that port", named.name));
+        let why = || ConditionFailure("BackendNotFound", format!("the mesh has no {kind} {} with that port", named.name));
         Ok(json!({"kind": kind.name(), "labels": {labels::DISPLAY_NAME: named.name}, "port": port.ok_or_else(why)?}))
     }
 

@@ -10,7 +10,7 @@ use crate::gateway_api::{List, Reference};
 
 /// Why a condition is false: a reason of the Gateway API, and a sentence.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Why(pub(crate) &'static str, pub(crate) String);
+pub(crate) struct ConditionFailure(pub(crate) &'static str, pub(crate) String);
 
 /// A service or a gateway that a route names as its parent, with the result of attaching the route.
 #[derive(Debug)]
@@ -18,8 +18,8 @@ pub(crate) struct Parent {
     /// The route's reference to this parent.
     pub(crate) reference: Value,
     /// Whether the route is attached. The text in `Ok` names the fields that have no effect.
-    pub(crate) accepted: Result<String, Why>,
-    pub(crate) resolved: Result<(), Why>,
+    pub(crate) accepted: Result<String, ConditionFailure>,
+    pub(crate) resolved: Result<(), ConditionFailure>,
     /// The message about invalid rules. It appears in the status only if the route is accepted.
     pub(crate) partially_invalid: Option<String>,
 }
@@ -34,8 +34,8 @@ impl Parent {
             } else {
                 json!({"name": "unknown"})
             },
-            accepted: Err(Why(UNSUPPORTED, why.clone())),
-            resolved: Err(Why(UNSUPPORTED, why)),
+            accepted: Err(ConditionFailure(UNSUPPORTED, why.clone())),
+            resolved: Err(ConditionFailure(UNSUPPORTED, why)),
             partially_invalid: None,
         };
         references.unreadable("spec.parentRefs").map(refused).collect()
@@ -69,10 +69,10 @@ impl Conditions<'_> {
     }
 
     /// Builds a condition. A true condition has its type as its reason.
-    pub(crate) fn of(&self, kind: &str, result: Result<&str, &Why>) -> Value {
+    pub(crate) fn of(&self, kind: &str, result: Result<&str, &ConditionFailure>) -> Value {
         match result {
             Ok(message) => self.stated(kind, true, kind, message),
-            Err(Why(reason, message)) => self.stated(kind, false, reason, message),
+            Err(ConditionFailure(reason, message)) => self.stated(kind, false, reason, message),
         }
     }
 }

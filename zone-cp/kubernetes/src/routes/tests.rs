@@ -19,7 +19,7 @@ fn state() -> State {
     let service = |name: &str, namespace: &str, port: Value| {
         let given = [
             (labels::K8S_NAMESPACE, namespace),
-            (labels::MANAGED_BY, OF_CLUSTER),
+            (labels::MANAGED_BY, K8S_CONTROLLER),
             (labels::ZONE, "east"),
         ];
         let given = given.map(|(label, value)| (label.to_owned(), value.to_owned())).into();

@@ -104,7 +104,7 @@ impl Zone {
         });
         let (events, reports) = Recorder::new();
         let (lease, until) = watch::channel(Deadline::after(HOUR * 24));
-        let keeper = Keeper::new(&Client::new(service, "default"), KIND, wanted(), "east", Some(until), events);
+        let keeper = Reconciler::new(&Client::new(service, "default"), KIND, wanted(), "east", Some(until), events);
         let mut tasks = JoinSet::new();
         tasks.spawn(keeper.run(Readiness::new().guard("webhooks"), CancellationToken::new()));
         Self {

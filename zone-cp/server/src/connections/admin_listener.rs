@@ -27,7 +27,7 @@ use tokio_rustls::TlsConnector;
 use ursa_model::envoy;
 use ursa_pki::node::{CA_LIFE, ClusterCa, ClusterName, node_uri};
 use ursa_runtime::{Backoff, CancellationToken, lease::within};
-use ursa_state::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_PATIENCE};
+use ursa_state::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_TIMEOUT};
 use ursa_zone_xds::snapshot::{ProxySnapshot, XdsResource, XdsType};
 
 /// Default admin port of a Dataplane (`networking.admin.port`), as in Kuma.
@@ -196,7 +196,7 @@ impl AdminListener {
                 pause.wait(&never).await;
             }
         };
-        let answer = within(PROXY_PATIENCE, asked).await;
+        let answer = within(PROXY_TIMEOUT, asked).await;
         match answer {
             Ok((StatusCode::OK, body)) => Ok(body),
             Ok((status, why)) => Err(NoAnswer::unanswered(format_args!(
@@ -204,7 +204,7 @@ impl AdminListener {
                 String::from_utf8_lossy(&why).trim()
             ))),
             Err(_) => Err(NoAnswer::unanswered(format_args!(
-                "the proxy's Envoy cannot be reached at {} within {PROXY_PATIENCE:?}: {last}",
+                "the proxy's Envoy cannot be reached at {} within {PROXY_TIMEOUT:?}: {last}",
                 self.at
             ))),
         }

@@ -110,7 +110,7 @@ pub(super) fn own_labels(mesh: &MeshWorld, name: &str) -> Labels {
 
 /// Whether an address was generated from a Service of this zone's Kubernetes cluster.
 fn is_of_cluster(world: &World, address: &Resource) -> bool {
-    address.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER) && address.zone() == Some(world.zone.as_str())
+    address.label(labels::MANAGED_BY) == Some(labels::K8S_CONTROLLER) && address.zone() == Some(world.zone.as_str())
 }
 
 /// Returns the op that replaces the derived labels of an address, or `None` if they are up to date.

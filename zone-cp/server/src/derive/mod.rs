@@ -1,9 +1,9 @@
 //! Derives resources from the zone's own, in the same step as the change that causes them: MeshServices, Workloads, MeshZoneAddresses, CAs and
-//! MeshTrusts. Everything here is pure, except that [`trust`] and [`rotation`] make keys and [`given`] reads files.
+//! MeshTrusts. Everything here is pure, except that [`trust`] and [`rotation`] make keys and [`external_sources`] reads files.
 
 pub mod addresses;
 pub mod called;
-pub mod given;
+pub mod external_sources;
 pub(crate) mod pending;
 mod relayed;
 pub mod rotation;

@@ -64,13 +64,13 @@ pub fn wanted_of(
         true => ursa_zone_world::instances::labels(mesh, name),
         false => Labels::new(),
     };
-    if let Some(stored) = stored.filter(|service| service.resource.label(labels::MANAGED_BY) == Some(labels::OF_CLUSTER)) {
+    if let Some(stored) = stored.filter(|service| service.resource.label(labels::MANAGED_BY) == Some(labels::K8S_CONTROLLER)) {
         return of_cluster(world, mesh, stored, instances);
     }
     let all = mesh.by_workload.get(name).into_iter().flat_map(|list| list.iter());
     let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = all
         .filter(|d| !d.spec.is_zone_proxy() && d.spec.networking.gateway.is_none())
-        .filter(|d| d.resource.label(labels::MANAGED_BY) != Some(labels::OF_CLUSTER))
+        .filter(|d| d.resource.label(labels::MANAGED_BY) != Some(labels::K8S_CONTROLLER))
         .collect();
     let is_derived = stored.is_none_or(|service| service.resource.label(labels::MANAGED_BY) == Some(MANAGED_BY));
     if !dataplanes.is_empty() && !is_dns1035_label(name) {

@@ -43,7 +43,7 @@ pub fn wanted(
     let mut ops = Vec::new();
     let unsigned = world.inputs.unsigned.get(&identity.resource.key);
     let outcome: Outcome = match mesh.authority(identity) {
-        Authority::Unwanted | Authority::Spire => Ok(None),
+        Authority::NotNeeded | Authority::Spire => Ok(None),
         Authority::Missing(domain) => generate(world, mesh, identity, domain, now, &mut ops).map(Some),
         Authority::Untrusted(ca) | Authority::Ready(ca) => {
             // Publish the CA even if it is not valid now. The identity is then in force, so its

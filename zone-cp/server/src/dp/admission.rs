@@ -54,7 +54,7 @@ pub(super) fn authenticate(
 
 /// Whether the refusal may be temporary. A signing key may still arrive from the global control
 /// plane, and an old Dataplane is deleted some time after its proxy disconnects.
-pub(super) fn may_pass(denied: &Denied) -> bool {
+pub(super) fn is_temporary(denied: &Denied) -> bool {
     matches!(
         denied,
         Denied::NoKey(_) | Denied::Taken(_) | Denied::Token(TokenError::UnknownKey(_) | TokenError::NotYetValid(_))

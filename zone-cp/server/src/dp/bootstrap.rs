@@ -319,7 +319,7 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
     let claims = match claims {
         Ok(claims) => Some(claims),
         Err(denied) if request.features.iter().any(|feature| feature == TELLS_REFUSALS) => {
-            let status = if admission::may_pass(&denied) {
+            let status = if admission::is_temporary(&denied) {
                 StatusCode::SERVICE_UNAVAILABLE
             } else {
                 StatusCode::UNAUTHORIZED

@@ -22,7 +22,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use time::OffsetDateTime;
 use ursa_model::{Kind, ResourceKey};
-use ursa_runtime::{lease::within, serve::Ending};
+use ursa_runtime::{lease::within, serve::ShutdownSignal};
 use ursa_zone_world::proxy::ProxyId;
 
 use super::{
@@ -72,19 +72,24 @@ enum Topic {
     Tunnels,
 }
 
-async fn tell_names(names: State<Names>, ending: Extension<Ending>, body: Bytes) -> Response {
+async fn tell_names(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
     handle(Topic::Names, names, ending, body).await
 }
 
-async fn tell_metrics(names: State<Names>, ending: Extension<Ending>, body: Bytes) -> Response {
+async fn tell_metrics(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
     handle(Topic::Metrics, names, ending, body).await
 }
 
-async fn tell_tunnels(names: State<Names>, ending: Extension<Ending>, body: Bytes) -> Response {
+async fn tell_tunnels(names: State<Names>, ending: Extension<ShutdownSignal>, body: Bytes) -> Response {
     handle(Topic::Tunnels, names, ending, body).await
 }
 
-async fn handle(topic: Topic, State(names): State<Names>, Extension(Ending(ending)): Extension<Ending>, body: Bytes) -> Response {
+async fn handle(
+    topic: Topic,
+    State(names): State<Names>,
+    Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>,
+    body: Bytes,
+) -> Response {
     let request: Request = match long_poll::read(&body) {
         Ok(request) => request,
         Err(answer) => return answer,

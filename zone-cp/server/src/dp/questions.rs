@@ -29,8 +29,8 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 use tokio::sync::oneshot;
 use ursa_model::{Kind, ResourceKey};
-use ursa_runtime::{lease::within, serve::Ending};
-use ursa_state::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_PATIENCE};
+use ursa_runtime::{lease::within, serve::ShutdownSignal};
+use ursa_state::question::{EnvoyRequest, MAX_ANSWER, NoAnswer, PROXY_TIMEOUT};
 use ursa_zone_world::proxy::ProxyId;
 
 use super::{
@@ -49,32 +49,32 @@ type EnvoyReply = (StatusCode, Bytes);
 /// Passes Envoy admin requests (questions) to the sidecars that poll for them, and passes the
 /// answers back to the callers. Clones share the state.
 #[derive(Clone, Default)]
-pub struct Desk(Arc<Mutex<Waiting>>);
+pub struct AdminRequestBroker(Arc<Mutex<Waiting>>);
 
 #[derive(Default)]
 struct Waiting {
     /// The newest waiting long poll of each proxy.
-    proxies: BTreeMap<ProxyId, oneshot::Sender<Asked>>,
-    questions: BTreeMap<ProxyId, VecDeque<Asked>>,
+    proxies: BTreeMap<ProxyId, oneshot::Sender<PendingRequest>>,
+    questions: BTreeMap<ProxyId, VecDeque<PendingRequest>>,
     /// The callers that wait for an answer, by question ID.
     askers: BTreeMap<u128, oneshot::Sender<EnvoyReply>>,
 }
 
 /// An admin request that has not reached the proxy yet.
 #[derive(Clone, Debug)]
-struct Asked {
+struct PendingRequest {
     id: u128,
     request: EnvoyRequest,
 }
 
 /// A guard that removes a question when its caller stops waiting.
-struct Open<'a> {
-    desk: &'a Desk,
+struct RequestGuard<'a> {
+    desk: &'a AdminRequestBroker,
     proxy: &'a ProxyId,
     id: u128,
 }
 
-impl Drop for Open<'_> {
+impl Drop for RequestGuard<'_> {
     fn drop(&mut self) {
         let mut waiting = self.desk.0.lock();
         waiting.askers.remove(&self.id);
@@ -89,9 +89,9 @@ impl Drop for Open<'_> {
 
 /// A proxy's long poll that waits for a question.
 struct Turn<'a> {
-    desk: &'a Desk,
+    desk: &'a AdminRequestBroker,
     proxy: &'a ProxyId,
-    question: oneshot::Receiver<Asked>,
+    question: oneshot::Receiver<PendingRequest>,
 }
 
 impl Drop for Turn<'_> {
@@ -112,7 +112,7 @@ impl Drop for Turn<'_> {
 
 impl Waiting {
     /// Gives the question to the proxy if it is polling. Otherwise its next poll gets it.
-    fn hand_over(&mut self, proxy: &ProxyId, asked: Asked) {
+    fn hand_over(&mut self, proxy: &ProxyId, asked: PendingRequest) {
         let refused = match self.proxies.remove(proxy) {
             Some(waits) => waits.send(asked).err(),
             None => Some(asked),
@@ -123,7 +123,7 @@ impl Waiting {
     }
 }
 
-impl Desk {
+impl AdminRequestBroker {
     /// Sends an admin request to a proxy's Envoy through its sidecar.
     ///
     /// # Errors
@@ -134,23 +134,24 @@ impl Desk {
         {
             let mut waiting = self.0.lock();
             waiting.askers.insert(id, answer);
-            waiting.hand_over(proxy, Asked { id, request });
+            waiting.hand_over(proxy, PendingRequest { id, request });
         }
-        let _open = Open { desk: self, proxy, id };
-        match within(PROXY_PATIENCE, said).await {
+        let _open = RequestGuard { desk: self, proxy, id };
+        match within(PROXY_TIMEOUT, said).await {
             Ok(Ok((StatusCode::OK, body))) => Ok(body),
             Ok(Ok((status, why))) => Err(NoAnswer::unanswered(format_args!(
                 "the proxy's Envoy did not answer ({status}): {}",
                 String::from_utf8_lossy(&why).trim()
             ))),
             Ok(Err(_)) | Err(_) => Err(NoAnswer::unanswered(format_args!(
-                "the proxy's sidecar process did not answer within {PROXY_PATIENCE:?}: it is overloaded, has just lost its connection, or is of an earlier version"
+                "the proxy's sidecar process did not answer within {PROXY_TIMEOUT:?}: it is overloaded, has just lost its connection, \
+                 or is of an earlier version"
             ))),
         }
     }
 
     /// Waits for the next question to a proxy. Returns `None` if a newer poll of the same proxy replaces this one.
-    async fn next(&self, proxy: &ProxyId) -> Option<Asked> {
+    async fn next(&self, proxy: &ProxyId) -> Option<PendingRequest> {
         let mut turn = {
             let mut waiting = self.0.lock();
             if let Some(asked) = waiting.questions.get_mut(proxy).and_then(VecDeque::pop_front) {
@@ -178,7 +179,7 @@ impl Desk {
 pub struct Questions {
     pub registrar: Registrar,
     pub connections: Connections,
-    pub desk: Desk,
+    pub desk: AdminRequestBroker,
 }
 
 #[derive(Deserialize)]
@@ -214,7 +215,11 @@ pub fn router(questions: Questions) -> Router {
         .with_state(questions)
 }
 
-async fn question(State(questions): State<Questions>, Extension(Ending(ending)): Extension<Ending>, body: Bytes) -> Response {
+async fn question(
+    State(questions): State<Questions>,
+    Extension(ShutdownSignal(ending)): Extension<ShutdownSignal>,
+    body: Bytes,
+) -> Response {
     let request: Request = match long_poll::read(&body) {
         Ok(request) => request,
         Err(answer) => return answer,
@@ -225,7 +230,7 @@ async fn question(State(questions): State<Questions>, Extension(Ending(ending)):
         next = within(HOLD, questions.next(&request)) => next,
     };
     match next {
-        Ok(Ok(Some(Asked { id, request }))) => Json(QuestionBody {
+        Ok(Ok(Some(PendingRequest { id, request }))) => Json(QuestionBody {
             id: format!("{id:032x}"),
             request,
             limit: MAX_ANSWER,
@@ -245,12 +250,12 @@ async fn answer(State(questions): State<Questions>, Path(id): Path<String>, Quer
         return StatusCode::NOT_FOUND;
     };
     let status = StatusCode::from_u16(outcome.status).unwrap_or(StatusCode::BAD_GATEWAY);
-    let said = match within(PROXY_PATIENCE, axum::body::to_bytes(body, MAX_ANSWER)).await {
+    let said = match within(PROXY_TIMEOUT, axum::body::to_bytes(body, MAX_ANSWER)).await {
         Ok(Ok(body)) => (status, body),
         Ok(Err(_)) | Err(_) => (
             StatusCode::PAYLOAD_TOO_LARGE,
             Bytes::from(format!(
-                "the answer did not arrive whole in {PROXY_PATIENCE:?}, or has more than {MAX_ANSWER} bytes"
+                "the answer did not arrive whole in {PROXY_TIMEOUT:?}, or has more than {MAX_ANSWER} bytes"
             )),
         ),
     };
@@ -262,7 +267,7 @@ async fn answer(State(questions): State<Questions>, Path(id): Path<String>, Quer
 
 impl Questions {
     /// Waits until the proxy is connected, and returns the next question for it.
-    async fn next(&self, request: &Request) -> Result<Option<Asked>, auth::Denied> {
+    async fn next(&self, request: &Request) -> Result<Option<PendingRequest>, auth::Denied> {
         let proxy = ProxyId::new(&request.mesh, &request.name);
         let token = request.dataplane_token.as_deref();
         self.registrar.tokens.is_of_mesh(&proxy, token, OffsetDateTime::now_utc())?;
@@ -302,9 +307,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_question_reaches_whoever_waits_now_or_next() {
-        let (desk, proxy) = (Desk::default(), ProxyId::new("default", "web-1"));
-        let reply = async |asked: Option<Asked>| {
-            let Asked { id, request } = asked.unwrap();
+        let (desk, proxy) = (AdminRequestBroker::default(), ProxyId::new("default", "web-1"));
+        let reply = async |asked: Option<PendingRequest>| {
+            let PendingRequest { id, request } = asked.unwrap();
             let asker = desk.asker(&format!("{id:032x}")).unwrap();
             asker.send((StatusCode::OK, request.path.into())).unwrap();
         };
@@ -319,7 +324,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_the_newest_request_waits_and_nothing_stays_of_what_is_given_up() {
-        let (desk, proxy) = (Desk::default(), ProxyId::new("default", "web-1"));
+        let (desk, proxy) = (AdminRequestBroker::default(), ProxyId::new("default", "web-1"));
         {
             let older = desk.next(&proxy);
             tokio::pin!(older);

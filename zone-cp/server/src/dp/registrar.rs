@@ -219,7 +219,7 @@ impl Registrar {
         if let Err(err) = ursa_model::name::check_resource_name(&name) {
             found.add("name", err.to_string());
         }
-        labels::validate_brought(&given, self.zone.as_str(), &mesh, &mut found);
+        labels::validate_proxy_labels(&given, self.zone.as_str(), &mesh, &mut found);
         found.into_result().map_err(Unregistered::Invalid)?;
         let canonical = canonical(&value).map_err(Unregistered::Invalid)?;
         let spec: Dataplane = serde_json::from_value(canonical.clone()).map_err(|e| Unregistered::Syntax(e.to_string()))?;

@@ -30,7 +30,7 @@ const PROXIES_PER_SECOND: usize = 150;
 const PAUSE: (u64, u64) = (2, 10);
 /// Report interval for a proxy whose counts are not needed, in seconds. It is the longest interval
 /// that a sidecar accepts.
-const NEVER_MIND: u64 = 30;
+const IDLE_REPORT_INTERVAL: u64 = 30;
 
 /// State of the handler for `POST /traffic`.
 #[derive(Clone)]
@@ -49,7 +49,7 @@ impl Reports {
         // Skip ingresses and egresses. The caller's own proxy has already counted the calls that pass through them.
         let passes_on = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS];
         if passes_on.iter().any(|label| dataplane.label(label).is_some()) {
-            return Some(NEVER_MIND);
+            return Some(IDLE_REPORT_INTERVAL);
         }
         let connection = self.connections.now().get(proxy)?.clone();
         let world = self.worlds.borrow().clone();

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 use ursa_runtime::backoff;
-use ursa_zone_world::addresses::{IngressKey, Silent};
+use ursa_zone_world::addresses::{IngressKey, UnreachableIngresses};
 
 /// Maximum interval between probes of an ingress. Half of it is random jitter, so that zones do not probe in step.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
@@ -92,7 +92,7 @@ impl Probes {
         (self.under_way < AT_ONCE).then(due).flatten()
     }
 
-    pub(super) fn silent(&self) -> Silent {
+    pub(super) fn silent(&self) -> UnreachableIngresses {
         let silent = self.known.iter().filter(|(_, known)| known.is_silent());
         silent.map(|(key, _)| key.clone()).collect()
     }

@@ -68,7 +68,7 @@ fn of_identity(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>,
     };
     let ca = match mesh.authority(identity) {
         Authority::Ready(ca) | Authority::Untrusted(ca) => ca,
-        Authority::Unwanted | Authority::Missing(_) | Authority::Spire => return facts,
+        Authority::NotNeeded | Authority::Missing(_) | Authority::Spire => return facts,
         Authority::Failed(why) => {
             facts.problem = Some(why.to_string());
             return facts;

@@ -26,7 +26,7 @@ use crate::{
         Connection, Connections,
         admin_listener::{self, AdminListener, Authority},
     },
-    dp::questions::Desk,
+    dp::questions::AdminRequestBroker,
     traffic::Traffic,
 };
 
@@ -43,7 +43,7 @@ pub struct Inspection {
     worlds: watch::Receiver<Arc<World>>,
     views: watch::Receiver<View>,
     connections: Connections,
-    desk: Desk,
+    desk: AdminRequestBroker,
     traffic: Traffic,
     generator: Arc<dyn Generator>,
     places: Arc<Semaphore>,
@@ -56,7 +56,7 @@ impl Inspection {
         worlds: watch::Receiver<Arc<World>>,
         views: watch::Receiver<View>,
         connections: Connections,
-        desk: Desk,
+        desk: AdminRequestBroker,
         traffic: Traffic,
         generator: Arc<dyn Generator>,
     ) -> Self {

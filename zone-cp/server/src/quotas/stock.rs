@@ -43,8 +43,8 @@ pub struct Full;
 
 /// This zone's allowances of all quotas in use.
 #[derive(Debug)]
-pub struct Stocks {
-    all: HashMap<String, Stock>,
+pub struct Allowances {
+    all: HashMap<String, Allowance>,
     /// The quotas that may need more from the global.
     short: BTreeSet<String>,
     /// Whether the zone has a global control plane. If the global did not answer, `away` is the
@@ -55,7 +55,7 @@ pub struct Stocks {
 }
 
 #[derive(Debug, Default)]
-struct Stock {
+struct Allowance {
     requests: u32,
     window_ms: u64,
     /// The number of the current window, as the global's leader counts it. It is 0 until known.
@@ -104,7 +104,7 @@ fn part(of: u32, numerator: u64, denominator: u64) -> u32 {
     u32::try_from(part).unwrap_or(u32::MAX)
 }
 
-impl Stock {
+impl Allowance {
     /// Advances to the current window, and applies the current terms.
     fn turn(&mut self, now: u64, terms: &Terms) {
         self.demand.turn(now);
@@ -169,7 +169,7 @@ impl Stock {
     }
 }
 
-impl Stocks {
+impl Allowances {
     /// Creates the allowances. `shared` says whether the zone has a global control plane.
     pub fn new(shared: bool) -> Self {
         Self {
@@ -189,7 +189,7 @@ impl Stocks {
     pub fn take(&mut self, now: u64, quota: &str, terms: &Terms, has_waited: bool) -> Result<Verdict, Full> {
         if !self.all.contains_key(quota) {
             self.make_room(now)?;
-            self.all.insert(quota.to_owned(), Stock::default());
+            self.all.insert(quota.to_owned(), Allowance::default());
         }
         let Some(stock) = self.all.get_mut(quota) else { return Err(Full) };
         stock.turn(now, terms);
@@ -263,7 +263,7 @@ impl Stocks {
         (names, asks)
     }
 
-    /// Applies the global's answer to [`Stocks::asks`].
+    /// Applies the global's answer to [`Allowances::asks`].
     pub fn answered(&mut self, now: u64, names: &[String], asks: &[QuotaAsk], grants: &[QuotaGrant]) {
         self.away = None;
         for ((quota, ask), grant) in names.iter().zip(asks).zip(grants) {

@@ -15,8 +15,8 @@ use ursa_pki::{CaMaterial, CertificateAuthority};
 use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
 use ursa_zone_envoy::{Encoder, plan::Plan, snapshot::ProxySnapshot};
 use ursa_zone_world::{
-    addresses::{Names, Silent},
-    given::{IdTokens, KeySets},
+    addresses::{Names, UnreachableIngresses},
+    external_sources::{IdTokens, KeySets},
     proxy::{Files, IssuedSvid, NewStream, ProxyId, Stream, Streams, Svids},
     world::{Inputs, World},
 };
@@ -69,7 +69,7 @@ pub struct Zone {
     /// The addresses that DNS names resolve to.
     pub names: Names,
     /// Ingresses of other zones that do not answer.
-    pub silent: Silent,
+    pub silent: UnreachableIngresses,
     /// Keys of issuers.
     pub key_sets: KeySets,
     pub id_tokens: IdTokens,
@@ -101,7 +101,7 @@ impl Zone {
             svids: Svids::default(),
             problems: Vec::new(),
             names: Names::new(),
-            silent: Silent::new(),
+            silent: UnreachableIngresses::new(),
             key_sets: KeySets::new(),
             id_tokens: IdTokens::new(),
             seen: Streams::default(),

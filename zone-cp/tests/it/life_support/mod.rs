@@ -42,7 +42,7 @@ use ursa_zone_cp::{
         insight::Insights,
         load::LoadServer,
         names::{self, Names},
-        questions::{self, Desk, Questions},
+        questions::{self, AdminRequestBroker, Questions},
         traffic::{self as reports, Reports},
     },
     ingresses::Reachability,
@@ -188,7 +188,7 @@ impl Life {
         let questions = Questions {
             registrar: registrar.clone(),
             connections: connections.clone(),
-            desk: Desk::default(),
+            desk: AdminRequestBroker::default(),
         };
         let limiter = RateLimiter::new(registrar.clone(), self.quotas.clone());
         let taking = limiter.clone();
@@ -417,7 +417,7 @@ impl Life {
         let cancel = CancellationToken::new();
         let name = spec.name.clone();
         let token = ursa_proxy::token::Token::new(Some(Hidden::new(token)));
-        mesh_metric::start(mesh_metric::Site {
+        mesh_metric::start(mesh_metric::MetricsContext {
             tasks: tasks.clone(),
             registry: diagnostics::new_registry(),
             feed: NamesFeed::new(client.clone(), MESH, &name, token.clone()),
@@ -425,7 +425,7 @@ impl Life {
             folder: work_dir.path().to_owned(),
             redirected: false,
         });
-        let questions = ursa_proxy::bootstrap::Questions::new(client.clone(), MESH, &name, token.clone(), &spec.instance);
+        let questions = ursa_proxy::bootstrap::AdminRelay::new(client.clone(), MESH, &name, token.clone(), &spec.instance);
         tasks.spawn("questions", OnExit::Ignore, |cancel| questions.answer(phases, cancel));
         let supervisor = Supervisor {
             config,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 use ursa_model::{kind::function::Cloud, url::HttpsUrl};
 
-use crate::given::SecretText;
+use crate::external_sources::SecretText;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {

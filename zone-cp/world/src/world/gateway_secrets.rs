@@ -11,7 +11,7 @@ use ursa_pki::{server::ServerCertificate, trust::Bundle};
 use ursa_policy::Policies;
 use ursa_state::View;
 
-use crate::{authority, given::SecretText};
+use crate::{authority, external_sources::SecretText};
 
 /// Maximum length of a client secret, in bytes. Providers generate secrets of 30 to 100 bytes.
 const MAX_CLIENT_SECRET: usize = 1024;

@@ -12,7 +12,7 @@ use ursa_policy::Parsed;
 use ursa_state::View;
 
 use super::{ByName, Credentials};
-use crate::{authority, given::Given};
+use crate::{authority, external_sources::ExternalData};
 
 /// The TLS material and credentials of one external service.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -91,6 +91,6 @@ fn text(service: &Parsed<MeshExternalService>, source: &SecureDataSource, view: 
     if matches!(source.kind, DataSourceKind::File | DataSourceKind::EnvVar) {
         return Err("it is a file or variable of the control plane, which an external service may not read; use a Secret".into());
     }
-    let content = authority::content(source, service.resource.mesh(), view, &Given::new())?;
+    let content = authority::content(source, service.resource.mesh(), view, &ExternalData::new())?;
     String::from_utf8(content).map_err(|_| "it is not text; certificates and keys must be PEM".into())
 }

@@ -24,12 +24,12 @@ use super::{
     Egresses, GatewaySecrets, Inputs, Materials, Permitted, Relays, Selection, Stamp, Stamps, egress_zone, ids_of_other_zone, material,
 };
 use crate::{
-    addresses::{Distances, Names, Silent},
-    authority::{Authority, Known, Surroundings},
+    addresses::{Distances, Names, UnreachableIngresses},
+    authority::{Authority, AuthorityInputs, ResolvedAuthority},
     changes::{Changes, Topic},
     directory::{Directory, Generators, Range},
     drains::Drains,
-    given::{Given, IdTokens, KeySets},
+    external_sources::{ExternalData, IdTokens, KeySets},
     trusted::Trusted,
 };
 
@@ -65,7 +65,7 @@ pub struct MeshWorld {
     /// comparisons detect the change.
     pub identities: List<MeshIdentity>,
     /// The state of each identity's CA in this zone.
-    pub authorities: BTreeMap<ResourceKey, Known>,
+    pub authorities: BTreeMap<ResourceKey, ResolvedAuthority>,
     pub trusts: List<MeshTrust>,
     /// The OpenTelemetry collectors that receive logs and traces.
     pub collectors: List<MeshOpenTelemetryBackend>,
@@ -94,13 +94,13 @@ pub struct MeshWorld {
     /// The resolved IP addresses of DNS names.
     pub names: Arc<Names>,
     /// Ingresses of other zones that do not answer.
-    pub silent: Arc<Silent>,
+    pub silent: Arc<UnreachableIngresses>,
     pub distances: Arc<Distances>,
     /// How services behind unreachable ingresses are treated.
     pub offline: OfflineZones,
     /// The zones that calls are moved away from.
     pub drains: Arc<Drains>,
-    pub given: Arc<Given>,
+    pub given: Arc<ExternalData>,
     pub key_sets: Arc<KeySets>,
     pub id_tokens: Arc<IdTokens>,
     pub gateway_secrets: Arc<GatewaySecrets>,
@@ -164,7 +164,7 @@ fn workload_of(policy: &Policy) -> Option<&str> {
 
 impl MeshWorld {
     /// Whether the mesh was built with these inputs and generators.
-    pub(super) fn is_beside(&self, inputs: &Inputs, generators: &Generators) -> bool {
+    pub(super) fn has_inputs(&self, inputs: &Inputs, generators: &Generators) -> bool {
         Arc::ptr_eq(&self.names, &inputs.names)
             && Arc::ptr_eq(&self.silent, &inputs.silent)
             && Arc::ptr_eq(&self.distances, &inputs.distances)
@@ -445,7 +445,7 @@ impl MeshWorld {
             self.trusts = trusts;
         }
         let mut identities = self.list(view, Kind::MeshIdentity, &self.identities.clone()).to_vec();
-        let around = Surroundings {
+        let around = AuthorityInputs {
             zone: &self.zone.clone(),
             view,
             given: &self.given,
@@ -455,7 +455,7 @@ impl MeshWorld {
         let mut authorities = BTreeMap::new();
         for identity in &mut identities {
             let was = self.authorities.get(&identity.resource.key);
-            let next = Known::next(identity, &around, was);
+            let next = ResolvedAuthority::next(identity, &around, was);
             if was.is_some_and(|was| !was.authority.same(&next.authority)) {
                 *identity = Arc::new(Parsed::clone(identity));
             }
@@ -475,7 +475,7 @@ impl MeshWorld {
     /// The certificate authority of an identity of this mesh.
     pub fn authority(&self, identity: &Parsed<MeshIdentity>) -> &Authority {
         let known = self.authorities.get(&identity.resource.key);
-        known.map_or(&Authority::Unwanted, |known| &known.authority)
+        known.map_or(&Authority::NotNeeded, |known| &known.authority)
     }
 
     /// CA bundles by trust domain, each the PEM texts of all MeshTrusts of that domain without repeats.

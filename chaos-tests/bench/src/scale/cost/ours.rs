@@ -8,7 +8,7 @@ use ursa_harness::processes::Fleet;
 
 use super::{Planes, ZONES, Zone};
 use crate::scale::federation::{Federation, Zones};
-use crate::store::cluster::{Cluster, Places, System};
+use crate::store::cluster::{Cluster, Paths, System};
 
 /// Address of the global control plane. The zones get the following addresses.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 10);
@@ -39,7 +39,7 @@ pub(super) async fn start(bin: &Path, data: &Path, replicated: bool) -> anyhow::
 }
 
 async fn three_nodes(bin: &Path, data: &Path) -> anyhow::Result<(Fleet, Zones)> {
-    let places = Places {
+    let places = Paths {
         global_cp: bin.join("global-cp").canonicalize()?,
         etcd: None,
         strace: None,

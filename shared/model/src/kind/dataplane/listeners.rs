@@ -45,7 +45,7 @@ impl fmt::Display for Address<'_> {
 }
 
 /// An inbound or outbound that has a listener.
-struct Listening<'a> {
+struct BoundListener<'a> {
     address: Address<'a>,
     /// Path of the field, such as `networking.outbound[0]`.
     field: String,
@@ -55,11 +55,11 @@ struct Listening<'a> {
 
 /// The inbounds and outbounds that have a listener, by port, in the order in which the proxy's listeners are created.
 #[derive(Default)]
-struct Taken<'a>(BTreeMap<u32, Vec<Listening<'a>>>);
+struct BoundPorts<'a>(BTreeMap<u32, Vec<BoundListener<'a>>>);
 
-impl<'a> Taken<'a> {
+impl<'a> BoundPorts<'a> {
     /// Reserves the address and port for a listener. Returns a warning if they are already in use.
-    fn take(&mut self, port: u32, new: Listening<'a>) -> Option<String> {
+    fn take(&mut self, port: u32, new: BoundListener<'a>) -> Option<String> {
         let others = self.0.entry(port).or_default();
         if let Some(other) = others.iter().find(|other| other.address.overlaps(&new.address)) {
             return Some(format!(
@@ -76,11 +76,11 @@ impl Dataplane {
     /// Returns a warning for each inbound and outbound that gets no listener.
     pub fn without_listener(&self) -> Vec<String> {
         let networking = &self.networking;
-        let (mut taken, mut found) = (Taken::default(), Vec::new());
+        let (mut taken, mut found) = (BoundPorts::default(), Vec::new());
         let inbounds = networking.inbound.iter().enumerate();
         for (i, inbound) in inbounds.filter(|(_, inbound)| inbound.port != NO_SERVICE_PORT) {
             let own = Some(inbound.address.as_str()).filter(|own| !own.is_empty());
-            let new = Listening {
+            let new = BoundListener {
                 address: Address::of(own.unwrap_or(&networking.address)),
                 field: format!("networking.inbound[{i}]"),
                 reaches: "its application",
@@ -106,7 +106,7 @@ impl Dataplane {
                 "" => Address::Ip(IpAddr::V4(Ipv4Addr::LOCALHOST)),
                 given => Address::of(given),
             };
-            let new = Listening {
+            let new = BoundListener {
                 address,
                 field: format!("networking.outbound[{i}]"),
                 reaches: "its service",

@@ -16,7 +16,7 @@ use crate::bootstrap::client::Session;
 use crate::readiness::Phase;
 
 /// Key of the Envoy runtime value that says whether the zone is unreachable. Envoy's configuration reads it.
-const ZONE_IS_AWAY: &str = "ursa.zone_is_away";
+const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
 /// Time limit of a lookup. glibc and musl wait 5 s for an answer.
 const LOOKUP: Duration = Duration::from_secs(3);
 /// Time limit of one request on an open connection, which a firewall may have dropped silently.
@@ -105,7 +105,7 @@ impl NamesFeed {
         while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
             let (is_away, phase) = (*changes.borrow_and_update(), phases.borrow().clone());
             if let Phase::Running(admin) = phase
-                && let Err(error) = admin.set_runtime(ZONE_IS_AWAY, is_away).await
+                && let Err(error) = admin.set_runtime(ZONE_UNREACHABLE, is_away).await
             {
                 debug!(error = %Chain(&error), "Envoy takes no runtime value; it needs none unless it gets its destinations on demand");
             }

@@ -7,7 +7,7 @@
 use axum::{body::Body, response::IntoResponse};
 use http::{StatusCode, header};
 use ursa_model::{Kind, kind::access_role::Access};
-use ursa_state::question::{LogLevel, Logger, NotLogging, Question};
+use ursa_state::question::{InvalidLogSetting, LogLevel, Logger, Question};
 
 use super::{Answer, dataplane};
 use crate::{absent, call::Call, error::Error, routes::fields::Fields};
@@ -48,7 +48,7 @@ pub(super) async fn set_log_level(call: Call, body: Body) -> Answer {
     let mut fields = Fields::read(&call, body).await?;
     let (level, logger) = (fields.text("level"), fields.text("logger"));
     fields.end()?;
-    let wrong = |field: &str, why: NotLogging| Error::invalid_field(LOGGING, field, why.to_string());
+    let wrong = |field: &str, why: InvalidLogSetting| Error::invalid_field(LOGGING, field, why.to_string());
     let level: LogLevel = level.parse().map_err(|why| wrong("level", why))?;
     let logger = Some(logger).filter(|logger| !logger.is_empty()).map(Logger::try_from);
     let logger = logger.transpose().map_err(|why| wrong("logger", why))?;

@@ -23,10 +23,10 @@ fn old(instance: Instance) -> PresentedIdentity {
     PresentedIdentity { instance, past: None }
 }
 
-fn open(disk: &SimDisk) -> Known {
+fn open(disk: &SimDisk) -> KnownPeers {
     disk.create_dir("/node".as_ref()).unwrap();
     let (folder, _) = Folder::open(Arc::new(disk.clone()), "/node".as_ref(), 1).unwrap();
-    Known::open(Arc::new(disk.clone()), &folder, Missing::Made).unwrap()
+    KnownPeers::open(Arc::new(disk.clone()), &folder, IfMissing::Create).unwrap()
 }
 
 #[tokio::test]
@@ -127,13 +127,13 @@ async fn a_file_of_the_first_form_is_read_and_half_an_entry_is_not() {
     let half = format!(r#"{{"2":{{"start":3,"boot":"{}"}}}}"#, id(1));
     disk.damage(path, |bytes| *bytes = half.into_bytes()).unwrap();
     let (folder, _) = Folder::open(Arc::new(disk.clone()), "/node".as_ref(), 1).unwrap();
-    let open_with = |missing| Known::open(Arc::new(disk.clone()), &folder, missing);
-    let error = open_with(Missing::Made).unwrap_err();
+    let open_with = |missing| KnownPeers::open(Arc::new(disk.clone()), &folder, missing);
+    let error = open_with(IfMissing::Create).unwrap_err();
     assert!(matches!(error, OpenError::Folder(folder::Error::Damaged { .. })), "{error}");
     disk.remove(path).unwrap();
-    let error = open_with(Missing::Lost).unwrap_err();
+    let error = open_with(IfMissing::Fail).unwrap_err();
     assert!(matches!(error, OpenError::PeersLost { .. }), "{error}");
-    assert!(open_with(Missing::Fine).is_ok());
+    assert!(open_with(IfMissing::Ignore).is_ok());
     assert!(!disk.files("/node".as_ref()).unwrap().contains_key("peers.json"));
 }
 
@@ -156,7 +156,7 @@ async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
         // The process stops at one of four points: before anything, after a first call, after storing the id, or after the next call.
         let away = draw(3) == 0;
         let reach = if away { 0 } else { draw(4) };
-        let show = |known: &Known| PresentedIdentity {
+        let show = |known: &KnownPeers| PresentedIdentity {
             instance: instance(20, start, instance_id),
             past: Some(known.possible(2)),
         };

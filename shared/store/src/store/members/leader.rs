@@ -163,7 +163,7 @@ impl Store {
         if group_state.nodes.contains_key(&node) {
             return Err(Objection::IsMember { node }.into());
         }
-        rules::may_live_at(&group_state.nodes, node, address)?;
+        rules::check_address(&group_state.nodes, node, address)?;
         if !VALID_MS.contains(&valid_ms) {
             return Err(Objection::BadValidity.into());
         }
@@ -189,7 +189,7 @@ impl Store {
                 false => Ok(()),
             };
         }
-        rules::may_live_at(&group_state.nodes, node, &address)?;
+        rules::check_address(&group_state.nodes, node, &address)?;
         if new {
             self.keep_ledger(&ledger).await?;
         }
@@ -230,7 +230,7 @@ impl Store {
         if old == self.inner.config.node_id {
             return Err(self.pass_lead(deadline).await);
         }
-        self.says_left(old).await?;
+        self.record_left(old).await?;
         members::change(raft, Step::Voters(voters), deadline).await?;
         if self.group_state().nodes.contains_key(&old) {
             members::change(raft, Step::RemoveLearner(old), deadline).await?; // no vote
@@ -243,7 +243,7 @@ impl Store {
         if !group_state.nodes.contains_key(&node) {
             let ledger = self.ledger().await?;
             return match ledger.left.contains(&node) || ledger.invited.contains_key(&node) {
-                true => self.says_left(node).await.map(|()| MemberDone::Removed),
+                true => self.record_left(node).await.map(|()| MemberDone::Removed),
                 false => Err(Objection::NoMember { node }.into()),
             };
         }
@@ -251,7 +251,7 @@ impl Store {
         if node == self.inner.config.node_id {
             return Err(self.pass_lead(deadline).await);
         }
-        self.says_left(node).await?;
+        self.record_left(node).await?;
         let step = match group_state.voters.contains(&node) {
             true => Step::Voters(voters),
             false => Step::RemoveLearner(node),
@@ -265,7 +265,7 @@ impl Store {
         let Some(now) = group_state.nodes.get(&node) else {
             return Err(Objection::NoMember { node }.into());
         };
-        rules::may_live_at(&group_state.nodes, node, address)?;
+        rules::check_address(&group_state.nodes, node, address)?;
         if now != address {
             self.settled(deadline, |group_state| rules::may_be_away(group_state, node)).await?;
             let peer = MemberAddress {
@@ -305,7 +305,7 @@ impl Store {
     }
 
     /// Records in the ledger that `node` has left. Call it before the node is removed from the Raft membership.
-    async fn says_left(&self, node: u64) -> Result<(), NotDone> {
+    async fn record_left(&self, node: u64) -> Result<(), NotDone> {
         let mut ledger = self.ledger().await?;
         let invited = ledger.invited.remove(&node).is_some();
         if ledger.left.insert(node) || invited {

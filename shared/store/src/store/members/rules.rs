@@ -28,7 +28,7 @@ pub(super) fn may_vote(group_state: &GroupState, voters: &BTreeSet<u64>) -> Resu
 ///
 /// # Errors
 /// [`Objection::NoAddress`], [`Objection::AddressTaken`].
-pub(super) fn may_live_at(addresses: &BTreeMap<u64, String>, node: u64, address: &str) -> Result<(), Objection> {
+pub(super) fn check_address(addresses: &BTreeMap<u64, String>, node: u64, address: &str) -> Result<(), Objection> {
     if !crate::store::is_address(address) {
         let address = address.to_owned();
         return Err(Objection::NoAddress { address });
@@ -158,11 +158,11 @@ mod tests {
     #[test]
     fn an_address_belongs_to_one() {
         let all = group_state(&[1, 2], &[], &[]);
-        assert_eq!(may_live_at(&all.nodes, 2, "n2:1"), Ok(()));
+        assert_eq!(check_address(&all.nodes, 2, "n2:1"), Ok(()));
         assert!(matches!(
-            may_live_at(&all.nodes, 3, "n2:1"),
+            check_address(&all.nodes, 3, "n2:1"),
             Err(Objection::AddressTaken { node: 2, .. })
         ));
-        assert!(matches!(may_live_at(&all.nodes, 3, "n3"), Err(Objection::NoAddress { .. })));
+        assert!(matches!(check_address(&all.nodes, 3, "n3"), Err(Objection::NoAddress { .. })));
     }
 }

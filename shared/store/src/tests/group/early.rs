@@ -7,10 +7,10 @@ use ursa_test_kit::{patience, wait};
 use super::{Cut, Group, write};
 use crate::log::EntryId;
 use crate::tests::{set, value};
-use crate::{NotEarly, Store};
+use crate::{LeaderWriteError, Store};
 
 /// Adds one to a number as a REST request would: decided on the view of the leader, and proposed in its term.
-async fn add_one(store: &Store) -> Option<Result<Applied, NotEarly>> {
+async fn add_one(store: &Store) -> Option<Result<Applied, LeaderWriteError>> {
     let (term, view) = store.lead().await?;
     let n = value(&view, "n").unwrap_or_default() + 1;
     Some(store.propose_in(term, set("n", n)).await)
@@ -33,7 +33,7 @@ async fn only_the_leader_decides_early_and_only_in_its_term() {
     let new = group.leader_other_than(leader).await;
     // A decision from an earlier term is not accepted later.
     let late = old.propose_in(term, set("n", 100)).await;
-    assert!(matches!(late, Err(NotEarly::Deposed)), "{late:?}");
+    assert!(matches!(late, Err(LeaderWriteError::Deposed)), "{late:?}");
     let next = group.store(new).clone();
     // The new leader has everything that the old leader acknowledged.
     let term = next.status().term;
@@ -44,7 +44,7 @@ async fn only_the_leader_decides_early_and_only_in_its_term() {
     let (term, view) = next.lead().await.unwrap();
     assert_eq!(value(&view, "n"), Some(2));
     let early = next.propose_in(term - 1, set("n", 100)).await;
-    assert!(matches!(early, Err(NotEarly::Deposed)), "{early:?}");
+    assert!(matches!(early, Err(LeaderWriteError::Deposed)), "{early:?}");
     add_one(&next).await.unwrap().unwrap();
     assert_eq!(value(&old.read().await.unwrap(), "n"), Some(3));
 }
@@ -66,7 +66,10 @@ async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
     });
     group.isolate(leader, None);
     let ended = unsure.await.unwrap();
-    assert!(matches!(ended, Err(NotEarly::Deposed | NotEarly::Doubt(_))), "{ended:?}");
+    assert!(
+        matches!(ended, Err(LeaderWriteError::Deposed | LeaderWriteError::OutcomeUnknown(_))),
+        "{ended:?}"
+    );
     assert_eq!(value(&old.read().await.unwrap(), "n"), Some(7));
     group.level().await;
 }

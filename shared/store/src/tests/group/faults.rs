@@ -192,7 +192,7 @@ async fn an_answer_that_does_not_count_leaves_the_outcome_unknown() {
     }
     let peers = group.store(asking).peers().unwrap().clone();
     let answered = admission::say_hello(&peers, leader).await;
-    assert!(matches!(answered, Err(CallError::Unheard(_))), "{answered:?}");
+    assert!(matches!(answered, Err(CallError::InvalidResponse(_))), "{answered:?}");
     let error = write(group.store(asking), "a", 1).await.unwrap_err();
     assert!(matches!(&error, Error::Unknown(_)), "{error}");
     assert_eq!(value(&group.store(leader).view(), "a"), Some(1));

@@ -237,7 +237,7 @@ impl Link {
         let (Way::Down, true, Some(at)) = (self.way, self.progress, self.target.view().global()) else {
             return;
         };
-        let mut tally = Tally::new(Site::Zone);
+        let mut tally = StoredDigests::new(Site::Zone);
         tally.update(&self.target.catalog());
         let claimed = tally.total(class(self.way).kinds());
         // Use a new distributor, like a node that has only seen the newest state.

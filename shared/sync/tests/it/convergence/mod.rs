@@ -22,7 +22,7 @@ use ursa_model::{
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_state::{GlobalRevision, HistoryId, OpResult, Role, observed::Observation};
 use ursa_sync::{
-    digest::{Tally, is_covered},
+    digest::{StoredDigests, is_covered},
     distribution::{Distribution, Distributor},
     mapping::{Class, Recipient},
     peer::{Features, Identity, ReleaseLine},

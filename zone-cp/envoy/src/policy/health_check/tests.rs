@@ -14,28 +14,28 @@ fn conf(conf: Value) -> Conf {
 #[test]
 fn a_port_is_asked_in_its_protocol() {
     let all = conf(json!({"tcp": {}, "http": {}, "grpc": {"serviceName": "a"}}));
-    let tcp = Question::Tcp {
+    let tcp = Probe::Tcp {
         send: None,
         receive: Vec::new(),
     };
-    assert_eq!(Question::of(&all, "tcp"), Some(tcp.clone()));
-    assert!(matches!(Question::of(&all, "http"), Some(Question::Http { path, .. }) if path == "/"));
-    assert!(matches!(Question::of(&all, "http2"), Some(Question::Http { .. })));
-    assert!(matches!(Question::of(&all, "grpc"), Some(Question::Grpc { service, .. }) if service == "a"));
+    assert_eq!(Probe::of(&all, "tcp"), Some(tcp.clone()));
+    assert!(matches!(Probe::of(&all, "http"), Some(Probe::Http { path, .. }) if path == "/"));
+    assert!(matches!(Probe::of(&all, "http2"), Some(Probe::Http { .. })));
+    assert!(matches!(Probe::of(&all, "grpc"), Some(Probe::Grpc { service, .. }) if service == "a"));
     let by_tcp = conf(json!({"tcp": {}, "http": {"disabled": true}}));
-    assert_eq!(Question::of(&by_tcp, "http"), Some(tcp));
-    assert_eq!(Question::of(&by_tcp, "grpc"), None);
-    assert_eq!(Question::of(&conf(json!({"tcp": {"disabled": true}})), "tcp"), None);
+    assert_eq!(Probe::of(&by_tcp, "http"), Some(tcp));
+    assert_eq!(Probe::of(&by_tcp, "grpc"), None);
+    assert_eq!(Probe::of(&conf(json!({"tcp": {"disabled": true}})), "tcp"), None);
 }
 
 #[test]
 fn bytes_are_written_as_envoy_reads_them() {
     let tcp = conf(json!({"tcp": {"send": "Zm9v", "receive": ["", "YmFy", "not base64"]}}));
-    let want = Question::Tcp {
+    let want = Probe::Tcp {
         send: Some("666f6f".into()),
         receive: vec!["626172".into(), hexadecimal(b"not base64")],
     };
-    assert_eq!(Question::of(&tcp, "tcp"), Some(want));
+    assert_eq!(Probe::of(&tcp, "tcp"), Some(want));
 }
 
 #[test]

@@ -228,7 +228,7 @@ impl<'a> StreamTask<'a> {
             on_demand.built(snapshot.chosen.as_deref());
         }
         if let Some(files) = &self.told_at {
-            self.server.generator.tell_program(&mut snapshot, &files.workdir);
+            self.server.generator.add_dynamic_config_listener(&mut snapshot, &files.workdir);
             if let Some(Err(why)) = self
                 .registration
                 .admin_listener()

@@ -272,7 +272,7 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
     let is_on_demand = is_on_demand(&view, request, registered);
     if is_on_demand {
         config["node"]["metadata"][metadata::ON_DEMAND] = "1".into();
-        // The sidecar sets `on_demand::ZONE_IS_AWAY` in this layer.
+        // The sidecar sets `on_demand::ZONE_UNREACHABLE` in this layer.
         if let Some(layers) = config["layered_runtime"]["layers"].as_array_mut() {
             layers.push(json!({"name": "admin", "admin_layer": {}}));
         }

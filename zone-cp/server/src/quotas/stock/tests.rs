@@ -19,7 +19,7 @@ fn terms(requests: u32, window_ms: u64) -> Terms {
 
 struct Zone {
     name: &'static str,
-    stocks: Stocks,
+    stocks: Allowances,
     /// How often the global was asked.
     asked: u32,
 }
@@ -28,7 +28,7 @@ impl Zone {
     fn new(name: &'static str) -> Self {
         Self {
             name,
-            stocks: Stocks::new(true),
+            stocks: Allowances::new(true),
             asked: 0,
         }
     }
@@ -155,14 +155,14 @@ fn a_zones_own_policy_asks_nobody() {
     let passed = |zone: &mut Zone, now| (0..5).filter(|_| zone.passes(now, &own, None)).count();
     assert_eq!((passed(&mut zone, 0), passed(&mut zone, 999), passed(&mut zone, 1000)), (3, 0, 3));
     assert_eq!(zone.asked, 0);
-    let mut alone = Stocks::new(false);
+    let mut alone = Allowances::new(false);
     let verdicts = [0, 1].map(|now| alone.take(now, "q", &terms(1, 1000), false).unwrap());
     assert_eq!(verdicts, [Verdict::Allowed, Verdict::Refused { again_ms: 999 }]);
 }
 
 #[test]
 fn unused_quotas_are_forgotten() {
-    let mut stocks = Stocks::new(false);
+    let mut stocks = Allowances::new(false);
     for i in 0..10_000_u64 {
         stocks.take(i * 1000, &i.to_string(), &terms(1, 1000), false).unwrap();
     }

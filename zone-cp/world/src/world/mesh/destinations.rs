@@ -40,7 +40,12 @@ fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) ->
 impl MeshWorld {
     /// Assigns the address and names of a new or changed destination, and frees those of a deleted one. Returns the display names of other
     /// destinations whose hostnames changed as a result.
-    fn call_by_name(&mut self, before: Option<&Arc<Resource>>, after: Option<&Arc<Resource>>, changes: &mut Changes) -> BTreeSet<String> {
+    fn update_directory(
+        &mut self,
+        before: Option<&Arc<Resource>>,
+        after: Option<&Arc<Resource>>,
+        changes: &mut Changes,
+    ) -> BTreeSet<String> {
         let addresses = |mesh: &Self| [before, after].map(|resource| mesh.directory.address(&Kri::of(resource?)?));
         let earlier = addresses(self);
         let others = self.directory.change(before.map(Arc::as_ref), after.map(Arc::as_ref));
@@ -119,7 +124,7 @@ impl MeshWorld {
                 (Some(before), Some(after)) if differs_at_most_in_state(before, after) => self.follow_state(before, after, changes),
                 _ => {
                     let mut names = self.destinations.change(before.as_ref(), after.as_ref());
-                    names.extend(self.call_by_name(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));
+                    names.extend(self.update_directory(before.as_ref().map(|s| &s.resource), after.as_ref().map(|s| &s.resource), changes));
                     self.destinations_changed(names, changes);
                 }
             }
@@ -131,10 +136,10 @@ impl MeshWorld {
                 let (gone, new) = (only_in(&before, &next), only_in(&next, &before));
                 let mut names = self.destinations.change_multi_zone(&gone, &new);
                 for gone in &gone {
-                    names.extend(self.call_by_name(Some(&gone.resource), None, changes));
+                    names.extend(self.update_directory(Some(&gone.resource), None, changes));
                 }
                 for multi in &new {
-                    names.extend(self.call_by_name(None, Some(&multi.resource), changes));
+                    names.extend(self.update_directory(None, Some(&multi.resource), changes));
                 }
                 self.destinations_changed(names, changes);
             }
@@ -142,7 +147,7 @@ impl MeshWorld {
         for (before, after) in self.update(view, Kind::MeshExternalService, touched, |mesh| &mut mesh.external_services) {
             self.destinations.change_external(before.as_ref(), after.as_ref());
             let (before, after) = (before.map(|s| s.resource.clone()), after.map(|s| s.resource.clone()));
-            let mut names = self.call_by_name(before.as_ref(), after.as_ref(), changes);
+            let mut names = self.update_directory(before.as_ref(), after.as_ref(), changes);
             names.extend(before.iter().chain(&after).map(|resource| resource.display_name().to_owned()));
             self.destinations_changed(names, changes);
         }

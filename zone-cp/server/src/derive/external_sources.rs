@@ -17,7 +17,7 @@ use ursa_runtime::{
     lease::{Deadline, within},
 };
 use ursa_state::View;
-use ursa_zone_world::given::{Given, Source};
+use ursa_zone_world::external_sources::{ExternalData, Source};
 
 /// How often files are read again. Secrets need no polling, because they are in the store.
 const REFRESH: Duration = Duration::from_secs(10);
@@ -30,12 +30,12 @@ const MAX_BYTES: u64 = 1024 * 1024;
 
 /// Reads and polls the files and environment variables that MeshIdentities name.
 pub struct Reader {
-    known: Arc<Given>,
+    known: Arc<ExternalData>,
     due: Deadline,
     /// The read in progress. It survives a cancelled [`Reader::changed`], so that a hanging file is opened only once.
-    running: Option<BoxFuture<'static, Given>>,
+    running: Option<BoxFuture<'static, ExternalData>>,
     /// Changed content that a second read has not confirmed yet.
-    seen: Option<Given>,
+    seen: Option<ExternalData>,
 }
 
 impl Default for Reader {
@@ -52,7 +52,7 @@ impl Default for Reader {
 impl Reader {
     /// Returns the contents that the identities of a view name. A new source is read at once, so that a starting control plane does not consider its
     /// CA missing.
-    pub async fn of(&mut self, view: &View) -> Arc<Given> {
+    pub async fn of(&mut self, view: &View) -> Arc<ExternalData> {
         let wanted = places(view);
         if wanted.iter().eq(self.known.keys()) {
             return self.known.clone();
@@ -121,7 +121,7 @@ fn places(view: &View) -> Vec<Source> {
     places
 }
 
-fn read(places: Vec<Source>) -> BoxFuture<'static, Given> {
+fn read(places: Vec<Source>) -> BoxFuture<'static, ExternalData> {
     let one = |place: Source| async move {
         let asked = place.clone();
         let content = tokio::task::spawn_blocking(move || read_now(&asked)).await;
@@ -183,7 +183,7 @@ mod tests {
         let (certificate, key) = (dir.path().join("ca.crt"), dir.path().join("ca.key"));
         std::fs::write(&certificate, "one").unwrap();
         let view = view(&certificate, &key);
-        let text = |given: &Arc<Given>, path: &Path| match &given[&Source::File(path.display().to_string())] {
+        let text = |given: &Arc<ExternalData>, path: &Path| match &given[&Source::File(path.display().to_string())] {
             Ok(content) => String::from_utf8_lossy(content).into_owned(),
             Err(why) => why.clone(),
         };
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(text(&reader.of(&view).await, &key), "two");
 
         // The file is read while it is being written, and again afterwards.
-        let at = |text: &str| Given::from([(Source::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
+        let at = |text: &str| ExternalData::from([(Source::File(key.display().to_string()), Ok(text.as_bytes().into()))]);
         let (half, whole) = (at("thr"), at("three"));
         reader.known = Arc::new(at("two"));
         reader.running = Some(Box::pin(future::ready(half.clone())));

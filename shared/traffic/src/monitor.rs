@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use crate::cause::{Others, Revision};
 use crate::counts::Counts;
-use crate::detector::{Health, Kind, Trouble, Usual, Watch};
+use crate::detector::{Health, Kind, MeanShares, Trouble, Watch};
 use crate::edge::{Callee, Caller, Edge};
-use crate::findings::{Findings, Noticed, Touched};
+use crate::findings::{ChangeImpact, DegradedEdge, Findings};
 use crate::ledger::{Ledger, RECENT};
 use crate::outage::{self, Baseline, Outage};
 
@@ -27,15 +27,15 @@ pub const MINUTE: u64 = 60;
 /// How often the mean of a mesh is recomputed, in seconds.
 const MEAN: u64 = 300;
 
-/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Lookout::look`] every [`STEP`] seconds,
-/// and [`Lookout::check_outages`] every [`outage::STEP`] seconds.
+/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Monitor::look`] every [`STEP`] seconds,
+/// and [`Monitor::check_outages`] every [`outage::STEP`] seconds.
 #[derive(Debug, Default)]
-pub struct Lookout {
+pub struct Monitor {
     watches: HashMap<Arc<Edge>, Watch>,
     outages: HashMap<Arc<Edge>, Vec<Outage>>,
     /// The end time of each outage that ended in the last two minutes.
     ends: HashMap<(Arc<Edge>, Kind), u64>,
-    means: HashMap<String, Usual>,
+    means: HashMap<String, MeanShares>,
     means_at: u64,
     changes: VecDeque<Change>,
     touches: usize,
@@ -69,7 +69,7 @@ pub struct Touch {
     pub inbound: bool,
 }
 
-impl Lookout {
+impl Monitor {
     /// Records what a change altered for one proxy.
     pub fn touch(&mut self, now: u64, revision: &Revision, touch: Touch) {
         if !self.changes.iter().any(|change| change.revision == *revision) {
@@ -123,7 +123,7 @@ impl Lookout {
             }
             self.means = meshes
                 .into_iter()
-                .map(|(mesh, watches)| (mesh.to_owned(), Usual::of(watches)))
+                .map(|(mesh, watches)| (mesh.to_owned(), MeanShares::of(watches)))
                 .collect();
         }
         let mut before = std::mem::take(&mut self.watches);
@@ -208,7 +208,7 @@ impl Lookout {
         troubles
     }
 
-    fn describe(&self, now: u64, ledger: &Ledger, edge: &Edge, watch: &Watch) -> Noticed {
+    fn describe(&self, now: u64, ledger: &Ledger, edge: &Edge, watch: &Watch) -> DegradedEdge {
         let mut troubles = self.troubles(edge, watch);
         for trouble in &mut troubles {
             trouble.recovering = ledger.recent(edge).and_then(|recent| outage::recovering(trouble, recent, now));
@@ -217,7 +217,7 @@ impl Lookout {
         let outage_since = outages().map(|outage| outage.trouble.since).min();
         let worst_since = outages().map(|outage| outage.worst_since).max().unwrap_or(0);
         let seconds = outage_since.map_or(MINUTE, |since| now.saturating_sub(since + 2 * outage::STEP).clamp(1, MINUTE));
-        Noticed {
+        DegradedEdge {
             edge: edge.clone(),
             troubles,
             health: outage_since.map_or_else(|| watch.health(), |since| Health::of_outage(since, worst_since, now)),
@@ -250,7 +250,7 @@ impl Lookout {
         troubled.sort_by(|a, b| a.0.cmp(b.0));
         let places: HashMap<&Edge, usize> = troubled.iter().enumerate().map(|(at, (edge, _))| (edge.as_ref(), at)).collect();
         let changes = self.changes.iter().map(|change| {
-            let mut touched = Touched {
+            let mut touched = ChangeImpact {
                 revision: change.revision.clone(),
                 edges: Vec::new(),
                 others: Others::default(),
@@ -297,8 +297,8 @@ mod tests {
     const START: u64 = 1_800_000_000;
 
     /// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the lookout, and the seconds at which the edge was in trouble.
-    fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Lookout, Vec<u64>) {
-        let (mut ledger, mut lookout, mut troubled) = (Ledger::default(), Lookout::default(), Vec::new());
+    fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Monitor, Vec<u64>) {
+        let (mut ledger, mut lookout, mut troubled) = (Ledger::default(), Monitor::default(), Vec::new());
         for second in (2..seconds).step_by(2) {
             let mut counts = Counts {
                 requests: 20,

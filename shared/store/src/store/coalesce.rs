@@ -9,13 +9,13 @@ use futures::future::{BoxFuture, Shared};
 type Answer<T> = Shared<BoxFuture<'static, T>>;
 
 /// Combines concurrent requests of one kind, so that only one request runs at a time.
-pub(super) struct Share<T: Clone> {
+pub(super) struct Coalescer<T: Clone> {
     turn: tokio::sync::Mutex<()>,
     /// The next request. It was not sent yet and can still be joined.
     next: parking_lot::Mutex<Option<Answer<T>>>,
 }
 
-impl<T: Clone> Default for Share<T> {
+impl<T: Clone> Default for Coalescer<T> {
     fn default() -> Self {
         Self {
             turn: tokio::sync::Mutex::default(),
@@ -24,7 +24,7 @@ impl<T: Clone> Default for Share<T> {
     }
 }
 
-impl<T: Clone + Send + Sync + 'static> Share<T> {
+impl<T: Clone + Send + Sync + 'static> Coalescer<T> {
     /// Returns the response to the next request. Calls `ask` only if no other caller is waiting for that request yet. If a caller is
     /// dropped, the other callers continue the request.
     pub(super) fn join<F>(self: &Arc<Self>, ask: impl FnOnce() -> F) -> Answer<T>
@@ -68,7 +68,7 @@ mod tests {
 
     #[tokio::test]
     async fn callers_during_a_request_share_the_next_one() {
-        let (share, count, let_go) = (Arc::new(Share::default()), Arc::default(), Arc::new(Semaphore::new(0)));
+        let (share, count, let_go) = (Arc::new(Coalescer::default()), Arc::default(), Arc::new(Semaphore::new(0)));
         let mut first = share.join(|| asked(&count, &let_go));
         assert!((&mut first).now_or_never().is_none());
         assert_eq!(count.load(Ordering::SeqCst), 1);
@@ -85,7 +85,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_without_callers_blocks_nobody() {
-        let (share, count, let_go) = (Arc::new(Share::default()), Arc::default(), Arc::new(Semaphore::new(2)));
+        let (share, count, let_go) = (Arc::new(Coalescer::default()), Arc::default(), Arc::new(Semaphore::new(2)));
         drop(share.join(|| asked(&count, &let_go)));
         let mut half = share.join(|| asked(&count, &Arc::new(Semaphore::new(0))));
         assert_eq!((&mut half).now_or_never(), Some(1), "it takes up the one that was never asked");

@@ -14,7 +14,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// Where a write can be stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum WriteCapacity {
     Enough,
     /// A majority can store the write, but this node cannot. One of these nodes should lead.
     Elsewhere(BTreeSet<u64>),
@@ -25,7 +25,7 @@ pub(crate) enum Room {
 }
 
 /// Decides where a write can be stored, from the leader's point of view. It does no I/O.
-fn judge(me: u64, full: &BTreeMap<u64, String>, voters: &BTreeSet<u64>, answering: &BTreeSet<u64>) -> Room {
+fn judge(me: u64, full: &BTreeMap<u64, String>, voters: &BTreeSet<u64>, answering: &BTreeSet<u64>) -> WriteCapacity {
     let well: BTreeSet<u64> = voters
         .iter()
         .copied()
@@ -37,10 +37,10 @@ fn judge(me: u64, full: &BTreeMap<u64, String>, voters: &BTreeSet<u64>, answerin
         .map(|(id, reason)| format!("node {id}, {reason}"))
         .collect();
     match (well.len() * 2 > voters.len(), full.contains_key(&me)) {
-        (true, false) => Room::Enough,
-        (true, true) => Room::Elsewhere(well),
-        (false, _) if in_the_way.is_empty() => Room::Enough, // it is not the disks
-        (false, _) => Room::Nowhere(in_the_way.join("; ")),
+        (true, false) => WriteCapacity::Enough,
+        (true, true) => WriteCapacity::Elsewhere(well),
+        (false, _) if in_the_way.is_empty() => WriteCapacity::Enough, // it is not the disks
+        (false, _) => WriteCapacity::Nowhere(in_the_way.join("; ")),
     }
 }
 
@@ -52,13 +52,13 @@ impl Store {
     }
 
     /// Returns whether a majority can store a proposal. The result is meaningful only on the leader.
-    pub(crate) fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> WriteCapacity {
         let Some(peers) = &self.inner.peers else {
-            return self.refusing().map_or(Room::Enough, Room::Nowhere);
+            return self.refusing().map_or(WriteCapacity::Enough, WriteCapacity::Nowhere);
         };
         let disks = &peers.shared.disks;
         if disks.are_well() || !self.is_leader() {
-            return Room::Enough;
+            return WriteCapacity::Enough;
         }
         let me = peers.node_id();
         let mut full = disks.others().borrow().clone();
@@ -66,25 +66,25 @@ impl Store {
         let mut group = group_state(&self.inner.raft, SILENT_AFTER);
         let room = judge(me, &full, &group.voters, &group.answering);
         let until = self.all_had_time();
-        if !matches!(room, Room::Nowhere(_)) || until.has_passed() {
+        if !matches!(room, WriteCapacity::Nowhere(_)) || until.has_passed() {
             return room;
         }
         group.answering.append(&mut group.unheard);
         match judge(me, &full, &group.voters, &group.answering) {
-            Room::Nowhere(_) => room,
-            _ => Room::NotKnown(until),
+            WriteCapacity::Nowhere(_) => room,
+            _ => WriteCapacity::NotKnown(until),
         }
     }
 
     /// Like [`Store::room`], but waits until the answer is known.
-    pub(crate) async fn room_known(&self) -> Room {
+    pub(crate) async fn room_known(&self) -> WriteCapacity {
         let mut metrics = self.inner.raft.metrics();
         loop {
             let room = self.room();
-            let Room::NotKnown(until) = room else { return room };
+            let WriteCapacity::NotKnown(until) = room else { return room };
             if let Ok(Err(_)) = lease::within(until.remaining(), metrics.changed()).await {
                 // The Raft core has stopped. Let the proposal go ahead, so that it gets the core's error.
-                return Room::Enough;
+                return WriteCapacity::Enough;
             }
         }
     }
@@ -112,7 +112,7 @@ mod tests {
         ids.iter().map(|id| (*id, "/data: full".to_owned())).collect()
     }
 
-    fn verdict(me: u64, full_ones: &[u64], answering: &[u64]) -> Room {
+    fn verdict(me: u64, full_ones: &[u64], answering: &[u64]) -> WriteCapacity {
         judge(
             me,
             &full(full_ones),
@@ -123,9 +123,9 @@ mod tests {
 
     #[test]
     fn a_majority_of_good_disks_is_enough() {
-        assert_eq!(verdict(1, &[], &[1, 2, 3]), Room::Enough);
-        assert_eq!(verdict(1, &[2], &[1, 2, 3]), Room::Enough);
-        assert_eq!(verdict(1, &[1], &[1, 2, 3]), Room::Elsewhere(BTreeSet::from([2, 3])));
+        assert_eq!(verdict(1, &[], &[1, 2, 3]), WriteCapacity::Enough);
+        assert_eq!(verdict(1, &[2], &[1, 2, 3]), WriteCapacity::Enough);
+        assert_eq!(verdict(1, &[1], &[1, 2, 3]), WriteCapacity::Elsewhere(BTreeSet::from([2, 3])));
     }
 
     #[test]
@@ -136,7 +136,7 @@ mod tests {
             (1, &[2], &[1, 2]),
             (1, &[1], &[1, 2]),
         ] {
-            let Room::Nowhere(reason) = verdict(me, full, answering) else {
+            let WriteCapacity::Nowhere(reason) = verdict(me, full, answering) else {
                 panic!("{me} {full:?} {answering:?}");
             };
             assert!(
@@ -148,14 +148,14 @@ mod tests {
 
     #[test]
     fn a_majority_that_is_away_is_no_matter_of_disks() {
-        assert_eq!(verdict(1, &[], &[1]), Room::Enough);
-        assert_eq!(verdict(1, &[4], &[1]), Room::Enough, "a learner's disk");
+        assert_eq!(verdict(1, &[], &[1]), WriteCapacity::Enough);
+        assert_eq!(verdict(1, &[4], &[1]), WriteCapacity::Enough, "a learner's disk");
     }
 
     #[test]
     fn a_group_of_one() {
         let alone = BTreeSet::from([1]);
-        assert_eq!(judge(1, &full(&[]), &alone, &alone), Room::Enough);
-        assert!(matches!(judge(1, &full(&[1]), &alone, &alone), Room::Nowhere(_)));
+        assert_eq!(judge(1, &full(&[]), &alone, &alone), WriteCapacity::Enough);
+        assert!(matches!(judge(1, &full(&[1]), &alone, &alone), WriteCapacity::Nowhere(_)));
     }
 }

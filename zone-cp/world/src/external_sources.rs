@@ -36,7 +36,7 @@ impl fmt::Display for Source {
 }
 
 /// The content of each file or variable, or why it cannot be read.
-pub type Given = BTreeMap<Source, Result<Arc<[u8]>, String>>;
+pub type ExternalData = BTreeMap<Source, Result<Arc<[u8]>, String>>;
 
 /// JSON Web Key Sets and issuers' discovery documents, by URL.
 pub type KeySets = BTreeMap<String, Arc<str>>;

@@ -14,13 +14,13 @@ use crate::seal::{self, DataKey, KeyId, OVERHEAD};
 
 /// A file of the log with its key.
 #[derive(Clone, Debug)]
-pub(super) struct Part {
+pub(super) struct SegmentFile {
     pub file: Arc<dyn DiskFile>,
     /// The key of the file's entries, or `None` if they are not encrypted.
     pub key: Option<Arc<DataKey>>,
 }
 
-impl Part {
+impl SegmentFile {
     pub(super) fn key_id(&self) -> Option<KeyId> {
         self.key.as_ref().map(|key| key.id())
     }
@@ -59,7 +59,7 @@ pub(super) fn seal(key: Option<&DataKey>, id: EntryId, segment: u64, offset: u64
 }
 
 /// Reverses [`seal`].
-pub(super) fn unseal(key: Option<&DataKey>, id: EntryId, segment: u64, offset: u64, payload: &[u8]) -> Result<Bytes, seal::Sealed> {
+pub(super) fn unseal(key: Option<&DataKey>, id: EntryId, segment: u64, offset: u64, payload: &[u8]) -> Result<Bytes, seal::DecryptError> {
     match key {
         None => Ok(Bytes::copy_from_slice(payload)),
         Some(key) => Ok(key.open(&seal::Location::Entry { id, segment, offset }, payload)?.into()),

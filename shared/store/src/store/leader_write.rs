@@ -27,12 +27,12 @@ use crate::net::wire::Proposed;
 
 /// Why [`Store::propose_in`] did not commit a changeset, or cannot confirm that it did.
 #[derive(Debug)]
-pub enum NotEarly {
+pub enum LeaderWriteError {
     /// This node no longer leads in that term. Nothing was changed. Validate the write again after a read barrier.
     Deposed,
     /// The changeset may have been accepted, and another leader may still commit it. This is like [`Error::Unknown`], but there is still
     /// time to send the changeset again.
-    Doubt(String),
+    OutcomeUnknown(String),
     /// The error that [`Store::propose`] would have returned.
     Failed(Error),
 }
@@ -68,10 +68,10 @@ impl Store {
     /// Like [`Store::propose`], but only if this node leads in `term`. Give the changeset a request id, so that it can be retried safely.
     ///
     /// # Errors
-    /// See [`NotEarly`].
-    pub fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, NotEarly>> {
+    /// See [`LeaderWriteError`].
+    pub fn propose_in(&self, term: u64, set: Changeset) -> BoxFuture<'_, Result<Applied, LeaderWriteError>> {
         Box::pin(async move {
-            let proposal = self.proposal(&Command::Change(set)).map_err(NotEarly::Failed)?;
+            let proposal = self.proposal(&Command::Change(set)).map_err(LeaderWriteError::Failed)?;
             let deadline = Deadline::after(self.inner.config.propose_timeout);
             let only = Some(term).filter(|_| !defects::on(Defect::EarlyInAnyTerm));
             let here = self.submit_here(proposal, deadline, only);
@@ -84,27 +84,27 @@ impl Store {
                         biased;
                         proposed = here => proposed,
                         // Stop waiting when the leader changes, because a deposed leader would not answer before the deadline.
-                        () = replaced(&mut leads, peers.node_id()) => return Err(NotEarly::Doubt("the leader changed".to_owned())),
+                        () = replaced(&mut leads, peers.node_id()) => return Err(LeaderWriteError::OutcomeUnknown("the leader changed".to_owned())),
                     }
                 }
             };
             match proposed {
                 Ok(Proposed::Done { applied, .. }) => match applied.rejected {
-                    Some((op, reason)) => Err(NotEarly::Failed(Error::Rejected {
+                    Some((op, reason)) => Err(LeaderWriteError::Failed(Error::Rejected {
                         op,
                         reason,
                         revision: applied.revision,
                     })),
                     None => Ok(applied),
                 },
-                Ok(Proposed::NotLeader { .. }) => Err(NotEarly::Deposed),
+                Ok(Proposed::NotLeader { .. }) => Err(LeaderWriteError::Deposed),
                 // The deadline has passed, so there is no time to retry.
-                Ok(Proposed::Unknown { reason }) if deadline.has_passed() => Err(NotEarly::Failed(Error::Unknown(reason))),
-                Ok(Proposed::Unknown { reason }) => Err(NotEarly::Doubt(reason)),
-                Ok(Proposed::NoSpace { reason }) => Err(NotEarly::Failed(Error::NoSpace(reason))),
-                Ok(Proposed::TooLarge { bytes, limit }) => Err(NotEarly::Failed(Error::TooLarge { bytes, limit })),
-                Ok(Proposed::Invalid { reason }) => Err(NotEarly::Failed(Error::Invalid(reason))),
-                Err(fatal) => Err(NotEarly::Failed(Error::Unknown(self.died(&fatal)))),
+                Ok(Proposed::Unknown { reason }) if deadline.has_passed() => Err(LeaderWriteError::Failed(Error::Unknown(reason))),
+                Ok(Proposed::Unknown { reason }) => Err(LeaderWriteError::OutcomeUnknown(reason)),
+                Ok(Proposed::NoSpace { reason }) => Err(LeaderWriteError::Failed(Error::NoSpace(reason))),
+                Ok(Proposed::TooLarge { bytes, limit }) => Err(LeaderWriteError::Failed(Error::TooLarge { bytes, limit })),
+                Ok(Proposed::Invalid { reason }) => Err(LeaderWriteError::Failed(Error::Invalid(reason))),
+                Err(fatal) => Err(LeaderWriteError::Failed(Error::Unknown(self.died(&fatal)))),
             }
         })
     }

@@ -58,7 +58,7 @@ struct Request<'a> {
 }
 
 #[derive(Debug, Deserialize)]
-struct Question {
+struct AdminQuery {
     id: String,
     method: String,
     path: String,
@@ -81,7 +81,7 @@ pub(super) enum Interruption {
 
 /// Relays the control plane's admin queries to one Envoy.
 #[derive(Clone)]
-pub struct Questions {
+pub struct AdminRelay {
     client: Client,
     mesh: String,
     name: String,
@@ -89,7 +89,7 @@ pub struct Questions {
     instance: String,
 }
 
-impl Questions {
+impl AdminRelay {
     /// Creates the relay of the proxy `name`. `instance` is the id of this run.
     pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str) -> Self {
         Self {
@@ -118,7 +118,7 @@ impl Questions {
     }
 }
 
-impl Exchange for Questions {
+impl Exchange for AdminRelay {
     type Interruption = Interruption;
     const NAME: &'static str = "questions";
     /// Shortest and longest pause after a failure. The shortest is brief, because the control plane knows a new proxy within a second.
@@ -137,7 +137,7 @@ impl Exchange for Questions {
                 Err(failure) => return failure.into(),
             };
             let question = match status {
-                StatusCode::OK => match serde_json::from_slice::<Question>(&body) {
+                StatusCode::OK => match serde_json::from_slice::<AdminQuery>(&body) {
                     Ok(question) => question,
                     Err(_) => return Interruption::Question,
                 },
@@ -157,7 +157,7 @@ impl Exchange for Questions {
     }
 }
 
-async fn reply(session: &mut Session, admin: &Admin, question: &Question) -> Result<(), Failure> {
+async fn reply(session: &mut Session, admin: &Admin, question: &AdminQuery) -> Result<(), Failure> {
     let (status, body) = ask(admin, question).await;
     let id: String = question.id.chars().filter(char::is_ascii_alphanumeric).collect();
     let path = format!("{ANSWERS}/{id}?status={}", status.as_u16());
@@ -167,8 +167,8 @@ async fn reply(session: &mut Session, admin: &Admin, question: &Question) -> Res
 }
 
 /// Sends an admin query to Envoy. Returns Envoy's response, or an error status with the reason.
-async fn ask(admin: &Admin, question: &Question) -> (StatusCode, Bytes) {
-    let Question { method, path, limit, .. } = question;
+async fn ask(admin: &Admin, question: &AdminQuery) -> (StatusCode, Bytes) {
+    let AdminQuery { method, path, limit, .. } = question;
     let refuse = |status, why: String| (status, Bytes::from(why));
     let (route, _) = path.split_once('?').unwrap_or((path, ""));
     let Some((method, _)) = ALLOWED.into_iter().find(|allowed| *allowed == (method.as_str(), route)) else {
@@ -196,7 +196,7 @@ mod tests {
     async fn envoy_is_not_asked_for_what_changes_traffic() {
         let admin = Admin::new(AdminAddress::Unix("/nonexistent/a.sock".into()));
         let status = async |method: &str, path: &str| {
-            let question = Question {
+            let question = AdminQuery {
                 id: "1".to_owned(),
                 method: method.to_owned(),
                 path: path.to_owned(),

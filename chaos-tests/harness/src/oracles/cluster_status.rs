@@ -8,7 +8,7 @@ use serde_json::Value;
 
 /// A node's report about itself and its group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sighting {
+pub struct NodeStatus {
     /// The node's id.
     pub node: u64,
     /// The node's term.
@@ -25,7 +25,7 @@ pub struct Sighting {
     pub revision: u64,
 }
 
-impl Sighting {
+impl NodeStatus {
     /// Parses the answer of `GET /cluster`. Returns `None` if a field is missing, or if the node has not been admitted to the group yet.
     #[must_use]
     pub fn of(cluster: &Value) -> Option<Self> {
@@ -44,7 +44,7 @@ impl Sighting {
 
 /// The errors in these reports.
 #[must_use]
-pub fn wrong(seen: &[Sighting]) -> Vec<String> {
+pub fn wrong(seen: &[NodeStatus]) -> Vec<String> {
     let mut found = Vec::new();
     let mut leaders: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
     let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
@@ -70,7 +70,7 @@ pub fn wrong(seen: &[Sighting]) -> Vec<String> {
 
 /// Number of terms that had a leader.
 #[must_use]
-pub fn reigns(seen: &[Sighting]) -> usize {
+pub fn terms_with_leader(seen: &[NodeStatus]) -> usize {
     seen.iter()
         .filter(|one| one.leads || one.leader.is_some())
         .map(|one| one.term)
@@ -81,7 +81,7 @@ pub fn reigns(seen: &[Sighting]) -> usize {
 /// Describes how the nodes disagree about the leader, or returns `None` if they agree. `last` has the latest report of each
 /// responding node.
 #[must_use]
-pub fn disagreement(last: &[Sighting]) -> Option<String> {
+pub fn disagreement(last: &[NodeStatus]) -> Option<String> {
     let Some(first) = last.first() else {
         return Some("nobody answers".to_owned());
     };
@@ -104,8 +104,8 @@ mod tests {
 
     use super::*;
 
-    fn seen(node: u64, term: u64, leader: Option<u64>) -> Sighting {
-        Sighting {
+    fn seen(node: u64, term: u64, leader: Option<u64>) -> NodeStatus {
+        NodeStatus {
             node,
             term,
             leads: leader == Some(node),
@@ -126,7 +126,7 @@ mod tests {
             seen(1, 2, Some(2)),
         ];
         assert_eq!(wrong(&good), Vec::<String>::new());
-        assert_eq!(reigns(&good), 2);
+        assert_eq!(terms_with_leader(&good), 2);
         assert_eq!(
             wrong(&[seen(1, 1, Some(1)), seen(2, 1, Some(2))]),
             ["term 1 has the leaders {1, 2}"]
@@ -136,7 +136,7 @@ mod tests {
             ["term 1 has the leaders {1, 2}"]
         );
         assert_eq!(wrong(&[seen(1, 3, None), seen(1, 2, None)]), ["node 1 went back from term 3 to 2"]);
-        let other = Sighting {
+        let other = NodeStatus {
             history: "other".into(),
             ..seen(2, 1, None)
         };
@@ -149,7 +149,7 @@ mod tests {
         assert!(disagreement(&[]).is_some());
         assert!(disagreement(&[seen(1, 2, None)]).is_some());
         assert!(disagreement(&[seen(1, 2, Some(2)), seen(2, 3, Some(2))]).is_some());
-        let alone = Sighting {
+        let alone = NodeStatus {
             quorum: false,
             ..seen(1, 2, Some(1))
         };
@@ -160,11 +160,11 @@ mod tests {
     fn it_is_read_from_the_answer() {
         let mut answer = json!({"nodeId": 2, "term": 7, "role": "leader", "leader": 2, "quorum": true, "history": "h",
             "revision": 9, "admitted": true});
-        let read = Sighting::of(&answer).unwrap();
+        let read = NodeStatus::of(&answer).unwrap();
         assert_eq!((read.node, read.term, read.leads, read.revision), (2, 7, true, 9));
         let before = std::mem::replace(&mut answer["admitted"], json!(false));
-        assert_eq!(Sighting::of(&answer), None);
+        assert_eq!(NodeStatus::of(&answer), None);
         (answer["admitted"], answer["role"]) = (before, Value::Null);
-        assert_eq!(Sighting::of(&answer), None);
+        assert_eq!(NodeStatus::of(&answer), None);
     }
 }

@@ -7,7 +7,7 @@ use ursa_model::{ResourceKey, kind::mesh};
 use ursa_policy::{Parsed, callable, names_of_callable, resolve_outbound};
 
 use super::{
-    Ends, Finding, Step,
+    CallEndpoints, Finding, Step,
     called::Target,
     mesh::{Connection, MeshState, listed},
     name::Found,
@@ -37,7 +37,7 @@ pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, f
 }
 
 /// Extends the finding of [`Step::Outbound`] for a caller with destinations on demand. It says whether the proxy has loaded the service, and why.
-pub fn add_loading(steps: &mut [Finding], ends: &Ends, loaded: &Loaded) {
+pub fn add_loading(steps: &mut [Finding], ends: &CallEndpoints, loaded: &Loaded) {
     let service = ends.cluster.parse::<Kri>().map(|port| port.with_section("").to_string());
     let text = match loaded.items.iter().find(|item| Ok(&item.kri) == service.as_ref()) {
         Some(item) => format!("; its proxy has the service, because {}", item.cause.text()),
