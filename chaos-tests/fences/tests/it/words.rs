@@ -6,7 +6,14 @@ use super::{NONE, Text};
 /// A doc comment that begins with one of these depends on the text before it.
 const DEPENDENT_OPENINGS: [&str; 4] = ["Of ", "Those ", "The same", "See the module"];
 /// Type names that do not say what the type is.
-const VAGUE_NAMES: [&str; 9] = ["Door", "Held", "Made", "Place", "Said", "Seen", "Shown", "Told", "Wanted"];
+#[rustfmt::skip]
+const VAGUE_NAMES: [&str; 56] = [
+    "Again", "Asking", "Broken", "By", "Claimed", "Conversation", "Copies", "Decide", "Desk", "Door", "Ends", "Folded", "ForAll",
+    "Former", "Good", "Heard", "Held", "How", "Keeper", "Listening", "Live", "Look", "Lookout", "Made", "MadeFor", "Meaning", "Met",
+    "NotEarly", "NotLogging", "Noted", "Notes", "Noticed", "Passed", "Pauses", "Picture", "Place", "Places", "Return", "Room", "Said",
+    "Seen", "Served", "Shown", "Sighting", "Stocks", "Story", "Surroundings", "Take", "Taken", "Told", "Typed", "Unheard", "Usual",
+    "Valued", "Wanted", "Weather",
+];
 
 pub(super) fn rust_files() -> Vec<Text> {
     let mut texts = Text::all();
