@@ -165,6 +165,24 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     tab.shows("The call does not work").await?;
     tab.shows("There is no proxy, workload or service").await?;
 
+    // The zone has never connected, so both directions need the warning to be accepted.
+    other
+        .put("/zones/north", &json!({"type": "Zone", "name": "north"}))
+        .await?
+        .success()?;
+    tab.visit(&format!("{base}#/zones/north")).await?;
+    tab.shows("it has never been drained").await?;
+    for (action, result) in [
+        ("Drain", "10 % of its calls go to other zones"),
+        ("Undrain", "100 % of its calls are back"),
+    ] {
+        tab.click(&format!("//button[.='{action}…']")).await?;
+        tab.shows("Accept the warnings above").await?;
+        tab.click("//input[@name='force']").await?;
+        tab.click(&format!("//button[.='{action}']")).await?;
+        tab.shows(result).await?;
+    }
+
     // The control plane hangs while nobody touches the page.
     tab.visit(&format!("{base}#/")).await?;
     tab.shows("Control plane").await?;

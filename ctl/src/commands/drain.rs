@@ -209,9 +209,7 @@ fn print_report(status: &Status) -> Result<()> {
     if !status.record.report.is_empty() {
         print(&format!("\n{}", report(&status.record.report).render(width(), Paint::stdout())))?;
     }
-    // A zone stores the last step a moment after it was taken.
-    let is_lasting = |text: &&String| status.running || !text.contains("has not stored");
-    status.not_following.iter().filter(is_lasting).for_each(|text| warn(text));
+    status.not_following.iter().for_each(|text| warn(text));
     Ok(())
 }
 

@@ -17,6 +17,7 @@ const ENDS = {
   CallsRefused: ['CallsWell'],
   CallsSlow: ['CallsWell'],
   ScaleFromZeroFailed: ['ScaledFromZero'],
+  DrainPaused: ['DrainProgressed', 'DrainRolledBack', 'ZoneDrained', 'ZoneUndrained'],
   RolloutPaused: ['RolloutProgressed', 'RolloutSucceeded', 'RolloutAborted', 'RolloutTakenBack'],
 };
 

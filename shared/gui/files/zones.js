@@ -1,6 +1,7 @@
 // Zones: whether they are connected, and have the newest changes.
 import { html } from './preact.js';
 import { Ago, Badge, Facts, List, Shown, to, useAnswer, zoneOf } from './parts.js';
+import { Drain, useDrains } from './drain.js';
 import { Events } from './events.js';
 import { Health, lastConnection, useReport } from './health.js';
 import { Proxies } from './lists.js';
@@ -34,12 +35,14 @@ function useIngresses() {
 export function Zones() {
   const healthOf = useHealth();
   const ingressOf = useIngresses();
+  const drainOf = useDrains();
   // Only a global control plane knows this.
   const { answer } = useAnswer('/zones/_applied');
   const applied = Object.fromEntries((answer?.zones ?? []).map((zone) => [zone.name, zone]));
   const columns = [
     ['Zone', (zone) => html`<a href=${to('zones', zone.name)}>${zone.name}</a>`],
     ['Status', (zone) => html`<${Health} of=${healthOf(zone)} />`, 'state'],
+    ['Drain', (zone) => drainOf(zone.name), undefined, (zone) => drainOf(zone.name)],
     ['Ingress', (zone) => ingressOf(zone, healthOf(zone))],
     ['Changes', (zone) => html`<${Changes} zone=${applied[zone.name]} />`],
     ['Connected', (zone) => html`<${Ago} time=${lastConnection(zone.zoneInsight)?.connectTime} />`],
@@ -61,7 +64,8 @@ function ZoneFacts({ zone }) {
 }
 
 export const Zone = ({ name }) => html`<h1>Zone ${name}</h1>
-  <${Shown} path=${`/zones/${encodeURIComponent(name)}/_overview`}>${(zone) => html`<${ZoneFacts} zone=${zone} />`}<//>
+  <${Shown} path=${`/zones/${encodeURIComponent(name)}/_overview`}>${(zone) => html`<${ZoneFacts} zone=${zone} />
+    <${Drain} zone=${name} isOnline=${zone.health?.state !== 'offline'} />`}<//>
   <h2>Proxies</h2>
   <${Proxies} zone=${name} empty="It has no proxies." />
   <h2>Events</h2>

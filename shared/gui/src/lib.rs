@@ -19,6 +19,7 @@ pub const FILES: &[(&str, &[u8])] = files![
     "conditions.js",
     "dagre.js",
     "difference.js",
+    "drain.js",
     "drawing.js",
     "edges.js",
     "editor.js",

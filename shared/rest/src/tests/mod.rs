@@ -23,6 +23,7 @@ mod bad_calls;
 mod bad_documents;
 mod changesets;
 mod connected;
+mod drains;
 mod early;
 mod edge;
 mod enrolments;

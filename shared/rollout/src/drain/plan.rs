@@ -99,8 +99,14 @@ impl Rates {
                 *rates.fixed.entry((edge.mesh.clone(), edge.to.without_port())).or_default() += rate(counts.calls());
                 continue;
             };
-            for (zone, tries) in &counts.zones {
-                *rates.spanning.entry((index, zone.clone())).or_default() += rate(tries.calls);
+            // A new sidecar counts attempts by zone later than calls, so the attempts only divide the calls. Without any, calls stay in their zone.
+            let attempts: f64 = counts.zones.values().map(|tries| float(tries.calls)).sum();
+            let shares = counts
+                .zones
+                .iter()
+                .map(|(zone, tries)| (zone, float(tries.calls) / attempts.max(1.0)));
+            for (zone, share) in shares.chain((attempts < 1.0).then_some((&edge.from.zone, 1.0))) {
+                *rates.spanning.entry((index, zone.clone())).or_default() += rate(counts.calls()) * share;
             }
         }
         rates

@@ -16,7 +16,7 @@ use ursa_model::{
 };
 use ursa_state::{Catalog, Expect, Op, Put, View};
 
-use super::zones;
+use super::zones::{self, Lag};
 
 /// Per cent of the calls that have moved after each step, in either direction.
 const STEPS: [u8; 3] = [10, 50, DRAINED];
@@ -269,10 +269,11 @@ impl Status {
             (status.zone, status.record.message) = (zone.to_owned(), "it has never been drained".to_owned());
             return status;
         };
-        let is_relevant = drain.record.is_active() || drain.record.shift.percent > 0;
-        let lagging = zones::lagging(catalog, drain.resource.mod_revision).filter(|_| is_relevant);
+        // A connected zone stores the last step a moment after it was taken.
+        let is_relevant = |lag: Lag| drain.record.is_active() || (drain.record.shift.percent > 0 && lag != Lag::Behind);
+        let lagging = zones::lagging(catalog, drain.resource.mod_revision).filter(|(_, lag)| is_relevant(*lag));
         Self {
-            zone: drain.zone,
+            zone: zone.to_owned(),
             running: drain.record.is_running(),
             not_following: lagging.map(|(zone, lag)| lag.describe(zone)).collect(),
             record: drain.record,

@@ -143,7 +143,7 @@ impl Request {
         record.bake = self.bake.unwrap_or(record.bake);
         record.extra_latency = self.extra_latency.unwrap_or(record.extra_latency);
         record.ignore = self.ignore.clone().unwrap_or(record.ignore);
-        (record.drill, record.forced) = (self.drill, self.force);
+        (record.drill, record.problem, record.forced) = (self.drill, None, self.force);
         let absent = zones::lagging(catalog, 0).filter(|(_, lag)| self.force && *lag != Lag::Behind);
         record.without = absent.map(|(zone, _)| zone.to_owned()).collect();
         match continues {

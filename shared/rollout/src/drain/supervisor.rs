@@ -34,6 +34,8 @@ const BASELINE_AGAIN: u64 = 30;
 const LAST_CALLS: (u64, u64) = (4, 30);
 /// A caller has left the zone if less than this share of its attempts goes there. Single retries may use it as the last resort.
 const LEFT_BELOW: f64 = 0.05;
+/// Seconds at the start of a step that its report leaves out, because sidecars still report calls from before it.
+const REPORT_DELAY: u64 = 3;
 /// Maximum number of zones in one period of a report.
 const REPORTED_ZONES: usize = 8;
 
@@ -171,9 +173,19 @@ impl Supervisor {
         }
         let from = *self.step.confirm_from.get_or_insert(Timestamp(check.now.0 + CONFIRM_AFTER * 1000));
         let window = Some(seconds(from, check.now).min(RECENT)).filter(|window| *window > 0)?;
-        let again = self.findings(check, check.last(window).await);
+        let later = check.last(window).await;
+        let tries = later.sum(|edge| check.services.index_of(edge).is_some()).zones;
+        let worst = tries
+            .iter()
+            .filter(|(_, tries)| tries.failed > 0)
+            .max_by_key(|(_, tries)| tries.failed);
+        let again = self.findings(check, later);
         let is_confirmed = |finding: &&Finding| again.iter().any(|again| again.blames_rollout && again.gate == finding.gate);
-        blaming.into_iter().find(is_confirmed).map(|finding| finding.text.clone())
+        let finding = blaming.into_iter().find(is_confirmed)?;
+        Some(match worst.filter(|_| finding.gate == Gate::Failed) {
+            Some((zone, _)) => format!("{}; most attempts failed in zone {zone}", finding.text),
+            None => finding.text.clone(),
+        })
     }
 
     /// Returns the stored record, with the calls of the current step added to its report.
@@ -188,7 +200,7 @@ impl Supervisor {
             (_, Goal::Undrain) => "undraining",
         };
         // The history has whole minutes, so subtract one minute to exclude calls from before the step.
-        let elapsed = seconds(record.step_started(), check.now);
+        let elapsed = seconds(record.step_started(), check.now).saturating_sub(REPORT_DELAY);
         let window = elapsed.min(RECENT).max(elapsed.saturating_sub(60)).min(Query::MAX_WINDOW);
         record.add_period(check.period(name, record.shift.percent, &check.last(window).await));
         record

@@ -441,3 +441,16 @@ fn only_a_zone_with_request_rules_gets_a_permission_for_paths() {
         assert_eq!(seen(&memory, &class, "east", Kind::MeshTrafficPermission).len(), count, "{line:?}");
     }
 }
+
+#[test]
+fn only_zones_that_follow_drains_get_them() {
+    let memory = Memory::new(Role::Global, 1);
+    memory.put(Site::Global, Kind::Config, "", "ursa-zone-drain-east", json!({"config": "{}"}));
+    assert_eq!(seen(&memory, &TO_V3, "west", Kind::Config), ["ursa-zone-drain-east."]);
+    let distribution = Distributor::new(TO_V3.clone()).update(memory.catalog());
+    let older = Recipient {
+        zone: Some("west".into()),
+        features: Features::PROGRESS.with(Features::REQUEST_RULES),
+    };
+    assert!(distribution.of_kind(Kind::Config).all(|(_, entry)| !older.sees(entry)));
+}

@@ -74,7 +74,7 @@ fn a_drill_takes_every_step_and_reports_each() {
         .iter()
         .map(|period| period.zones.get("east").map_or(0, |calls| calls / period.seconds));
     assert_eq!(Vec::from_iter(in_east), [100, 90, 50, 0, 0, 10, 50, 100]);
-    assert_eq!((&*record.report[4].name, record.report[4].seconds), ("drained", 540));
+    assert_eq!((&*record.report[4].name, record.report[4].seconds), ("drained", 537));
 }
 
 #[test]
@@ -86,6 +86,7 @@ fn calls_that_get_worse_in_any_step_go_back() {
         let record = zones.finish();
         assert_eq!(state(&record), (Phase::RolledBack, back), "{step:?}: {}", record.message);
         assert!(record.message.contains("to web failed"), "{}", record.message);
+        assert!(record.message.ends_with(&format!("in zone {failing}")), "{}", record.message);
     }
 }
 

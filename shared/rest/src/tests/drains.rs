@@ -1,0 +1,65 @@
+//! Drains of zones at the API: who may start them, and which requests are refused.
+
+use super::{roles::with_rules, *};
+
+const DRAIN: &str = "/zones/east/_drain";
+const UNDRAIN: &str = "/zones/east/_undrain";
+
+/// Adds the zone east, which has never connected.
+async fn add_zone(server: &Server) {
+    server.put("/zones/east", json!({"type": "Zone", "name": "east"})).await.is(201);
+}
+
+#[tokio::test]
+async fn a_drain_is_planned_forced_undone_and_deleted_with_its_zone() {
+    let server = Server::global().await;
+    server.post(DRAIN, json!({})).await.is(404);
+    add_zone(&server).await;
+    let plan = server.post(DRAIN, json!({"dryRun": true, "force": true})).await.is(200).json();
+    assert!(plan["plan"]["obstacles"][0].to_string().contains("zone east is offline"), "{plan}");
+    assert!(server.post(DRAIN, json!({})).await.is(409).text().contains("--force"));
+    assert_eq!(server.admin_get(DRAIN).await.is(200).json()["percent"], 0);
+
+    for (path, request, phase, percent) in [
+        (DRAIN, json!({"force": true}), "Draining", 10),
+        (DRAIN, json!({"force": true}), "Draining", 10),
+        (DRAIN, json!({"force": true, "now": true}), "Drained", 100),
+        (DRAIN, json!({}), "Drained", 100),
+        (UNDRAIN, json!({"force": true}), "Undraining", 90),
+    ] {
+        let status = server.post(path, request).await.is(200).json()["status"].take();
+        assert_eq!((&status["phase"], &status["percent"]), (&json!(phase), &json!(percent)));
+    }
+    server.post(DRAIN, json!({"force": true, "for": "1m"})).await.is(409);
+    assert_eq!(server.admin_get("/zones/_drains").await.json()["items"][0]["zone"], "east");
+    server.delete("/zones/east").await.is(200);
+    assert_eq!(server.admin_get("/zones/_drains").await.json()["items"], json!([]));
+}
+
+#[tokio::test]
+async fn bad_requests_name_their_field() {
+    let server = Server::global().await;
+    add_zone(&server).await;
+    for (path, request, field) in [
+        (DRAIN, json!({"dryrun": true}), "dryrun"),
+        (DRAIN, json!({"bake": "1s"}), "bake"),
+        (DRAIN, json!({"for": "13h"}), "for"),
+        (DRAIN, json!({"ignore": ["volume"]}), "ignore"),
+        (DRAIN, json!([]), "object"),
+        (UNDRAIN, json!({"for": "1m"}), "drill"),
+    ] {
+        let text = server.post(path, request).await.is(400).text();
+        assert!(text.contains(field), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_user_who_may_change_the_zone_drains_it() {
+    for (kind, status) in [("MeshTimeout", 403), ("Zone", 200)] {
+        let (server, member) = with_rules(json!([{"types": [kind], "access": ["UPDATE"]}])).await;
+        add_zone(&server).await;
+        for path in [DRAIN, UNDRAIN] {
+            member.call(&server, Method::POST, path, &json!({"force": true})).await.is(status);
+        }
+    }
+}
