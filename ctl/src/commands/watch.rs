@@ -154,6 +154,14 @@ impl<'a> Screen<'a> {
     fn list(&mut self, all: BTreeMap<Key, Value>) -> Result<()> {
         let gone: Vec<Key> = self.known.keys().filter(|key| !all.contains_key(*key)).cloned().collect();
         gone.iter().try_for_each(|key| self.delete(key))?;
+        // The columns cannot change later, so the first list decides whether there are namespaces.
+        if !self.is_listed
+            && all
+                .values()
+                .all(|resource| resource::label(resource, resource::NAMESPACE).is_empty())
+        {
+            self.head.retain(|column| *column != "NAMESPACE");
+        }
         let is_new = |(key, resource): &(Key, Value)| !self.known.get(key).is_some_and(|known| self.is_same(known, resource));
         let new: Vec<(Key, Value)> = all.into_iter().filter(is_new).collect();
         let is_first = !std::mem::replace(&mut self.is_listed, true);
