@@ -6,15 +6,22 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 use ursa_proxy::bootstrap::ControlPlane;
 
 use crate::Config;
-use crate::resource::Error;
 
 /// The address from which this machine reaches the control plane.
 const ADDRESS: &str = "own.address";
 /// The first part of this machine's host name, in lower case.
 const HOSTNAME: &str = "own.hostname";
 
+/// The value of an own variable cannot be found.
+#[derive(Debug, thiserror::Error)]
+#[error("the value of {name} cannot be found; give it with --dataplane-var {name}=VALUE")]
+pub struct NotFound {
+    name: &'static str,
+    source: io::Error,
+}
+
 /// Returns the variables of `config`, and those own variables that `template` uses and `config` lacks.
-pub(crate) fn add(template: &str, config: &Config) -> Result<BTreeMap<String, String>, Error> {
+pub(crate) fn add(template: &str, config: &Config) -> Result<BTreeMap<String, String>, NotFound> {
     let mut variables = config.dataplane_vars.clone();
     for name in [ADDRESS, HOSTNAME] {
         if template.contains(name) && !variables.contains_key(name) {
@@ -22,7 +29,7 @@ pub(crate) fn add(template: &str, config: &Config) -> Result<BTreeMap<String, St
                 ADDRESS => address(&config.proxy.control_plane.addresses),
                 _ => hostname(),
             };
-            variables.insert(name.to_owned(), value.map_err(|source| Error::OwnVariable { name, source })?);
+            variables.insert(name.to_owned(), value.map_err(|source| NotFound { name, source })?);
         }
     }
     Ok(variables)

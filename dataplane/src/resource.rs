@@ -43,8 +43,8 @@ pub enum Error {
     )]
     Template { reason: String },
     /// The value of a variable about this machine cannot be found.
-    #[error("the value of {name} cannot be found; give it with --dataplane-var {name}=VALUE")]
-    OwnVariable { name: &'static str, source: std::io::Error },
+    #[error(transparent)]
+    OwnVariable(#[from] own_variables::NotFound),
     /// Neither YAML nor JSON.
     #[error("the Dataplane cannot be read: {reason}")]
     Document { reason: String },
