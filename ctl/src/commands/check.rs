@@ -197,40 +197,37 @@ impl Facts {
     }
 }
 
-/// All findings, each with the name of its check.
-fn look(context: Context, access: Access) -> Result<Vec<(&'static str, Finding)>> {
-    let facts = Facts::read(context, access)?;
-    let of_row = |(name, check): &Row| {
-        let name = *name;
-        check(&facts).into_iter().map(move |finding| (name, finding))
-    };
-    Ok(CHECKS.iter().flat_map(of_row).collect())
+/// Returns all findings, each with the name of its check. Checks of the control plane that are not in [`CHECKS`] come last.
+fn findings(facts: &Facts) -> Vec<check::Check> {
+    let listed = CHECKS.iter().flat_map(|(name, check)| check::Check::all(name, check(facts)));
+    let reported = facts.health.iter().flat_map(|report| &report.checks);
+    let others = reported.filter(|reported| CHECKS.iter().all(|(name, _)| *name != reported.check));
+    listed.chain(others.cloned()).collect()
 }
 
-fn named(found: Vec<(&str, Finding)>) -> Vec<check::Check> {
-    let checks = found.into_iter().flat_map(|(name, finding)| check::Check::all(name, vec![finding]));
-    checks.collect()
+fn run_checks(context: Context, access: Access) -> Result<Vec<check::Check>> {
+    Facts::read(context, access).map(|facts| findings(&facts))
 }
 
 /// Runs all checks, for a support bundle.
 pub(super) fn all(access: &Access) -> Result<Vec<check::Check>> {
-    look(access.resolve()?, access.clone()).map(named)
+    run_checks(access.resolve()?, access.clone())
 }
 
 /// The warnings and failures as text, printed at the end of an installation.
 pub(crate) fn problems(context: Context) -> Result<String> {
-    let mut found = look(context, Access::default())?;
-    found.retain(|(_, finding)| finding.verdict > Verdict::Ok);
+    let mut found = run_checks(context, Access::default())?;
+    found.retain(|check| check.finding.verdict > Verdict::Ok);
     Ok(text(&found))
 }
 
 impl Check {
     pub fn run(&self) -> Result<()> {
-        let found = look(self.access.resolve()?, self.access.clone())?;
-        let has_failed = found.iter().any(|(_, finding)| finding.verdict == Verdict::Failed);
+        let found = run_checks(self.access.resolve()?, self.access.clone())?;
+        let has_failed = found.iter().any(|check| check.finding.verdict == Verdict::Failed);
         match self.output {
             Form::Json => {
-                print_data(&as_json(&json!({"ok": !has_failed, "checks": named(found)}))?)?;
+                print_data(&as_json(&json!({"ok": !has_failed, "checks": found}))?)?;
             }
             Form::Text => print(&text(&found))?,
         }
@@ -241,12 +238,12 @@ impl Check {
     }
 }
 
-fn text(found: &[(&str, Finding)]) -> String {
+fn text(found: &[check::Check]) -> String {
     let (width, paint) = (width(), Paint::stdout());
     // A line break would cut a command in two.
-    let line = |(name, finding): &(&str, Finding)| render(finding, width.filter(|_| *name != retries::NAME), paint);
+    let line = |check: &check::Check| render(&check.finding, width.filter(|_| check.check != retries::NAME), paint);
     let lines: String = found.iter().map(line).collect();
-    let count = |verdict: Verdict| found.iter().filter(|(_, finding)| finding.verdict == verdict).count();
+    let count = |verdict: Verdict| found.iter().filter(|check| check.finding.verdict == verdict).count();
     let (failed, warnings) = (count(Verdict::Failed), count(Verdict::Warning));
     let result = match (failed, warnings) {
         (0, 0) if count(Verdict::Unknown) > 0 => "Nothing is known to be wrong, but not everything is known.".to_owned(),

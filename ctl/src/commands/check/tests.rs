@@ -138,3 +138,12 @@ fn what_nobody_answers_is_not_judged() {
     let found: Vec<Finding> = CHECKS.iter().flat_map(|(_, check)| check(&facts(&[]))).collect();
     assert_eq!(found, []);
 }
+
+#[test]
+fn every_check_of_the_control_plane_is_shown_once() {
+    let check = |name: &str| json!({"check": name, "verdict": "failed", "message": name});
+    let health = json!({"verdict": "failed", "checks": [check("newer"), check("zones")], "zones": []});
+    let found = findings(&Facts::of([(HEALTH, health)].into()).unwrap());
+    let failed = found.iter().filter(|one| one.finding.message == one.check);
+    assert_eq!(Vec::from_iter(failed.map(|one| &one.check)), ["zones", "newer"]);
+}
