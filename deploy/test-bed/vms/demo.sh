@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Shows a mesh over two zones of virtual machines, made by Ursa's installer: services call each other by name, while a machine reboots, one dies and a zone
-# is upgraded. Stays up until Ctrl-C.
+# is upgraded. Then one zone moves behind a NAT, and the other is drained. Stays up until Ctrl-C.
 #
 #   demo.sh PROGRAMS ENVOY [OUT]        `make demo-vm` calls it
 #
@@ -154,9 +154,9 @@ check "services call each other by name, as permitted" "in their zone and in the
 # --- 4 ------------------------------------------------------------------------------------------------------------------
 
 callers=()
-# constant_calls NAME MACHINE URL
+# constant_calls NAME MACHINE URL [PROGRAM]
 constant_calls() {
-  on "$2" sh -c "$calls" sh "curl -sSf -m 20" "/tmp/stop-$1" "$3" >"$out/log/calls-$1" 2>&1 &
+  on "$2" sh -c "$calls" sh "${4:-curl -sSf -m 20}" "/tmp/stop-$1" "$3" >"$out/log/calls-$1" 2>&1 &
   callers+=($!)
 }
 stop_calls() {
@@ -204,6 +204,75 @@ tell "" "demo-web-1 alone has the web of zone east. While it had no power, calls
 tell "" "which asks for no other, could only fail: $(failures desk-east) of $(total desk-east)"
 
 # --- 5 ------------------------------------------------------------------------------------------------------------------
+
+# behind_nat MACHINE: it reaches zone east only through a NAT at the network's first address, and drops every new connection from outside of its zone.
+behind_nat() {
+  local name
+  for name in "${east[@]}"; do on "$1" ip route add "$(address "$name")" via "$LAN.1"; done
+  on "$1" nft "add table ip wall; add chain ip wall input { type filter hook input priority 0; };
+    add rule ip wall input iif != lo ip saddr != { $inside } ct state != { established, related } drop"
+}
+# The check may still fail for the calls of the last step, so its exit code does not count.
+findings() { ctl check || true; }
+is_closed() { ! on "$1" nc -z -w 2 "$(address demo-west)" 10001; }
+
+step "5. Zone west moves behind a NAT, and is called through zone east"
+since=$(now)
+inside=$(for name in "${west[@]}"; do address "$name"; done | paste -sd,)
+on lan sysctl -q net.ipv4.ip_forward=1 net.ipv4.conf.all.send_redirects=0 net.ipv4.conf.lan.send_redirects=0
+on lan nft "add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; };
+  add rule ip nat out ip saddr { $inside } ip daddr != { $inside } masquerade"
+for name in "${west[@]}"; do behind_nat "$name"; done
+did "the machines of zone west drop all inbound connections" "$since"
+check "zone east cannot connect to the ingress of zone west" "port 10001" is_closed demo-east
+since=$(now)
+on demo-west ursactl vm install --relay east --force >"$out/log/relay" 2>&1 || { cat "$out/log/relay"; exit 1; }
+did "ursactl vm install --relay east --force, on demo-west" "$since"
+calls_are 200
+until_ok "ursactl check: Hidden zone west is called through east" has "Hidden zone west is called through east" findings
+check "the tunnels come from the address of the NAT" "$LAN.1" has " $LAN.1:" on demo-east ss -Htn state established sport 10001
+
+# --- 6 ------------------------------------------------------------------------------------------------------------------
+
+# other_service ZONE MACHINE NAME PORT PROTOCOL: a further service beside web, in gRPC or TCP.
+other_service() {
+  on "$2" systemd-run --quiet /usr/local/bin/app --listen "0.0.0.0:$4" --instance "$2" --zone "$1" --protocol "$5"
+  on "demo-$1" ursactl vm invite "$3" 2>/dev/null | give "$2"
+  on "$2" ursactl vm install --token-file /root/token --port "$4" --protocol "$5" >"$out/log/$3-$2" 2>&1 || { cat "$out/log/$3-$2"; return 1; }
+  printf 'type: MeshMultiZoneService\nmesh: default\nname: %s\nspec: { selector: { meshService: { matchLabels: { kuma.io/display-name: %s } } },
+    ports: [{ port: %s, appProtocol: %s }] }\n' "$3" "$3" "$4" "$5" | ctl apply -f - >"$out/log/ctl"
+}
+grpc=grpc://ledger.mzsvc.mesh.local:8081 tcp=tcp://cache.mzsvc.mesh.local:8082
+# desk_reaches MACHINE: whether it answers the calls of desk in all three protocols.
+desk_reaches() { has "\"$1\"" get demo-desk "$web" && has "$1" on demo-desk app --call "$grpc" && has "$1" on demo-desk app --call "$tcp"; }
+
+step "6. Zone east is drained and undrained, under calls in HTTP, gRPC and TCP"
+since=$(now)
+for place in east:demo-web-1 west:demo-web-2; do
+  other_service "${place%:*}" "${place#*:}" ledger 8081 grpc
+  other_service "${place%:*}" "${place#*:}" cache 8082 tcp
+done
+did "ledger in gRPC and cache in TCP run in both zones" "$since"
+until_ok "zone east answers the calls of desk" desk_reaches demo-web-1
+callers=()
+constant_calls drain-http demo-desk "$web"
+constant_calls drain-grpc demo-desk "$grpc" "app --call"
+constant_calls drain-tcp demo-desk "$tcp" "app --call"
+since=$(now)
+ctl zone drain east --bake 5s >"$out/log/drain" 2>&1 || { cat "$out/log/drain"; exit 1; }
+did "ursactl zone drain east" "$since"
+check "the hidden zone answers the calls of desk" "in all three protocols" desk_reaches demo-web-2
+since=$(now)
+ctl zone undrain east --bake 5s >"$out/log/undrain" 2>&1 || { cat "$out/log/undrain"; exit 1; }
+did "ursactl zone undrain east" "$since"
+check "zone east answers them again" "in all three protocols" desk_reaches demo-web-1
+on demo-desk touch /tmp/stop-drain-{http,grpc,tcp}
+wait "${callers[@]}"
+for protocol in http grpc tcp; do
+  check "no call in $protocol fails" "$(failures "drain-$protocol") of $(total "drain-$protocol")" [ "$(failures "drain-$protocol")" = 0 ]
+done
+
+# --- 7 ------------------------------------------------------------------------------------------------------------------
 
 report demo-vm
 reported=1
