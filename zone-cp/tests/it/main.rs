@@ -15,6 +15,7 @@ mod build_external;
 mod build_gateway;
 mod build_metrics;
 mod build_on_demand;
+mod build_relay;
 mod build_remote;
 mod build_security;
 mod build_transparent;

@@ -304,6 +304,27 @@ async fn only_a_token_of_an_ingress_lets_a_proxy_publish_the_zones_address() {
     .await;
 }
 
+#[tokio::test]
+async fn only_the_token_of_an_ingress_lets_a_proxy_carry_tunnels() {
+    let dataplane = json!({"type": "Dataplane", "mesh": MESH, "name": "ingress",
+        "labels": {"kuma.io/workload": "zone-ingress", "ursa.io/tunnels": "direct", "ursa.io/relay": "hub"},
+        "networking": {"address": "127.0.2.2", "listeners": [{"type": "ZoneIngress", "address": "127.0.2.2", "port": 10001, "name": "ingress"}]}});
+    for is_ingress in [false, true] {
+        let zone = TestZone::start().await;
+        let token = if is_ingress {
+            ingress_token(&zone)
+        } else {
+            zone.token_for("ingress", "zone-ingress")
+        };
+        let request = first_request("default.ingress", Some(&dataplane.to_string()));
+        let (_requests, mut responses) = zone.stream(Some(&token), request).await;
+        responses.message().await.unwrap().unwrap();
+        let view = zone.store.view();
+        let stored = view.list(Kind::Dataplane).next().unwrap();
+        assert_eq!(stored.label("ursa.io/tunnels").is_some(), is_ingress);
+    }
+}
+
 /// An identity that comes after the stream asks for what its token never proved.
 #[tokio::test]
 async fn a_token_without_workload_never_gets_the_certificate_of_one() {
