@@ -4,6 +4,7 @@
 mod bench;
 mod check;
 mod clouds;
+mod drain;
 mod gui;
 mod machines;
 mod multi_zone;

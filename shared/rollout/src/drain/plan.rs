@@ -135,6 +135,10 @@ impl Plan {
             .extend(zones::lagging(catalog, 0).map(|(zone, lag)| lag.describe(zone)));
         plan.add_spanning(zone, &services, &rates);
         plan.add_fixed(zone, &services, rates, catalog);
+        if services.spanning.is_empty() && plan.gateways.is_empty() {
+            let why = format!("no service or gateway of zone {zone} is shared with another zone, so no call would move");
+            plan.obstacles.push(why);
+        }
         plan.add_policies(catalog);
         let missing = sample.missing.iter();
         plan.warnings

@@ -115,7 +115,7 @@ pub struct Record {
     /// In a drill, how long the zone stays drained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<GoDuration>,
-    /// Why a drill has ended early.
+    /// Why a drill has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// The calls before the first step, and during each finished one.

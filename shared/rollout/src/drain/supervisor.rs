@@ -12,7 +12,7 @@ use ursa_traffic::{Counts, Edge, Query, ledger::RECENT};
 
 use super::{
     Drain, Goal, Period, Phase, Record,
-    services::Services,
+    services::{Services, display_name},
     zones::{self, Lag},
 };
 use crate::{
@@ -117,7 +117,10 @@ impl Supervisor {
         }
         let overdue = overdue?;
         if record.phase == Phase::Drained {
-            return Some(check.bring_back(self.with_period(&check).await, "the time of the drill is over"));
+            let mut record = self.with_period(&check).await;
+            let is_untested = record.report.last().is_some_and(|drained| drained.calls == 0);
+            record.problem = is_untested.then(|| "no calls were seen while the zone was drained".to_owned());
+            return Some(check.bring_back(record, "the time of the drill is over"));
         }
         let obstacle = match lag.or_else(|| findings.first().map(|finding| finding.text.clone())) {
             None => check.missing_numbers(&sample),
@@ -291,10 +294,20 @@ impl Check<'_> {
         if record.goal == Goal::Drain {
             record.shift.gateways = self.services.leaving_gateways();
         }
-        let why = format!(
+        let mut why = format!(
             "the last step passed with {} calls, of which {} failed",
             passed.calls, passed.failed
         );
+        let stranded = self
+            .services
+            .spanning
+            .iter()
+            .filter(|service| service.instances > 0 && service.takers.is_empty());
+        let alone = self.services.alone.iter().map(|service| display_name(service));
+        let staying: Vec<String> = stranded.map(|service| service.name.clone()).chain(alone).collect();
+        if record.shift.percent == DRAINED && !staying.is_empty() {
+            why += &format!("; still only in this zone: {}", some_of(staying.iter().map(String::as_str)));
+        }
         record.advance(&why, self.now);
         record
     }

@@ -2,9 +2,10 @@
 
 use serde_json::{Value, json};
 use ursa_model::Kind;
+use ursa_state::Op;
 
 use self::zones::Zones;
-use super::mesh::put;
+use super::mesh::{key, put};
 use crate::drain::{Goal, Phase, Record, Status, Supervisor};
 
 mod zones;
@@ -108,7 +109,20 @@ fn only_latency_beyond_the_allowance_rolls_back() {
 fn a_zone_that_begins_to_fail_is_still_drained() {
     let mut zones = in_step(DRILL[0], json!({}));
     zones.failing.insert("east");
-    assert_eq!(state(&zones.finish()), (Phase::Drained, 100));
+    let record = zones.finish();
+    assert_eq!(state(&record), (Phase::Drained, 100));
+    assert!(record.message.ends_with("still only in this zone: ledger"), "{}", record.message);
+}
+
+#[test]
+fn a_drain_that_moves_nothing_needs_force_and_is_no_passed_drill() {
+    let mut zones = Zones::new();
+    zones.apply(vec![Op::delete(key(Kind::MeshMultiZoneService, "web"))]);
+    let why = zones.ask("east", Goal::Drain, json!({})).unwrap_err();
+    assert!(why.contains("no call would move"), "{why}");
+    zones.ask("east", Goal::Drain, json!({"force": true, "for": "1m"})).unwrap();
+    let record = zones.finish();
+    assert!(record.message.contains("the drill has failed (no calls"), "{}", record.message);
 }
 
 #[test]
