@@ -99,8 +99,14 @@ impl Rates {
                 *rates.fixed.entry((edge.mesh.clone(), edge.to.without_port())).or_default() += rate(counts.calls());
                 continue;
             };
-            for (zone, tries) in &counts.zones {
-                *rates.spanning.entry((index, zone.clone())).or_default() += rate(tries.calls);
+            // A new sidecar counts attempts by zone later than calls, so the attempts only divide the calls. Without any, calls stay in their zone.
+            let attempts: f64 = counts.zones.values().map(|tries| float(tries.calls)).sum();
+            let shares = counts
+                .zones
+                .iter()
+                .map(|(zone, tries)| (zone, float(tries.calls) / attempts.max(1.0)));
+            for (zone, share) in shares.chain((attempts < 1.0).then_some((&edge.from.zone, 1.0))) {
+                *rates.spanning.entry((index, zone.clone())).or_default() += rate(counts.calls()) * share;
             }
         }
         rates
@@ -129,6 +135,10 @@ impl Plan {
             .extend(zones::lagging(catalog, 0).map(|(zone, lag)| lag.describe(zone)));
         plan.add_spanning(zone, &services, &rates);
         plan.add_fixed(zone, &services, rates, catalog);
+        if services.spanning.is_empty() && plan.gateways.is_empty() {
+            let why = format!("no service or gateway of zone {zone} is shared with another zone, so no call would move");
+            plan.obstacles.push(why);
+        }
         plan.add_policies(catalog);
         let missing = sample.missing.iter();
         plan.warnings

@@ -12,7 +12,7 @@ use ursa_traffic::{Counts, Edge, Query, ledger::RECENT};
 
 use super::{
     Drain, Goal, Period, Phase, Record,
-    services::Services,
+    services::{Services, display_name},
     zones::{self, Lag},
 };
 use crate::{
@@ -34,6 +34,8 @@ const BASELINE_AGAIN: u64 = 30;
 const LAST_CALLS: (u64, u64) = (4, 30);
 /// A caller has left the zone if less than this share of its attempts goes there. Single retries may use it as the last resort.
 const LEFT_BELOW: f64 = 0.05;
+/// Seconds at the start of a step that its report leaves out, because sidecars still report calls from before it.
+const REPORT_DELAY: u64 = 3;
 /// Maximum number of zones in one period of a report.
 const REPORTED_ZONES: usize = 8;
 
@@ -115,7 +117,10 @@ impl Supervisor {
         }
         let overdue = overdue?;
         if record.phase == Phase::Drained {
-            return Some(check.bring_back(self.with_period(&check).await, "the time of the drill is over"));
+            let mut record = self.with_period(&check).await;
+            let is_untested = record.report.last().is_some_and(|drained| drained.calls == 0);
+            record.problem = is_untested.then(|| "no calls were seen while the zone was drained".to_owned());
+            return Some(check.bring_back(record, "the time of the drill is over"));
         }
         let obstacle = match lag.or_else(|| findings.first().map(|finding| finding.text.clone())) {
             None => check.missing_numbers(&sample),
@@ -171,9 +176,19 @@ impl Supervisor {
         }
         let from = *self.step.confirm_from.get_or_insert(Timestamp(check.now.0 + CONFIRM_AFTER * 1000));
         let window = Some(seconds(from, check.now).min(RECENT)).filter(|window| *window > 0)?;
-        let again = self.findings(check, check.last(window).await);
+        let later = check.last(window).await;
+        let tries = later.sum(|edge| check.services.index_of(edge).is_some()).zones;
+        let worst = tries
+            .iter()
+            .filter(|(_, tries)| tries.failed > 0)
+            .max_by_key(|(_, tries)| tries.failed);
+        let again = self.findings(check, later);
         let is_confirmed = |finding: &&Finding| again.iter().any(|again| again.blames_rollout && again.gate == finding.gate);
-        blaming.into_iter().find(is_confirmed).map(|finding| finding.text.clone())
+        let finding = blaming.into_iter().find(is_confirmed)?;
+        Some(match worst.filter(|_| finding.gate == Gate::Failed) {
+            Some((zone, _)) => format!("{}; most attempts failed in zone {zone}", finding.text),
+            None => finding.text.clone(),
+        })
     }
 
     /// Returns the stored record, with the calls of the current step added to its report.
@@ -188,7 +203,7 @@ impl Supervisor {
             (_, Goal::Undrain) => "undraining",
         };
         // The history has whole minutes, so subtract one minute to exclude calls from before the step.
-        let elapsed = seconds(record.step_started(), check.now);
+        let elapsed = seconds(record.step_started(), check.now).saturating_sub(REPORT_DELAY);
         let window = elapsed.min(RECENT).max(elapsed.saturating_sub(60)).min(Query::MAX_WINDOW);
         record.add_period(check.period(name, record.shift.percent, &check.last(window).await));
         record
@@ -279,10 +294,20 @@ impl Check<'_> {
         if record.goal == Goal::Drain {
             record.shift.gateways = self.services.leaving_gateways();
         }
-        let why = format!(
+        let mut why = format!(
             "the last step passed with {} calls, of which {} failed",
             passed.calls, passed.failed
         );
+        let stranded = self
+            .services
+            .spanning
+            .iter()
+            .filter(|service| service.instances > 0 && service.takers.is_empty());
+        let alone = self.services.alone.iter().map(|service| display_name(service));
+        let staying: Vec<String> = stranded.map(|service| service.name.clone()).chain(alone).collect();
+        if record.shift.percent == DRAINED && !staying.is_empty() {
+            why += &format!("; still only in this zone: {}", some_of(staying.iter().map(String::as_str)));
+        }
         record.advance(&why, self.now);
         record
     }
