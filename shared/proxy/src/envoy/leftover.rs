@@ -205,21 +205,23 @@ mod tests {
         let program = crate::testing::script(dir, "fake-envoy", "while sleep 0.2; do :; done");
         let stubborn = crate::testing::script(dir, "stubborn-envoy", "trap '' TERM; while sleep 0.2; do :; done");
         let work_dir = dir.join("w");
+        // A proxy of another test with the same node id would end these processes.
+        let node = &format!("default.leftover-{}", std::process::id());
         let ended = [
-            start(&stubborn, &work_dir, "default.web-1"),
-            start(&program, &dir.join("ursa-proxy-of-a-run-that-is-gone"), "default.web-1"),
+            start(&stubborn, &work_dir, node),
+            start(&program, &dir.join("ursa-proxy-of-a-run-that-is-gone"), node),
         ];
         let held = dir.join("ursa-proxy-of-a-run-that-lives");
         let open = dir.join("ursa-proxy-that-anybody-may-write-to");
         let left_alone = [
-            start(&program, &dir.join("v"), "default.web-1"),
+            start(&program, &dir.join("v"), node),
             start(&program, &dir.join("ursa-proxy-of-another"), "default.web-2"),
-            start(&program, &held, "default.web-1"),
-            start(&program, &open, "default.web-1"),
+            start(&program, &held, node),
+            start(&program, &open, node),
         ];
         std::fs::set_permissions(&open, std::fs::Permissions::from_mode(0o777)).unwrap();
         let _lock = DataLock::acquire(&held).unwrap();
-        end(&work_dir, "default.web-1", Duration::from_millis(500)).await;
+        end(&work_dir, node, Duration::from_millis(500)).await;
         for mut process in ended {
             // On a busy machine, a killed process may need more than half a second to disappear.
             let ended = within(Duration::from_secs(10), gone(pid(&process))).await;
