@@ -183,7 +183,7 @@ mod tests {
         proxy["health"] = json!({"state": "unknown", "reason": "zone west is not connected"});
         assert_eq!(Overview::of(&proxy).health().state, State::Unknown);
         assert_eq!(Overview::of(&json!({"zone": {"enabled": false}})).health().reason, "it is disabled");
-        assert!(Overview::of(&json!({"dataplane": 7})).health().reason.contains("does not know"));
+        assert!(Overview::of(&json!({"dataplane": 7})).health().reason.contains("cannot parse"));
     }
 
     #[test]

@@ -115,7 +115,7 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
             None => Box::pin(std::future::ready(Ok(()))),
         }
     });
-    Ok(program::start_with(
+    Ok(program::start(
         &config,
         config.proxy.clone(),
         spec,

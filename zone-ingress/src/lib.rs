@@ -71,7 +71,7 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
     let config = args.load()?;
     warn_of_unknown_kuma_variables(&Cli::command());
     let tunnels = tunnels::companion(config.relay.is_some().then(|| (config.address, config.port).into()));
-    Ok(program::start_with(
+    Ok(program::start(
         &config,
         config.proxy.clone(),
         spec(&config),

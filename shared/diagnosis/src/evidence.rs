@@ -79,6 +79,11 @@ impl Evidence {
         }
     }
 
+    /// Whether a hidden zone's probes of itself fail. They go out to the relay, and come back through a tunnel.
+    pub(crate) fn has_no_tunnel(&self, zone: &str) -> bool {
+        self.cannot_reach(zone).any(|prober| prober == zone)
+    }
+
     /// The zones that cannot reach any ingress of `zone`.
     pub(crate) fn cannot_reach<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = &'a str> {
         let is_it = move |(mesh, unreachable): &(String, String)| unreachable == zone && self.mesh.as_ref().is_none_or(|own| own == mesh);

@@ -204,7 +204,7 @@ pub(crate) fn ingress_problem(evidence: &Evidence, zone: &str) -> Option<String>
         Some(format!("the ingress of zone {zone} is offline"))
     } else if is_lost() && !evidence.list(Kind::MeshZoneAddress).iter().any(|address| of_zone(&address)) {
         Some(format!("the ingress of zone {zone} died, and has not come back"))
-    } else if crate::hidden_zones::has_no_tunnel(evidence, zone) {
+    } else if evidence.has_no_tunnel(zone) {
         Some(format!("zone {zone} has no tunnel to its relay"))
     } else {
         (!callers.is_empty()).then(|| format!("the ingress of zone {zone} does not respond to zone {}", listed(callers)))

@@ -101,7 +101,7 @@ fn of_zone(evidence: &Evidence, hidden: &HiddenZone) -> Finding {
     let failed = |why: &str, advice| Finding::new(Verdict::Failed, format!("Hidden zone {zone} has no tunnel: {why}"), advice);
     if let Some((why, advice)) = hidden.problem() {
         failed(&why, advice)
-    } else if has_no_tunnel(evidence, zone) {
+    } else if evidence.has_no_tunnel(zone) {
         failed(&format!("its own probes through {relay} get no answer"), TUNNEL_ADVICE)
     } else if evidence.findings.iter().any(|window| window.zone == *zone) {
         Finding::ok(format!("Hidden zone {zone} is called through {relay}"))
@@ -109,11 +109,6 @@ fn of_zone(evidence: &Evidence, hidden: &HiddenZone) -> Finding {
         let message = format!("Hidden zone {zone} has not reported whether its tunnels to {relay} are open");
         Finding::new(Verdict::Unknown, message, "")
     }
-}
-
-/// Whether a hidden zone's probes of itself fail. They go out to the relay, and come back through a tunnel.
-pub(crate) fn has_no_tunnel(evidence: &Evidence, zone: &str) -> bool {
-    evidence.cannot_reach(zone).any(|prober| prober == zone)
 }
 
 /// Warns of hidden zones whose ingresses have the same SPIFFE ID. The relay cannot tell them apart.

@@ -108,15 +108,7 @@ impl Beside {
 ///
 /// # Errors
 /// The process cannot start.
-pub fn start<C: Serialize>(config: &C, proxy: ProxyConfig, spec: ProxySpec, host: Host) -> Result<ExitStatus, Error> {
-    start_with(config, proxy, spec, host, None)
-}
-
-/// Like [`start`], but also runs a companion beside Envoy.
-///
-/// # Errors
-/// The process cannot start.
-pub fn start_with<C: Serialize>(
+pub fn start<C: Serialize>(
     config: &C,
     proxy: ProxyConfig,
     spec: ProxySpec,

@@ -89,7 +89,7 @@ pub fn findings(ends: &CallEndpoints, evidence: &Evidence) -> Vec<Finding> {
     });
     let alarms = alarms.map(|finding| Finding::new(Step::Alarm, finding.verdict, finding.message, finding.advice));
     let zone = &ends.edge.to.zone;
-    let tunnel = (*zone != ends.edge.from.zone && hidden_zones::has_no_tunnel(evidence, zone)).then(|| {
+    let tunnel = (*zone != ends.edge.from.zone && evidence.has_no_tunnel(zone)).then(|| {
         let message = format!("Hidden zone {zone} has no tunnel to its relay");
         Finding::failed(Step::Gateway, message, hidden_zones::TUNNEL_ADVICE)
     });

@@ -14,7 +14,7 @@ enum Outcome {
     Committed,
     Deposed,
     /// The caller does not learn the outcome. The value says whether the proposal was committed.
-    OutcomeUnknown(bool),
+    Unknown(bool),
 }
 
 /// A node that believes it is the leader.
@@ -56,7 +56,7 @@ impl Backend for Leader {
             match self.outcome {
                 Outcome::Committed => Ok(self.memory.propose(set).await?),
                 Outcome::Deposed => Err(ProvisionalProposeError::Deposed),
-                Outcome::OutcomeUnknown(committed) => {
+                Outcome::Unknown(committed) => {
                     if committed {
                         self.memory.propose(set).await?;
                     }
@@ -182,7 +182,7 @@ async fn a_leader_that_was_deposed_decides_again() {
 async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
     for committed in [false, true] {
         let server = Server::global().await;
-        let (late, leader) = led(&server, None, Outcome::OutcomeUnknown(committed));
+        let (late, leader) = led(&server, None, Outcome::Unknown(committed));
         let before = late.memory.now().durable.revision();
         late.put(PATH, a_permission("default", "p")).await.is(201);
         assert_eq!(seen(&leader), ["early", "barrier", "propose"]);
@@ -206,7 +206,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
     ];
     for (later, status) in failures {
         let server = Server::global().await;
-        let (late, _) = led_until(&server, None, Outcome::OutcomeUnknown(true), Some(later.clone()));
+        let (late, _) = led_until(&server, None, Outcome::Unknown(true), Some(later.clone()));
         late.put(PATH, a_permission("default", "p")).await.is(504);
         assert!(late.memory.now().get(&key()).is_some(), "{later}");
         let (never, _) = led_until(&server, None, Outcome::Deposed, Some(later));
@@ -217,7 +217,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
     server.put("/meshes/m", json!({"type": "Mesh", "name": "m"})).await.is(201);
     let old = server.memory.now();
     server.delete("/meshes/m").await.is(200);
-    let (late, _) = led(&server, Some(old), Outcome::OutcomeUnknown(false));
+    let (late, _) = led(&server, Some(old), Outcome::Unknown(false));
     let path = "/meshes/m/meshtrafficpermissions/q";
     late.put(path, a_permission("m", "q")).await.is(504);
 }

@@ -469,7 +469,10 @@ async fn what_a_zone_made_is_left_as_it_is_when_its_export_is_applied() {
     let exported = json!({"kuma.io/zone": "east"});
     let answer = put(exported.clone(), "7s").await.is(200);
     assert!(
-        answer.json()["warnings"][0].as_str().unwrap().contains("zone east makes it"),
+        answer.json()["warnings"][0]
+            .as_str()
+            .unwrap()
+            .contains("zone east owns this resource"),
         "{answer:?}"
     );
     assert_eq!(answer.revision(), before.revision());

@@ -259,7 +259,7 @@ impl Check<'_> {
         let record = &self.drain.record;
         let is_needed = |zone: &String| !record.without.contains(zone) && (record.goal == Goal::Drain || *zone == self.drain.zone);
         let missing = sample.missing.iter().find(|missing| is_needed(&missing.zone))?;
-        Some(format!("there are no numbers of zone {}: {}", missing.zone, missing.reason))
+        Some(format!("zone {} reported no traffic statistics: {}", missing.zone, missing.reason))
     }
 
     /// In the last step of a drain, returns the calls that should have left the zone and still go there. Callers use a drained zone as their last
