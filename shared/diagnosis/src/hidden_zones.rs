@@ -65,13 +65,13 @@ impl HiddenZone {
             ))
         } else if self.ids_of(zone).is_empty() {
             Some((
-                "its ingress has no identity".into(),
+                "its ingress has no identity, or its identities are too long to publish".into(),
                 "Apply a MeshIdentity that selects the ingress",
             ))
         } else if self.ids_of(relay).is_empty() {
             let advice = "Upgrade the relay's control plane and ingress, and apply a MeshIdentity that selects the ingress";
             Some((
-                format!("its relay {relay} is too old for tunnels, or its ingress has no identity"),
+                format!("its relay {relay} is too old for tunnels, or its ingress has no identity that it can publish"),
                 advice,
             ))
         } else {

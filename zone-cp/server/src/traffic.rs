@@ -129,12 +129,18 @@ fn services_of(world: &World, mesh: &str, workload: &str) -> Vec<Callee> {
 /// Returns the mesh and name of each zone whose ingresses all fail this control plane's probes.
 fn unreachable_zones(world: &World) -> Vec<(String, String)> {
     let mut unreachable = Vec::new();
-    for mesh in world.meshes.values().filter(|mesh| !mesh.silent.is_empty()) {
+    for mesh in world
+        .meshes
+        .values()
+        .filter(|mesh| !mesh.silent.is_empty() || mesh.relays.relay_of(&mesh.zone).is_some())
+    {
         let zones: BTreeSet<&str> = mesh.addresses.iter().filter_map(|address| address.resource.zone()).collect();
         for zone in zones {
             let addresses = mesh.zone_addresses(zone);
             let sockets: Vec<_> = addresses.flat_map(|(address, port)| mesh.ingress_sockets(address, port)).collect();
-            if !sockets.is_empty() && sockets.iter().all(|(socket, _)| mesh.is_silent(zone, socket)) {
+            // A hidden zone that cannot resolve its relay's name has no tunnel either.
+            let is_own_hidden = *zone == *mesh.zone && mesh.relays.relay_of(zone).is_some();
+            if (is_own_hidden || !sockets.is_empty()) && sockets.iter().all(|(socket, _)| mesh.is_silent(zone, socket)) {
                 unreachable.push((mesh.mesh.to_string(), zone.to_owned()));
             }
         }

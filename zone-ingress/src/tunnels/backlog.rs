@@ -116,3 +116,31 @@ impl WindowWatch {
         self.retry = result.is_err().then(|| Deadline::after(Duration::from_millis(50)));
     }
 }
+
+/// Reminds a stream to announce its credit after a change of the window. h2 collects released credit until it reaches half of the window, and checks
+/// that only in `release_capacity`. A smaller window applies when the peer acknowledges it, which h2 does not report.
+#[derive(Default)]
+pub(super) struct Reminder {
+    next: Option<Deadline>,
+    pause: Duration,
+}
+
+impl Reminder {
+    const FIRST_PAUSE: Duration = Duration::from_millis(100);
+    /// A peer that has acknowledged nothing in this time has lost its tunnel.
+    const LAST_PAUSE: Duration = Duration::from_secs(30);
+
+    pub(super) fn start() -> Self {
+        Self {
+            next: Some(Deadline::after(Self::FIRST_PAUSE)),
+            pause: Self::FIRST_PAUSE,
+        }
+    }
+
+    /// Waits for the next reminder. Each pause is twice as long as the one before. Cancel-safe.
+    pub(super) async fn due(&mut self) {
+        passed(self.next.as_ref()).await;
+        self.pause *= 2;
+        self.next = (self.pause <= Self::LAST_PAUSE).then(|| Deadline::after(self.pause));
+    }
+}

@@ -23,7 +23,7 @@ pub(super) const MAX_SILENCE: Duration = Duration::from_secs(6);
 #[repr(u8)]
 pub(super) enum Message {
     Heartbeat = b'.',
-    /// The sender drains. A hidden zone then dials a replacement, and a relay prefers other tunnels.
+    /// The sender will close the tunnel. A hidden zone then dials a replacement, and a relay prefers other tunnels.
     Stopping = b'S',
     /// The hidden zone has a replacement for this tunnel.
     Replaced = b'R',
@@ -89,7 +89,11 @@ impl Control {
                     self.receiver.flow_control().release_capacity(self.unread.len())?;
                     self.heard.renew();
                 }
-                _ = self.ticker.tick() => self.send(Message::Heartbeat)?,
+                _ = self.ticker.tick() => {
+                    // This announces collected credit, which may exceed a window that has shrunk.
+                    self.receiver.flow_control().release_capacity(0)?;
+                    self.send(Message::Heartbeat)?;
+                }
                 () = deadline.passed() => if self.heard.deadline().has_passed() {
                     return Err(Error::Timeout);
                 },

@@ -15,6 +15,7 @@ use rand::seq::SliceRandom;
 use tokio::net::UnixStream;
 use tokio::sync::watch;
 use tracing::info;
+use ursa_runtime::CancellationToken;
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::{Deadline, within};
 
@@ -27,6 +28,8 @@ use super::{Context, Error, HANDSHAKE_TIMEOUT, LOCAL_TIMEOUT, QUEUE, Refusal};
 
 /// Maximum number of tunnels of one hidden zone. Each of its ingresses opens two.
 pub(super) const MAX_TUNNELS: usize = 32;
+/// A tunnel is replaced after this many calls. HTTP/2 has stream ids for twice as many (RFC 9113, section 5.1.1).
+const MAX_CALLS: u32 = 1 << 29;
 /// How long a replaced tunnel remains a last resort. A sibling may be asking for it while the replacement opens.
 const LINGER: Duration = Duration::from_secs(2);
 
@@ -38,6 +41,8 @@ struct Tunnel {
     streams: watch::Sender<u32>,
     /// The tunnel will close soon, so it gets a call only if no other is left.
     is_closing: AtomicBool,
+    /// Cancelled when this ingress drains, or the tunnel has carried [`MAX_CALLS`].
+    needs_replacement: CancellationToken,
 }
 
 /// A place for one call in a tunnel. Dropping it frees the place.
@@ -132,6 +137,7 @@ impl Relay {
             heard: LastHeard::new(),
             streams: watch::Sender::new(0),
             is_closing: AtomicBool::new(false),
+            needs_replacement: self.context.stopping.child_token(),
         });
         let control = Control::new(sender, receiver, tunnel.heard.clone());
         let registration = self.register(zone, tunnel)?;
@@ -173,7 +179,7 @@ impl Relay {
         loop {
             tokio::select! {
                 biased;
-                () = self.context.stopping.cancelled(), if !is_announced => {
+                () = tunnel.needs_replacement.cancelled(), if !is_announced => {
                     is_announced = true;
                     control.send(Message::Stopping)?;
                 }
@@ -240,6 +246,9 @@ impl Relay {
     async fn carry(&self, slot: Slot, socket: UnixStream) -> Result<(), Error> {
         let tunnel = &slot.0;
         let (response, sender) = tunnel.requests.clone().send_request(request(Method::CONNECT, "ingress:0"), false)?;
+        if u32::from(sender.stream_id()) / 2 >= MAX_CALLS {
+            tunnel.needs_replacement.cancel();
+        }
         splice(&self.context, &tunnel.heard, socket, sender, response.map_ok(Response::into_body)).await
     }
 }

@@ -3,10 +3,11 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 
 use bytes::{Buf, Bytes, BytesMut};
-use h2::{RecvStream, SendStream};
+use futures::FutureExt;
+use h2::{Reason, RecvStream, SendStream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::backlog::FULL_WINDOW;
+use super::backlog::{FULL_WINDOW, Reminder};
 use super::control::LastHeard;
 use super::metrics::Counted;
 use super::{Context, Error, Refusal};
@@ -29,7 +30,15 @@ pub(super) async fn splice(
     let _counted = Counted::new(&context.metrics.streams);
     let (reader, writer) = tokio::io::split(socket);
     let receiving = async { receive(context, heard, receiver.await?, writer).await };
-    tokio::try_join!(send(reader, sender), receiving).map(drop)
+    tokio::try_join!(send(reader, sender).map(ignore_early_end), receiving).map(drop)
+}
+
+/// Treats a reset with NO_ERROR as a normal end. The other end has then sent all its bytes, and wants no more (RFC 9113, section 8.1).
+fn ignore_early_end(result: Result<(), Error>) -> Result<(), Error> {
+    match result {
+        Err(Error::Http2(error)) if error.reason() == Some(Reason::NO_ERROR) => Ok(()),
+        other => other,
+    }
 }
 
 async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>) -> Result<(), Error> {
@@ -51,7 +60,9 @@ async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>)
         stream.reserve_capacity(chunk.len());
         while !chunk.is_empty() {
             while stream.capacity() == 0 {
-                poll_fn(|cx| stream.poll_capacity(cx)).await.ok_or(Error::Closed)??;
+                if poll_fn(|cx| stream.poll_capacity(cx)).await.transpose()?.is_none() {
+                    return Err(h2::Error::from(poll_fn(|cx| stream.poll_reset(cx)).await?).into());
+                }
             }
             stream.send_data(chunk.split_to(stream.capacity().min(chunk.len())), false)?;
         }
@@ -62,12 +73,18 @@ async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, m
     let (mut queue, mut unread) = (Queue::default(), context.backlog.share());
     // Credit that the sender does not get back, because the reader is slower than the tunnel.
     let (mut withheld, mut window) = (0, context.backlog.window());
+    let mut reminder = if window.now() < FULL_WINDOW {
+        Reminder::start()
+    } else {
+        Reminder::default()
+    };
     let mut is_open = true;
     while is_open || !queue.is_empty() {
         let credit = tokio::select! {
             biased;
             written = socket.write(queue.front()), if !queue.is_empty() => {
-                let written = written?;
+                // The reader is gone, but the bytes that it has sent must still be delivered.
+                let Ok(written) = written else { return Ok(()) };
                 queue.advance(written);
                 unread.remove(written);
                 let may_withhold = window.now() == FULL_WINDOW && withheld + written + 2 * STANDING_QUEUE <= FULL_WINDOW as usize;
@@ -81,19 +98,26 @@ async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, m
             }
             data = stream.data(), if is_open => {
                 heard.renew();
-                match data.transpose()? {
-                    Some(data) if !unread.add(data.len()) => return Err(Error::Refused(Refusal::TooMuchMemory)),
-                    Some(data) => queue.push(&data),
+                match data {
+                    Some(Ok(data)) if !unread.add(data.len()) => return Err(Error::Refused(Refusal::TooMuchMemory)),
+                    Some(Ok(data)) => queue.push(&data),
+                    Some(Err(error)) => is_open = ignore_early_end(Err(error.into())).map(|()| false)?,
                     None => is_open = false,
                 }
                 continue;
             }
-            // A smaller window may be less than the withheld credit, and the stream would stall.
-            _ = window.changed(), if withheld > 0 => std::mem::take(&mut withheld),
+            // A smaller window may be less than the credit that the sender lacks, and the stream would stall.
+            _ = window.changed() => {
+                reminder = Reminder::start();
+                std::mem::take(&mut withheld)
+            }
+            () = reminder.due() => 0,
         };
         stream.flow_control().release_capacity(credit)?;
     }
-    Ok(socket.shutdown().await?)
+    // If the reader is gone, there is nobody to tell.
+    let _ = socket.shutdown().await;
+    Ok(())
 }
 
 /// Bytes that wait for a socket. They are copied, because a small frame would keep h2's whole read buffer in memory.

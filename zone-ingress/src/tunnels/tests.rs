@@ -41,7 +41,8 @@ async fn connect(relay: &Arc<Relay>, purpose: &str) -> UnixStream {
     envoy
 }
 
-/// A hidden zone. Its ingress sends the zone's name, and then echoes. After the byte `!` it sends zeros without end.
+/// A hidden zone. Its ingress sends the zone's name, and then echoes. After the byte `!` it sends zeros without end, and after `?` it sends one MiB and
+/// closes.
 struct HiddenZone {
     context: Arc<Context>,
     _work_dir: tempfile::TempDir,
@@ -82,6 +83,7 @@ async fn hidden_zone(relay: &Arc<Relay>, zone: &str) -> HiddenZone {
                 writer.write_all(zone.as_bytes()).await?;
                 match reader.read_u8().await? {
                     b'!' => tokio::io::copy(&mut tokio::io::repeat(0), &mut writer).await,
+                    b'?' => tokio::io::copy(&mut tokio::io::repeat(0).take(MIB as u64), &mut writer).await,
                     _ => tokio::io::copy(&mut reader, &mut writer).await,
                 }
             });
@@ -111,6 +113,12 @@ async fn call(relay: &Arc<Relay>, sni: &str, text: &str) -> String {
     let send = async { writer.write_all(format!(" {text}").as_bytes()).await.and(writer.shutdown().await) };
     let _ = wait::within("the call ends", futures::future::join(send, reader.read_to_string(&mut answer))).await;
     answer
+}
+
+async fn echo(socket: &mut UnixStream, size: usize) {
+    let ((mut reader, mut writer), sent, mut received) = (socket.split(), vec![1; size], vec![0; size]);
+    let both = futures::future::try_join(writer.write_all(&sent), reader.read_exact(&mut received));
+    wait::within("the bytes come back", both).await.unwrap();
 }
 
 async fn has_tunnels(context: &Context, count: usize) {
@@ -159,6 +167,11 @@ async fn stalled_readers_use_limited_memory_lose_nothing_and_stall_no_other_call
     let relay = relay_of(&["shop".to_owned()], &[]);
     let zone = hidden_zone(&relay, "shop").await;
     has_tunnels(&relay.context, 2).await;
+    // This stream has used more credit than the smallest window, and the tunnel has not returned it yet.
+    let mut older = connect(&relay, "call:a.shop.via").await;
+    older.write_all(b" ").await.unwrap();
+    older.read_exact(&mut [0; 4]).await.unwrap();
+    echo(&mut older, MIB).await;
     // With full windows, these streams would hold 1,600 MiB.
     let mut stalled = join_all((0..200).map(|_| connect(&relay, "call:a.shop.via"))).await;
     for socket in &mut stalled {
@@ -168,8 +181,10 @@ async fn stalled_readers_use_limited_memory_lose_nothing_and_stall_no_other_call
     wait::until("the windows are smallest", async || window.now() < MIB as u32).await;
     let text = "x".repeat(MIB);
     assert!(call(&relay, "a.shop.via", &text).await == format!("shop{text}"));
+    echo(&mut older, 1000).await;
+    drop(older);
     assert!(metrics.buffered.get() < 200 * MIB as i64, "{}", metrics.buffered.get());
-    assert_eq!(metrics.streams.get(), 200, "no stream was reset");
+    wait::for_state("no other stream has ended", async || metrics.streams.get(), |open| *open == 200).await;
     wait::within("a stalled stream continues", stalled[0].read_exact(&mut vec![0; 10 * MIB]))
         .await
         .unwrap();
@@ -178,4 +193,29 @@ async fn stalled_readers_use_limited_memory_lose_nothing_and_stall_no_other_call
     let is_free = async || (metrics.buffered.get(), metrics.streams.get(), zone.context.metrics.streams.get());
     wait::for_state("both ends free the streams", is_free, |left| *left == (0, 0, 0)).await;
     assert_eq!((window.now(), metrics.tunnels.get()), (backlog::FULL_WINDOW, 2));
+}
+
+#[tokio::test]
+async fn a_slow_caller_gets_the_whole_answer_of_a_server_that_has_closed() {
+    let relay = relay_of(&["shop".to_owned()], &[]);
+    let zone = hidden_zone(&relay, "shop").await;
+    has_tunnels(&relay.context, 2).await;
+    let mut socket = connect(&relay, "call:a.shop.via").await;
+    socket.write_all(b"?").await.unwrap();
+    let mut start = [0; 4];
+    socket.read_exact(&mut start).await.unwrap();
+    let mut answer = Vec::new();
+    let has_arrived = async || {
+        let mut peeked = vec![std::mem::MaybeUninit::uninit(); MIB];
+        let in_socket = SockRef::from(&socket).peek(&mut peeked).unwrap_or(0);
+        relay.context.metrics.buffered.get() as usize + in_socket == MIB
+    };
+    wait::until("the answer has reached the relay", has_arrived).await;
+    let is_reset = async || {
+        let _ = socket.try_write(b"late");
+        zone.context.metrics.streams.get() == 0
+    };
+    wait::until("the hidden zone has ended the stream", is_reset).await;
+    let _ = wait::within("the answer ends", socket.read_to_end(&mut answer)).await;
+    assert_eq!(answer.len(), MIB);
 }
