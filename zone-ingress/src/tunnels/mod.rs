@@ -49,7 +49,7 @@ const SOCKET: &str = "relay.sock";
 /// Maximum number of connections from Envoy at one time: tunnels, calls and calls through an HTTP proxy.
 const MAX_CONNECTIONS: usize = 50_000;
 /// Bytes that the kernel may queue for a socket on a call's path. Queued bytes of a download delay every other call in the tunnel.
-const QUEUE: u32 = 32 * 1024;
+const QUEUE: u32 = 16 * 1024;
 /// Timeout for a step that stays on this machine or in this zone.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the handshakes of a new tunnel.

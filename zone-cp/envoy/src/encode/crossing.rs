@@ -37,6 +37,8 @@ use crate::plan::cluster::Leg;
 
 /// Bytes that Envoy, and then the kernel, may queue for a connection.
 const QUEUE: u32 = 64 * 1024;
+/// Bytes that Envoy may queue for a Unix socket of a tunnel. A call passes several of these sockets.
+const TUNNEL_QUEUE: u32 = 16 * 1024;
 /// Receive buffer of the ingress' connections to instances. Linux doubles it, which allows 2 Gbit/s at a round trip of 1 ms.
 const RECEIVE_BUFFER: u32 = 128 * 1024;
 /// Idle time before TCP keep-alive probes start, in seconds. Azure's load balancers drop an idle
@@ -69,7 +71,12 @@ pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
     let options: &[_] = match leg {
         // This hop needs only the buffer limit above. It bounds the data that Envoy reads from the
         // application and queues before it pauses.
-        Leg::ToApplication | Leg::ToTunnel => return,
+        Leg::ToApplication => return,
+        // Socket options of a cluster have no effect on a Unix socket.
+        Leg::ToTunnel => {
+            message.per_connection_buffer_limit_bytes = Some(uint(TUNNEL_QUEUE));
+            return;
+        }
         Leg::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
         Leg::ToIngress => {
             message.upstream_connection_options = Some(UpstreamConnectionOptions {
