@@ -1,5 +1,6 @@
 //! After step 4: traffic statistics reveal a wrong timeout. An alarm names the revision that caused the failures, and clears
 //! after a rollback in the browser. The calls then continue for [`super::rollout`].
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,8 @@ const PATH: &str = "/?takes=30";
 const PATIENCE: Duration = Duration::from_secs(300);
 /// Poll interval. The global control plane updates its numbers once a second.
 const LOOK: Duration = Duration::from_millis(250);
+/// A zone lists an edge as new only some seconds after it has counted the first calls.
+const EDGE_DELAY: Duration = Duration::from_secs(3);
 /// The API path of the wrong timeout.
 const POLICY: &str = "/meshes/default/meshtimeouts/impatient-frontend";
 
@@ -60,7 +63,14 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
     })
     .await?;
     demo.report.did("the global control plane has counted the calls", took);
-    alarms(demo, &global, "the calls have a baseline", |answer| answer["newEdges"] == 0).await?;
+    let last_new_edge = Cell::new(Instant::now());
+    let has_baseline = |answer: &Value| {
+        if answer["newEdges"] != 0 {
+            last_new_edge.set(Instant::now());
+        }
+        answer["newEdges"] == 0 && last_new_edge.get().elapsed() >= EDGE_DELAY
+    };
+    alarms(demo, &global, "the calls have a baseline", has_baseline).await?;
     alarms(demo, &global, "nothing is wrong", |answer| of_backend(answer).is_none()).await?;
 
     let (revision, _) = demo.apply("mesh-timeout.yaml").await?;
@@ -171,7 +181,8 @@ fn of_backend(answer: &Value) -> Option<&Value> {
 async fn alarms(demo: &Demo, global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
     wait_through(what, PATIENCE * demo.slack, LOOK, async || {
         let answer: Value = global.get("/traffic/alarms?service=backend").await?.success()?.json()?;
-        Ok(match is(&answer) {
+        // Without the findings of a zone, the answer has neither alarms nor new edges.
+        Ok(match answer["missing"] == json!([]) && is(&answer) {
             true => Poll::Ready(answer),
             false => Poll::NotYet(answer.to_string()),
         })
