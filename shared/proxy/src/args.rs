@@ -130,7 +130,7 @@ pub struct ProxyArgs {
     #[arg(long, value_name = "PORT", env = "KUMA_READINESS_PORT", help_heading = "Observing")]
     pub readiness_port: Option<u16>,
 
-    /// Port that serves the probes of the application's containers, as in an injected sidecar; 0 turns it off [default: off]
+    /// Port that serves the probes of the application's containers, as in an injected sidecar; 0 turns it off [default: nowhere]
     #[arg(
         long,
         value_name = "PORT",
@@ -144,7 +144,7 @@ pub struct ProxyArgs {
     #[arg(long = "app-probe", value_name = "PATH", help_heading = "Observing")]
     pub app_probes: Vec<String>,
 
-    /// Where this program's own /ready, /metrics and /stages are served, e.g. 127.0.0.1:5680 [default: off]
+    /// Where this program's own /ready, /metrics and /stages are served, e.g. 127.0.0.1:5680 [default: nowhere]
     #[arg(long, value_name = "IP:PORT", help_heading = "Observing")]
     pub diagnostics_address: Option<SocketAddr>,
 
