@@ -22,7 +22,7 @@ pub enum Verdict {
 pub struct Finding {
     pub verdict: Verdict,
     pub message: String,
-    /// What to do about the finding. Empty if no action is needed.
+    /// The action that the user should take. Empty if no action is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub advice: String,
 }

@@ -106,7 +106,7 @@ pub struct Cluster {
     /// one heartbeat interval. A fail-over takes up to about twice this time. Default 450ms.
     #[serde(with = "humantime_serde")]
     pub election_timeout_max: Duration,
-    /// What this node does when it starts with an empty data folder. Later starts ignore it. Default `found`.
+    /// The action of this node when it starts with an empty data folder. Later starts ignore it. Default `found`.
     ///
     /// `found` creates a new Raft group with the other members. `join` joins a running group. `wait` waits until a node with data adds this node. To grow a
     /// single node into a cluster, use `found` on that node and `wait` on the new ones.

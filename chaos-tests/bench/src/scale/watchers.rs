@@ -54,7 +54,7 @@ pub struct Options {
     pub seconds: u32,
 }
 
-/// What all clients share.
+/// The state that all clients share.
 #[derive(Default)]
 struct Shared {
     /// When each change was sent.
@@ -62,7 +62,7 @@ struct Shared {
     arrivals: Mutex<Times>,
 }
 
-/// What one client has received.
+/// The changes that one client has received.
 #[derive(Default)]
 struct Received {
     is_current: bool,

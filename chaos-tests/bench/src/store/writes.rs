@@ -120,7 +120,7 @@ fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
     older + used as u64
 }
 
-/// What one system did in all its slices of one row. The first entry of `used` is the leader's usage.
+/// The results of one system, over all its slices of one row. The first entry of `used` is the leader's usage.
 #[derive(Debug, Default)]
 struct Part {
     outcome: Outcome,

@@ -62,7 +62,7 @@ struct Document {
     resources: Vec<Resource>,
 }
 
-/// What was last saved for a zone: the view that its rows came from, and the number of that pass.
+/// The last checkpoint of a zone: the view that its rows came from, and the number of that pass.
 #[derive(Clone)]
 struct Written {
     view: ObservedView,

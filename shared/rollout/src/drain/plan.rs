@@ -28,7 +28,7 @@ const MAX_LISTED: usize = 200;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Plan {
-    /// What keeps its calls in the zone.
+    /// The services whose calls stay in the zone.
     pub stays: Vec<Staying>,
     /// The services whose calls move.
     pub moves: Vec<Moving>,

@@ -91,7 +91,7 @@ pub struct Record {
     pub shift: Shift,
     pub goal: Goal,
     pub phase: Phase,
-    /// What happened last, and why.
+    /// A sentence for users about the drain's last step and its reason.
     pub message: String,
     /// When the calls began to move towards the goal (RFC 3339). The gates compare calls with those before this time.
     pub started: String,

@@ -49,7 +49,7 @@ pub struct Supervisor {
     step: StepWatch,
 }
 
-/// What a supervisor knows of the current step.
+/// The revision and the times by which a supervisor watches the drain's current step.
 #[derive(Debug, Default)]
 struct StepWatch {
     /// The revision that stored the step.

@@ -43,7 +43,7 @@ impl Store {
     /// Raises the level if this node leads and all members know a higher one. Returns the resulting level.
     ///
     /// # Errors
-    /// The same errors as for a proposal.
+    /// Fails if the proposal of the new level fails.
     pub(crate) async fn raise_level(&self) -> Result<u32, Error> {
         let inner = self.inner();
         let _turn = inner.changing.lock().await;

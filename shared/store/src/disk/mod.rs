@@ -211,7 +211,7 @@ pub fn write_atomic(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()
 /// Like [`run`], but on a separate thread of low priority, for long background work.
 ///
 /// # Errors
-/// The same errors as for [`run`].
+/// Fails if `work` fails, or for any other reason for which [`run`] fails.
 pub async fn run_aside<T, F>(disk: &dyn Disk, work: F) -> io::Result<T>
 where
     T: Send + 'static,

@@ -31,7 +31,7 @@ impl AppendStream {
     /// Sends a call to the member that `client` reaches. If the future is dropped, the call may have had its effect.
     ///
     /// # Errors
-    /// The same errors as for a unary call.
+    /// Returns the gRPC status that a unary call would return.
     pub(crate) async fn ask(&mut self, mut client: RaftClient<Channel>, call: Call) -> Result<Response<Answer>, Status> {
         match std::mem::take(self) {
             Self::Closed => {}

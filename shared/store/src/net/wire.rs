@@ -218,7 +218,7 @@ pub(crate) struct HelloAnswer {
     /// The members in the node's log, with their addresses.
     #[serde(default)]
     pub(crate) members: BTreeMap<u64, String>,
-    /// What each member has acknowledged, as far as the node knows.
+    /// The log position that each member has acknowledged, as far as the node knows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) confirmed: BTreeMap<u64, AckedIndex>,
 }
