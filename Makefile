@@ -190,8 +190,8 @@ bench-clouds: prerequisites envoy ## bench: writes, fail-over and calls at round
 	@exec $(TARGET)/release/bench scale clouds --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(ROUND_TRIPS),--round-trips $(ROUND_TRIPS))
 
 bench-start: prerequisites envoy ## bench: memory, start and first calls of a real sidecar among 20, 1,000 and 5,000 services
-	$(CARGO) build --locked --bin zone-cp --bin dataplane
-	@ENVOY_BIN="$(envoy_bin)" $(CARGO) test --locked --lib -- --ignored --nocapture start_of_an_envoy
+	$(CARGO) build --release --locked -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin zone-cp --bin dataplane --bin bench
+	@exec $(TARGET)/release/bench scale start --out $(TARGET)/bench --envoy "$(envoy_bin)"
 
 # PROFILE=debug for tests: minutes less to build, larger and slower.
 # The programs of a release name their commit.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use tokio::signal::unix::{SignalKind, signal};
-use ursa_bench::scale::{self, calls, clouds, cost, proxies, rollouts, traffic, watchers, zones};
+use ursa_bench::scale::{self, calls, clouds, cost, proxies, rollouts, start, traffic, watchers, zones};
 use ursa_bench::store::{Options, Part, member, run};
 
 /// Benchmarks the real programs on loopback, and compares them with the bare disk, etcd and Kuma.
@@ -89,6 +89,12 @@ enum Scale {
         /// Duration in seconds
         #[arg(long, value_name = "S", default_value_t = 30)]
         seconds: u32,
+    },
+    /// Measure the memory, the start and the first calls of a real sidecar among 20, 1,000 and 5,000 services
+    Start {
+        /// The Envoy binary
+        #[arg(long, value_name = "FILE", env = "ENVOY_BIN")]
+        envoy: PathBuf,
     },
     /// Measure the cost of a cross-zone call through three real Envoys
     Calls {
@@ -297,6 +303,10 @@ async fn scale(part: Scale, out: PathBuf, bin: Option<PathBuf>) -> anyhow::Resul
             requests: requests.clamp(1, 10_000),
             writes: writes.clamp(1, 1000),
             seconds: seconds.clamp(1, 3600),
+        }),
+        Scale::Start { envoy } => scale::Part::Start(start::Options {
+            services: vec![20, 1000, 5000],
+            envoy,
         }),
         Scale::Calls { envoy, policy, rounds } => scale::Part::Calls(calls::Options {
             envoy,

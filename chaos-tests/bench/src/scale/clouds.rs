@@ -6,7 +6,6 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Context as _;
 use futures::future::join_all;
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -19,6 +18,8 @@ use ursa_harness::report::{Report, milliseconds};
 use ursa_harness::times::Times;
 use ursa_test_kit::links::Link;
 use ursa_test_kit::workloads::{Body, Call, Caller, Outcome, Protocol, Server};
+
+use super::on_own_thread;
 
 mod hidden;
 
@@ -56,17 +57,8 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         envoy: options.envoy.canonicalize()?,
         data: data.canonicalize()?,
     };
-    let (round_trips, mut lent) = (options.round_trips.clone(), std::mem::replace(report, Report::quiet("")));
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    // Run on a new thread, because the simulated hosts need a thread that can leave the machine's network namespace.
-    std::thread::Builder::new().spawn(move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let done = runtime.map(|runtime| runtime.block_on(Box::pin(measure(paths, &round_trips, &mut lent))));
-        drop(sender.send((lent, done)));
-    })?;
-    let (lent, done) = receiver.await.context("the benchmark panicked")?;
-    *report = lent;
-    done?
+    let round_trips = options.round_trips.clone();
+    on_own_thread(report, async move |report| Box::pin(measure(paths, &round_trips, report)).await).await
 }
 
 async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) -> anyhow::Result<()> {

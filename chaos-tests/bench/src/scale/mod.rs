@@ -152,3 +152,20 @@ pub async fn run(part: &Part, places: &Paths) -> anyhow::Result<bool> {
     }
     Ok(failed == 0)
 }
+
+/// Runs `measure` on a new thread with its own runtime. Unlike the main thread, that thread may leave the machine's network namespace.
+async fn on_own_thread(
+    report: &mut Report,
+    measure: impl AsyncFnOnce(&mut Report) -> anyhow::Result<()> + Send + 'static,
+) -> anyhow::Result<()> {
+    let mut moved = std::mem::replace(report, Report::quiet(""));
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let done = runtime.map(|runtime| runtime.block_on(Box::pin(measure(&mut moved))));
+        drop(sender.send((moved, done)));
+    })?;
+    let (moved, done) = receiver.await.context("the benchmark panicked")?;
+    *report = moved;
+    done?
+}

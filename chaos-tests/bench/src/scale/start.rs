@@ -1,6 +1,6 @@
 //! Measures a real sidecar that calls ten services by name, in meshes of several sizes: its memory, its start, and its first calls.
 //!
-//! The benchmark needs its own network namespace, in which it redirects the virtual IPs. The ten services have real sidecars too,
+//! The benchmark creates its own network namespace, in which it redirects the virtual IPs. The ten services have real sidecars too,
 //! with mutual TLS. One server in this process is the application behind all of them.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -21,9 +21,9 @@ use ursa_harness::times::Times;
 use ursa_test_kit::redirected::{redirect_virtual_ips, resolve};
 
 use super::process::{ControlPlane, MESH, put};
-use super::proxies;
 use super::topology::{CALLED_BY_NAME, REDIRECTED, ZONE, dataplane, hostname};
 use super::traffic::caller::{all_ran, pids, sidecar};
+use super::{on_own_thread, proxies};
 use crate::store::usage::own_memory;
 
 /// Time limit for the services to appear, and for a sidecar to be ready.
@@ -65,6 +65,11 @@ struct Mesh<'a> {
 /// # Errors
 /// If the control plane or a sidecar does not start, or a call fails.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+    let (options, bin, data) = (options.clone(), bin.to_owned(), data.to_owned());
+    on_own_thread(report, async move |report| Box::pin(measure(&options, &bin, &data, report)).await).await
+}
+
+async fn measure(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
     redirect_virtual_ips(REDIRECTED);
     let listener = TcpListener::bind(("0.0.0.0", port::APPLICATION)).await?;
     let mut server = JoinSet::new();
@@ -201,28 +206,5 @@ impl Mesh<'_> {
         let mib = (own_memory(launcher)? + own_memory(envoy)?) as f64 / f64::from(1 << 20);
         self.stop_sidecar(&name).await?;
         Ok(Cost { cpu_s, mib })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::{Part, Paths, run};
-    use super::*;
-
-    /// Runs the benchmark. `docs/reference/benchmarks.md` has the command.
-    #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "it measures, and needs Envoy and the built zone-cp and dataplane"]
-    async fn start_of_an_envoy() {
-        ursa_test_kit::network::isolate();
-        let envoy = ursa_test_kit::envoy::find().expect("an Envoy");
-        // This program is in the folder `deps` of the built programs.
-        let here = std::env::current_exe().unwrap();
-        let bin = here.ancestors().nth(2).unwrap().to_owned();
-        let out = bin.with_file_name("bench");
-        let options = Options {
-            services: vec![20, 1000, 5000],
-            envoy,
-        };
-        assert!(run(&Part::Start(options), &Paths { out, bin }).await.unwrap());
     }
 }
