@@ -16,7 +16,7 @@ use crate::resource::{label, text};
 use crate::terminal::{line, print};
 
 /// Timeout for fetching completions.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bash code that is appended to the generated script to complete types and names. If `ursactl _complete` prints nothing, the
 /// generated completion is used.
@@ -107,7 +107,7 @@ impl Complete {
                 .collect(),
             wanted => {
                 let (client, mesh) = place.open()?;
-                suggestions(&mut client.without_retries(PATIENCE), &mesh, &wanted, last)?
+                suggestions(&mut client.without_retries(REQUEST_TIMEOUT), &mesh, &wanted, last)?
             }
         };
         let fitting = found.iter().filter(|word| word.starts_with(last));

@@ -16,7 +16,7 @@ use hyper::{HeaderMap, Method, StatusCode, http::response::Parts};
 use rustls::ClientConfig;
 use serde_json::Value;
 use time::OffsetDateTime;
-use ursa_client::{CONNECT, Change, Connection, PATIENCE, request};
+use ursa_client::{CONNECT, Change, Connection, RESPONSE_TIMEOUT, request};
 use ursa_pki::token::{UserClaims, visible_fault};
 use ursa_runtime::{
     address::{self, Server},
@@ -107,7 +107,7 @@ impl Admin {
     pub fn call<'a>(&'a self, method: Method, path: &'a str, body: Option<&'a Value>) -> BoxFuture<'a, Result<Value>> {
         Box::pin(async move {
             let request = request(&self.address, &self.token, &method, path, body)?;
-            let (head, body) = self.connect().await?.exchange(request, PATIENCE).await?;
+            let (head, body) = self.connect().await?.exchange(request, RESPONSE_TIMEOUT).await?;
             self.check(&head, &body)?;
             Ok(serde_json::from_slice(&body).unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&body))))
         })
@@ -135,13 +135,13 @@ impl Admin {
     ) -> Result<()> {
         let request = request(&self.address, &self.token, &Method::POST, path, Some(body))?;
         let mut connection = self.connect().await?;
-        let mut answer = connection.send(request, PATIENCE).await?;
+        let mut answer = connection.send(request, RESPONSE_TIMEOUT).await?;
         if !answer.status().is_success() {
-            let (head, body) = connection.whole(answer, PATIENCE).await?;
+            let (head, body) = connection.whole(answer, RESPONSE_TIMEOUT).await?;
             return self.check(&head, &body);
         }
         begin(answer.headers());
-        while let Some(piece) = connection.piece(&mut answer, PATIENCE).await? {
+        while let Some(piece) = connection.piece(&mut answer, RESPONSE_TIMEOUT).await? {
             take(&piece)?;
         }
         Ok(())

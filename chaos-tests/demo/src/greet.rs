@@ -19,7 +19,7 @@ use ursa_harness::report::Report;
 use crate::{names, shop};
 
 /// Interval of the check whether a process has ended.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A time limit that no user of the demo reaches.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
@@ -63,7 +63,7 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
     println!("\nThe mesh is up, after {:.0} seconds.", began.elapsed().as_secs_f64());
     match show {
         Show::Mesh => print!("{}", first_steps(&demo, options)?),
-        Show::Names => names::tell(&demo),
+        Show::Names => names::print_examples(&demo),
     }
     until_stopped(&demo, stop.asked()).await;
     final_checks::stop(&mut demo, false).await;
@@ -264,7 +264,7 @@ fn has_program(name: &str) -> bool {
 /// Waits for `stopped`, and reports each process that exits meanwhile.
 async fn until_stopped(demo: &Demo, stopped: impl Future<Output = &'static str>) {
     let mut told = BTreeSet::new();
-    let watch = wait_until::<(), _>("the end", YEAR, LOOK, async || {
+    let watch = wait_until::<(), _>("the end", YEAR, POLL_INTERVAL, async || {
         for (name, how) in demo.fleet.unasked_exits() {
             if told.insert(name.clone()) {
                 println!(

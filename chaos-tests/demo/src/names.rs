@@ -239,7 +239,7 @@ async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
 }
 
 /// Prints the commands that a user can try while the demo runs.
-pub fn tell(demo: &Demo) {
+pub fn print_examples(demo: &Demo) {
     let maps = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     // In a user namespace, which does not map all user IDs, `nsenter` must enter that namespace too.
     let user = if maps.trim().ends_with("4294967295") {

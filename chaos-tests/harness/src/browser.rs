@@ -200,7 +200,7 @@ impl Tab {
 
     /// Checks the page in three widths, in light and dark mode. It must fit the width, each control must have a name for screen readers, and the
     /// console must have no error. Saves the screenshots as `NAME-WIDTH-SCHEME.png` in `folder`.
-    pub async fn look(&self, folder: &Path, name: &str) -> anyhow::Result<()> {
+    pub async fn check_layout(&self, folder: &Path, name: &str) -> anyhow::Result<()> {
         std::fs::create_dir_all(folder)?;
         let nameless = self.nameless().await?;
         anyhow::ensure!(nameless.is_empty(), "a screen reader has no name for these on {name}: {nameless:?}");

@@ -7,7 +7,7 @@ use crate::client::Api;
 use crate::processes::{Poll, wait_through};
 
 /// Poll interval for a rollout's status.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The path of the rollouts.
 pub const ROLLOUTS: &str = "/meshes/default/rollouts";
 
@@ -20,5 +20,5 @@ pub async fn settled(api: &Api, name: &str, limit: Duration) -> anyhow::Result<V
         let status = api.get_json(&format!("{ROLLOUTS}/{name}")).await?["status"].take();
         Ok(Poll::when(status["phase"] != "Running", status.clone(), || status.to_string()))
     };
-    Ok(wait_through(&format!("rollout {name} ends"), limit, LOOK, look).await?.0)
+    Ok(wait_through(&format!("rollout {name} ends"), limit, POLL_INTERVAL, look).await?.0)
 }

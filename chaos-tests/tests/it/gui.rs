@@ -242,13 +242,13 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     for (page, text) in PAGES {
         tab.visit(&format!("{base}#/{page}")).await?;
         tab.shows(text).await?;
-        tab.look(&pictures, if page.is_empty() { "overview" } else { page }).await?;
+        tab.check_layout(&pictures, if page.is_empty() { "overview" } else { page }).await?;
     }
     tab.visit(&format!("{base}#/_kri/kri_msvc_default_west__svc-1_")).await?;
     for text in ["50%", "svc-12", "In the last hour:"] {
         tab.shows(text).await?;
     }
-    tab.look(&pictures, "service").await?;
+    tab.check_layout(&pictures, "service").await?;
 
     map::stays_bounded(&tab, base, &pictures).await?;
     roll_out(&tab, base, &pictures).await?;
@@ -286,13 +286,13 @@ async fn roll_out(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> 
     tab.shows("Zone west: 59 of").await?;
     tab.click("//details[1]/summary").await?;
     tab.shows("+ \"7s\"").await?;
-    tab.look(pictures, "plan").await?;
+    tab.check_layout(pictures, "plan").await?;
     tab.write("//input[@name='waves']", "east 50%; east; west,north").await?;
     tab.click("//button[.='Roll out']").await?;
     for text in ["wave 1 of 4 (east 50%)", "next step in 5 min", "calls, failed"] {
         tab.shows(text).await?;
     }
-    tab.look(pictures, "rollouts").await?;
+    tab.check_layout(pictures, "rollouts").await?;
     // The name leads to the rollout's own page, which has the same buttons and the whole difference.
     tab.click("//h3/a").await?;
     for text in ["Rollout a-shorter-timeout", "requestTimeout: 7s", "Promote…"] {

@@ -12,7 +12,7 @@ use ursa_harness::rollout::{ROLLOUTS, settled};
 use ursa_test_kit::{network, patience};
 
 const SOON: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_reaches_its_waves_and_a_bad_one_is_taken_back() {
@@ -46,7 +46,7 @@ async fn zones_have(mesh: &Mesh, wanted: [&str; 3]) -> anyhow::Result<()> {
         }
         Ok(Poll::when(found == wanted, (), || format!("{found:?}")))
     };
-    wait_through(&format!("the zones have {wanted:?}"), patience::scaled(SOON), LOOK, look)
+    wait_through(&format!("the zones have {wanted:?}"), patience::scaled(SOON), POLL_INTERVAL, look)
         .await
         .map(drop)
 }

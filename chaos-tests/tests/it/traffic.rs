@@ -22,7 +22,7 @@ use ursa_harness::processes::{Poll, wait_through};
 use ursa_test_kit::{network, patience};
 
 const SOON: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_outlive_a_restart_and_reach_a_collector() {
@@ -68,7 +68,7 @@ fn exported(request: &ExportMetricsServiceRequest) -> Option<u64> {
 
 async fn has(api: &Api, calls: u64) -> anyhow::Result<()> {
     let look = async || counted(api).await.map(|found| Poll::when(found == calls, (), || found.to_string()));
-    wait_through(&format!("{calls} calls are counted"), patience::scaled(SOON), LOOK, look)
+    wait_through(&format!("{calls} calls are counted"), patience::scaled(SOON), POLL_INTERVAL, look)
         .await
         .map(drop)
 }

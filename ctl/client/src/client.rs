@@ -11,7 +11,7 @@ use hyper::{Method, StatusCode, Uri, body::Bytes, http::response::Parts};
 use rustls::ClientConfig;
 use serde_json::Value;
 use tokio::runtime::{Builder, Runtime};
-use ursa_client::{CONNECT, Change, Connection, PATIENCE, Request, server_name};
+use ursa_client::{CONNECT, Change, Connection, RESPONSE_TIMEOUT, Request, server_name};
 use ursa_runtime::error::Chain;
 use ursa_runtime::tls;
 
@@ -93,7 +93,7 @@ impl Client {
             tls: tls_config(context)?,
             token: context.token.clone(),
             open: None,
-            patience: PATIENCE,
+            patience: RESPONSE_TIMEOUT,
             attempts: ATTEMPTS.max(context.addresses.len()),
         })
     }

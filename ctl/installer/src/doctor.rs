@@ -111,10 +111,10 @@ pub(crate) fn doctor(arguments: &Doctor) -> Result<()> {
         redirection(&mut findings, redirection_state().as_ref());
     }
     machine(&mut findings);
-    tell(&findings.0, arguments.output)
+    print_findings(&findings.0, arguments.output)
 }
 
-fn tell(findings: &[Finding], output: Output) -> Result<()> {
+fn print_findings(findings: &[Finding], output: Output) -> Result<()> {
     if output == Output::Json {
         let text = serde_json::to_string_pretty(findings).map_err(|error| InstallError::because("cannot write JSON", &error))?;
         println!("{text}");
@@ -333,6 +333,6 @@ mod tests {
         );
         let states: Vec<State> = findings.0.iter().map(|finding| finding.state).collect();
         assert_eq!((states.first(), states.last()), (Some(&State::Failure), Some(&State::Warning)));
-        assert!(tell(&findings.0, Output::Json).is_err());
+        assert!(print_findings(&findings.0, Output::Json).is_err());
     }
 }

@@ -104,7 +104,7 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     if journal.is_empty() {
         println!("This machine is a global control plane already: nothing was changed.");
     } else {
-        tell(&record);
+        print_next_steps(&record);
         tell_problems(&record, problems);
     }
     Ok(())
@@ -127,7 +127,7 @@ fn start(journal: &mut Journal, arguments: &Install, file: &File, record: &Recor
     Ok(())
 }
 
-fn tell(record: &Record) {
+fn print_next_steps(record: &Record) {
     let hosts = record.hosts().join(", ");
     if record.node > 1 {
         println!(

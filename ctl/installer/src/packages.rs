@@ -30,7 +30,7 @@ const LOCKED: &str = "DPKG_FRONTEND_LOCKED=true";
 /// A lock that apt holds even while it only downloads. A second apt fails instead of waiting for this lock.
 const ARCHIVES: &str = "/var/cache/apt/archives/lock";
 /// Maximum wait for a lock. Updates of a new machine take minutes.
-const PATIENCE: Duration = Duration::from_secs(15 * 60);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// Keeps other programs from changing packages until it is dropped.
 #[must_use]
@@ -60,10 +60,10 @@ fn await_lock(path: &str) -> Result<fs::File> {
         return Ok(lock);
     }
     eprintln!("Waiting until another program has installed its packages: `fuser -v {path}` shows it");
-    system::wait_for(PATIENCE, || take(path).transpose()).unwrap_or_else(|| {
+    system::wait_for(LOCK_TIMEOUT, || take(path).transpose()).unwrap_or_else(|| {
         Err(InstallError::refused(format!(
             "another program has been installing packages for {} minutes: `fuser -v {path}` shows it",
-            PATIENCE.as_secs() / 60
+            LOCK_TIMEOUT.as_secs() / 60
         )))
     })
 }
@@ -138,7 +138,7 @@ impl Packages {
             Self::Deb => loop {
                 // Wait for both locks and release them, because apt takes them itself. Retry if another program takes them first.
                 drop((await_lock(FRONTEND)?, await_lock(ARCHIVES)?));
-                let wait = format!("DPkg::Lock::Timeout={}", PATIENCE.as_secs());
+                let wait = format!("DPkg::Lock::Timeout={}", LOCK_TIMEOUT.as_secs());
                 let installed = system::run("apt-get", &["-o", &wait, "install", "-qy", "--no-install-recommends", &path]);
                 if installed.is_ok() || take(ARCHIVES)?.is_some() {
                     break installed;

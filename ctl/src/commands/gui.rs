@@ -29,7 +29,7 @@ use crate::terminal::{note, print};
 /// If a node does not respond within this time, the next node is tried in parallel.
 const SILENCE: Duration = Duration::from_secs(2);
 /// Timeout for a forwarded request. A control plane responds within a minute.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The header with a request's id, which lets the control plane apply a repeated write only once.
 const REQUEST_ID: &str = "ursa-request-id";
 /// Maximum request size. The API's own limit is lower.
@@ -156,7 +156,7 @@ impl Forwarder {
     async fn answer(&self, head: &Head, body: &Bytes) -> Response {
         let best = self.best.load(Ordering::Relaxed);
         let nodes: Vec<usize> = (0..self.nodes.len()).map(|place| (best + place) % self.nodes.len()).collect();
-        let answer = within(PATIENCE, self.first_answer(&nodes, head, body)).await;
+        let answer = within(REQUEST_TIMEOUT, self.first_answer(&nodes, head, body)).await;
         answer
             .unwrap_or_else(|_| Err("no node answers".to_owned()))
             .unwrap_or_else(|why| refuse(StatusCode::BAD_GATEWAY, "The control plane does not answer", &why))

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixListener};
 use tracing::{info, warn};
-use ursa_proxy::program::Beside;
+use ursa_proxy::program::CompanionContext;
 use ursa_redirect::Machine;
 use ursa_runtime::lease::{Deadline, within};
 use ursa_runtime::{CancellationToken, OnExit, heartbeat};
@@ -23,14 +23,14 @@ const PROBE_EVERY: Duration = Duration::from_millis(200);
 const WARN_AFTER: Duration = Duration::from_secs(15);
 
 /// Keeps the proxy unready until its Pod is redirected. `flags` is the annotation `ursa.io/redirect`.
-pub(crate) fn wait_for_redirection(beside: &Beside, pod: String, flags: String) {
-    let not_ready = beside.not_ready("the agent of ursa-cni to redirect this Pod");
+pub(crate) fn wait_for_redirection(context: &CompanionContext, pod: String, flags: String) {
+    let not_ready = context.not_ready("the agent of ursa-cni to redirect this Pod");
     let request = Request {
         pod,
         flags,
         nameservers: Machine::default().nameservers(),
     };
-    beside.tasks.spawn("redirection", OnExit::Ignore, |cancel| async move {
+    context.tasks.spawn("redirection", OnExit::Ignore, |cancel| async move {
         if is_redirected().await || wait(&request, &cancel).await {
             drop(not_ready);
         }

@@ -18,7 +18,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tracing::{info, warn};
 use ursa_proxy::bootstrap::Names;
-use ursa_proxy::program::{Beside, Error};
+use ursa_proxy::program::{CompanionContext, Error};
 use ursa_proxy::readiness::Phase;
 use ursa_runtime::lease::Deadline;
 use ursa_runtime::throttle::Throttle;
@@ -58,13 +58,13 @@ pub(crate) struct Settings {
 ///
 /// # Errors
 /// The port is taken.
-pub(crate) fn start(settings: Settings, beside: Beside) -> BoxFuture<'static, Result<(), Error>> {
+pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let sockets = Sockets::bind(settings.port, settings.ipv6).await?;
         info!(addresses = ?sockets.addresses, "names of the mesh are resolved here");
         let metrics = Metrics::default();
-        metrics.register(&mut beside.registry.lock());
-        let kept = beside.kept_dir.as_deref().map(|dir| NamesCache::new(dir, beside.names.proxy()));
+        metrics.register(&mut context.registry.lock());
+        let kept = context.kept_dir.as_deref().map(|dir| NamesCache::new(dir, context.names.proxy()));
         let publisher = Publisher::new(metrics.clone());
         if let Some(names) = kept.as_ref().and_then(NamesCache::read) {
             publisher.publish_kept(&names);
@@ -72,42 +72,42 @@ pub(crate) fn start(settings: Settings, beside: Beside) -> BoxFuture<'static, Re
         let resolver = Arc::new(Resolver {
             table: publisher.table.subscribe(),
             forward: Forward::new(Nameservers::new(settings.resolv_conf, nameservers::PORT, sockets.addresses.clone())),
-            zone: Some(beside.names.clone()),
+            zone: Some(context.names.clone()),
             metrics,
             log_limit: Throttle::default(),
         });
         for socket in sockets.udp {
             let resolver = resolver.clone();
-            beside
+            context
                 .tasks
                 .spawn("dns-udp", OnExit::Shutdown, |cancel| resolver.udp(socket, cancel));
         }
         for listener in sockets.tcp {
             let resolver = resolver.clone();
-            beside
+            context
                 .tasks
                 .spawn("dns-tcp", OnExit::Shutdown, |cancel| resolver.tcp(listener, cancel));
         }
         if let Some(kept) = kept {
             let newest = publisher.newest.subscribe();
-            beside
+            context
                 .tasks
                 .spawn("names-kept", OnExit::Ignore, |cancel| kept.follow(newest, cancel));
         }
-        let (tasks, not_ready) = (beside.tasks.clone(), beside.not_ready("the names of the mesh"));
-        tasks.spawn("names", OnExit::Ignore, |cancel| follow(publisher, beside, not_ready, cancel));
+        let (tasks, not_ready) = (context.tasks.clone(), context.not_ready("the names of the mesh"));
+        tasks.spawn("names", OnExit::Ignore, |cancel| follow(publisher, context, not_ready, cancel));
         Ok(())
     })
 }
 
 /// Watches the names once Envoy has started. The control plane knows a proxy only after its Envoy connects.
-async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessGuard; 2], cancel: CancellationToken) {
+async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: [ReadinessGuard; 2], cancel: CancellationToken) {
     // These guards keep the proxy unready. They are dropped when the first table arrives, or when no table is expected any more.
     let waiting = Mutex::new(Some(not_ready));
     let started = tokio::select! {
         biased;
         () = cancel.cancelled() => return,
-        started = beside.phases.wait_for(|phase| !matches!(phase, Phase::Starting)) => started.is_ok(),
+        started = context.phases.wait_for(|phase| !matches!(phase, Phase::Starting)) => started.is_ok(),
     };
     if !started {
         return; // the supervisor ended before Envoy started
@@ -121,8 +121,8 @@ async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessG
         // If there are no cached names, the application's first calls would fail. So keep waiting until the control plane declines, because it may
         // just be slow.
         if waiting.lock().is_some() && publisher.table.borrow().is_none() {
-            envoy_is_ready(&beside.phases, &cancel).await;
-            beside.names.declined().await;
+            envoy_is_ready(&context.phases, &cancel).await;
+            context.names.declined().await;
         }
         if waiting.lock().take().is_some() {
             warn!("the control plane has sent no names of the mesh yet: ready without them");
@@ -130,7 +130,7 @@ async fn follow(publisher: Publisher, mut beside: Beside, not_ready: [ReadinessG
         std::future::pending::<()>().await;
     };
     tokio::select! {
-        () = beside.names.follow(changed, &cancel) => {}
+        () = context.names.follow(changed, &cancel) => {}
         () = patience => {}
     }
 }

@@ -15,7 +15,7 @@ use kube::{Api, Client, Config, Error, api::PostParams, core::ObjectMeta};
 use super::identity::PodIdentity;
 
 /// Timeout for a response from the API server.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The values of a Secret, as text.
 pub(super) type Texts = BTreeMap<String, String>;
@@ -35,7 +35,7 @@ impl Kubernetes {
     /// Fails if the program does not run in a Pod, or the Pod has no service account token.
     pub(super) fn connect(place: &PodIdentity) -> Result<Self> {
         let mut config = Config::incluster().context("this command runs in a Pod that has a token of a ServiceAccount")?;
-        config.read_timeout = Some(PATIENCE);
+        config.read_timeout = Some(REQUEST_TIMEOUT);
         // Measure the timeout from the request, not from the connection's last use.
         config.reset_reader_on_write = true;
         let client = Client::try_from(config).context("the client of the Kubernetes API")?;

@@ -213,7 +213,7 @@ impl Reconciler {
     }
 
     async fn answer(&self, mut caller: UnixStream) {
-        let (end, mut backoff) = (Deadline::after(leave::PATIENCE), Backoff::new(RETRY.0, RETRY.1));
+        let (end, mut backoff) = (Deadline::after(leave::TIME_LIMIT), Backoff::new(RETRY.0, RETRY.1));
         let answer = loop {
             match self.leave().await {
                 Ok(answer) => break answer.to_owned(),

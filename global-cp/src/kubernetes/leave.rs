@@ -14,7 +14,7 @@ use super::identity::socket;
 /// calls this hook.
 const ENDPOINT_REMOVAL: Duration = Duration::from_secs(3);
 /// Maximum time for leaving. It normally takes less than a second.
-pub(super) const PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// Asks the sidecar container to handle this node's shutdown, and prints its answer.
 ///
@@ -28,7 +28,7 @@ pub(super) async fn ask(run_dir: &Path) -> Result<()> {
         stream.read_to_string(&mut answer).await?;
         Ok::<_, std::io::Error>(answer)
     };
-    let answer = within(PATIENCE + ENDPOINT_REMOVAL, asking).await.context("the sidecar")?;
+    let answer = within(TIME_LIMIT + ENDPOINT_REMOVAL, asking).await.context("the sidecar")?;
     println!("{}", answer.context("the sidecar does not answer")?.trim());
     Ok(())
 }

@@ -13,7 +13,7 @@ use super::plan::Member;
 use crate::admin::Admin;
 
 /// Request timeout. A node responds at once, whatever state the group is in.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_ANSWER: usize = 4 * 1024 * 1024;
 
 /// A node's role, and its view of the group.
@@ -39,7 +39,7 @@ impl Status {
     /// Reads the status from any ready node.
     pub(super) async fn of_group(admin: &Admin) -> Result<Self> {
         let asking = admin.call(Method::GET, "/cluster", None);
-        let answer = within(PATIENCE, asking).await.context("the group")??;
+        let answer = within(REQUEST_TIMEOUT, asking).await.context("the group")??;
         serde_json::from_value(answer).context("cannot parse the cluster status")
     }
 
@@ -54,7 +54,7 @@ impl Status {
             let body = body.map_err(|error| anyhow::anyhow!("the answer of the node breaks off: {error}"))?;
             serde_json::from_slice(&body.to_bytes()).context("cannot parse the node's status")
         };
-        within(PATIENCE, asking).await.context("the node")?
+        within(REQUEST_TIMEOUT, asking).await.context("the node")?
     }
 
     /// Whether this node must be promoted to a voter.

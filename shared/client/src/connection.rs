@@ -27,7 +27,7 @@ use ursa_runtime::tls::{self, Cause};
 /// Timeout for connecting to one node.
 pub const CONNECT: Duration = Duration::from_secs(10);
 /// Timeout for a response. A control plane responds within a minute, even if it waits for zones or for a new leader.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a response that is read into memory. A page of 1,000 resources takes a few MiB.
 const MAX_ANSWER: usize = 256 * 1024 * 1024;
 
@@ -211,10 +211,10 @@ mod tests {
         let mut connection = Connection::open(&address, tls, CONNECT).await.unwrap();
         let request = |path| request(&address, "", &Method::GET, path, None).unwrap();
         for _ in 0..2 {
-            let (_, body) = connection.exchange(request("/"), PATIENCE).await.unwrap();
+            let (_, body) = connection.exchange(request("/"), RESPONSE_TIMEOUT).await.unwrap();
             assert_eq!(body, "answer");
         }
-        let answer = connection.exchange(request("/grpc"), PATIENCE).await;
+        let answer = connection.exchange(request("/grpc"), RESPONSE_TIMEOUT).await;
         assert_eq!(answer.map(drop), Err(Error::Port(address.clone())));
     }
 }

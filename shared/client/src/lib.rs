@@ -6,4 +6,4 @@ mod change;
 mod connection;
 
 pub use change::{Change, part};
-pub use connection::{CONNECT, Connection, Error, PATIENCE, Request, request, server_name};
+pub use connection::{CONNECT, Connection, Error, RESPONSE_TIMEOUT, Request, request, server_name};

@@ -19,7 +19,7 @@ use ursa_store::{EncryptionStatus, Store, seal};
 
 const ACCESS: &str = "the encryption of the control plane's data";
 /// Longest wait of a request. The client can repeat the request after that.
-const PATIENCE: Duration = Duration::from_secs(50);
+const WAIT_LIMIT: Duration = Duration::from_secs(50);
 
 pub(crate) fn view(status: EncryptionStatus) -> EncryptionView {
     EncryptionView {
@@ -67,7 +67,7 @@ async fn show(
     let mut status = store.watch_encryption();
     // Ignore a timeout, because the response shows whether the rotation is complete.
     let settled = status.wait_for(|status| status.settled);
-    let _ = ending.run_until_cancelled(within(wanted.wait.min(PATIENCE), settled)).await;
+    let _ = ending.run_until_cancelled(within(wanted.wait.min(WAIT_LIMIT), settled)).await;
     Ok(Json(view(store.encryption())))
 }
 

@@ -1,7 +1,7 @@
 //! Starts the parts that every control plane has: data folder, TLS, store, streams to the other nodes, first resources, diagnostics, the
 //! REST API. The programs add their own parts to the [`Host`].
 //!
-//! Every task that is started here belongs to one of the phases of [`crate::end`], and ends in their order.
+//! Every task that is started here belongs to one of the phases of [`crate::shutdown`], and ends in their order.
 
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
@@ -31,7 +31,6 @@ use crate::{
     backup, cluster,
     config::{self, Cluster, Encryption, History, Timing, Tls},
     encryption,
-    end::ShutdownPhases,
     events::{self, zones},
     group::Group,
     members,
@@ -41,6 +40,7 @@ use crate::{
     quotas::LeadersQuotas,
     requests::Requests,
     retention,
+    shutdown::ShutdownPhases,
     status::{self, StatusSource},
 };
 

@@ -12,7 +12,6 @@ mod backup;
 mod cluster;
 pub mod config;
 mod encryption;
-mod end;
 mod events;
 pub mod group;
 mod host;
@@ -27,6 +26,7 @@ mod quotas;
 mod requests;
 mod retention;
 mod rollouts;
+mod shutdown;
 mod status;
 
 // Fault injection and seeded defects may be compiled only into the simulation.
@@ -35,6 +35,6 @@ const _: () = assert!(
     "no program is built with the features `testing` and `defects` of ursa-store: leave out --workspace, or name the packages"
 );
 
-pub use end::exit_code;
 pub use host::{Host, HostConfig};
 pub use plane::{Plane, SecondaryStore};
+pub use shutdown::exit_code;

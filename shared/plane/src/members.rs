@@ -21,7 +21,7 @@ use ursa_runtime::{address::host_port, config, lease::Deadline};
 use ursa_store::{MemberChange, MemberDone, MemberError, Objection, Store};
 
 /// Maximum time that a request waits. A change can take longer, because a new node copies all data before it votes. The client can then repeat the request.
-const PATIENCE: Duration = Duration::from_secs(50);
+const WAIT_LIMIT: Duration = Duration::from_secs(50);
 const ACCESS: &str = "the members of the control plane";
 /// Maximum size of a request body, which holds only an address and an id.
 const MAX_BODY: usize = 16 * 1024;
@@ -112,7 +112,7 @@ async fn change(store: &Store, caller: &Caller, id: u64, wanted: MemberChange) -
         return Err(Error::denied(&caller.user, ACCESS));
     }
     let text = format!("{wanted:?}");
-    let done = store.change_members(wanted, Deadline::after(PATIENCE)).await;
+    let done = store.change_members(wanted, Deadline::after(WAIT_LIMIT)).await;
     let outcome = done.as_ref().err().map(ToString::to_string).unwrap_or_default();
     info!(target: "audit", event = "members_changed", user = %caller.user.name, wanted = text, refused = outcome);
     let answer = |id, done| Answer {

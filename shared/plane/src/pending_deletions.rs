@@ -35,7 +35,7 @@ use ursa_sync::{
 use crate::Plane;
 
 /// Longest wait for the answer of another node.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Names shown per zone and kind.
 const MAX_NAMES: usize = 100;
 /// Maximum number of attempts to set the Zone's label, if concurrent writes conflict with it.
@@ -141,7 +141,12 @@ impl PendingDeletions {
         let others = peers.map(|peers| peers.others().into_iter().map(|id| (id, peers.channel(id))).collect::<Vec<_>>());
         let calls = others.unwrap_or_default().into_iter().map(|(id, channel)| {
             let request = request.clone();
-            async move { (id, within(PATIENCE, ObservedClient::new(channel).held_removals(request)).await) }
+            async move {
+                (
+                    id,
+                    within(REQUEST_TIMEOUT, ObservedClient::new(channel).held_removals(request)).await,
+                )
+            }
         });
         let mut missing = Vec::new();
         for (id, answer) in join_all(calls).await {

@@ -28,9 +28,9 @@ use ursa_traffic::{Query, Window, picture::Missing};
 const REST: usize = 1024;
 
 /// Timeout for a zone's recent traffic. It is short, because the zone has the data in memory and an open GUI page polls for it.
-const TRAFFIC_PATIENCE: Duration = Duration::from_secs(2);
+const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for traffic history, which a zone reads from its disk.
-const HISTORY_PATIENCE: Duration = Duration::from_secs(10);
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Identical traffic queries within this time share one answer, because many people may have the page open.
 const SHARED_FOR: Duration = Duration::from_secs(1);
 
@@ -166,11 +166,7 @@ async fn ask_for_traffic(questions: ZoneQuestions, zone: String, query: Query) -
         reason,
     };
     let name: ZoneName = zone.parse().map_err(|_| missing("its name is invalid".to_owned()))?;
-    let patience = if query.needs_history() {
-        HISTORY_PATIENCE
-    } else {
-        TRAFFIC_PATIENCE
-    };
+    let patience = if query.needs_history() { HISTORY_TIMEOUT } else { TRAFFIC_TIMEOUT };
     let answer = within(patience, questions.ask_zone(&name, NOBODY, Question::Traffic(query))).await;
     let answer = answer.map_err(|_| missing(format!("it did not answer within {patience:?}")))?;
     let answer = answer.map_err(|why| missing(why.to_string()))?;

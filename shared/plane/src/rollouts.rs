@@ -86,7 +86,7 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
 async fn supervise(plane: &Plane, (catalog, term): &Lead, rollout: Active, mut supervisor: Supervisor) -> (ResourceKey, Supervisor) {
     let (key, now) = (rollout.resource.key.clone(), Timestamp::now());
     if let Some(zones) = plane.respondent()
-        && let Some(step) = supervisor.look(&rollout, catalog, zones.as_ref(), now).await
+        && let Some(step) = supervisor.next_step(&rollout, catalog, zones.as_ref(), now).await
     {
         // Read the clock again, so that the time spent asking the zones does not count as part of the next wave.
         let at = if step == Step::Watch { now } else { Timestamp::now() };
@@ -106,7 +106,7 @@ async fn supervise_drain(
     mut supervisor: drain::Supervisor,
 ) -> (String, drain::Supervisor) {
     if let Some(zones) = plane.respondent()
-        && let Some(next) = supervisor.look(&drain, catalog, zones.as_ref(), Timestamp::now()).await
+        && let Some(next) = supervisor.next_step(&drain, catalog, zones.as_ref(), Timestamp::now()).await
         && let Some(op) = next.put(&drain.zone, &catalog.durable)
     {
         commit(plane, *term, &drain.resource.key, &next.message, vec![op]).await;

@@ -78,10 +78,10 @@ pub struct Host {
 }
 
 /// Starts the tasks that a program runs beside its Envoy. They begin before Envoy starts, and run until it has ended.
-pub type Companion = Box<dyn FnOnce(Beside) -> BoxFuture<'static, Result<(), Error>> + Send>;
+pub type Companion = Box<dyn FnOnce(CompanionContext) -> BoxFuture<'static, Result<(), Error>> + Send>;
 
 /// The parts of the process that a [`Companion`] may use.
-pub struct Beside {
+pub struct CompanionContext {
     /// Owns the companion's tasks. They are cancelled when Envoy has exited.
     pub tasks: Tasks,
     /// Registry for the companion's metrics.
@@ -97,7 +97,7 @@ pub struct Beside {
     readiness: [Readiness; 2],
 }
 
-impl Beside {
+impl CompanionContext {
     /// Marks the proxy as not ready until the guards are dropped. `what` names what the proxy waits for.
     pub fn not_ready(&self, what: &str) -> [ReadinessGuard; 2] {
         self.readiness.each_ref().map(|readiness| readiness.guard(what))
@@ -178,7 +178,7 @@ pub fn run(
             let (token, folder) = (token.clone(), folder.path.clone());
             late.spawn("token", OnExit::Ignore, |cancel| token.follow(file, folder, cancel));
         }
-        let beside = Beside {
+        let beside = CompanionContext {
             tasks: late.clone(),
             registry,
             names: NamesFeed::new(client.clone(), &spec.mesh, &spec.name, token.clone()),
@@ -237,8 +237,8 @@ async fn exchange_token(client: &Client, spec: &ProxySpec, file: &Path) -> Resul
 }
 
 /// Starts the tasks that export metrics, report traffic and answer the control plane's admin queries.
-fn start_reports(beside: &Beside, (questions, traffic): (AdminRelay, Traffic), redirected: bool) {
-    let Beside {
+fn start_reports(beside: &CompanionContext, (questions, traffic): (AdminRelay, Traffic), redirected: bool) {
+    let CompanionContext {
         tasks,
         registry,
         names,

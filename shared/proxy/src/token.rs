@@ -74,11 +74,11 @@ impl Token {
     pub(crate) async fn follow(self, file: PathBuf, work_dir: PathBuf, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(PERIOD, &cancel);
         while ticker.tick().await {
-            self.look(&file, &work_dir);
+            self.reload(&file, &work_dir);
         }
     }
 
-    fn look(&self, file: &Path, work_dir: &Path) {
+    fn reload(&self, file: &Path, work_dir: &Path) {
         let new = match read_file(file) {
             Ok((new, _)) if self.get().as_deref() != Some(new.as_str()) => new,
             Ok(_) => return,
@@ -107,7 +107,7 @@ mod tests {
             ("e30.e30.dHdv", "e30.e30.dHdv"),
         ] {
             std::fs::write(&file, text).unwrap();
-            token.look(&file, dir.path());
+            token.reload(&file, dir.path());
             assert_eq!(token.get().as_deref(), Some(now));
             assert!(std::fs::read_to_string(&secret).unwrap().contains(&format!("\"{now}\"")));
         }

@@ -71,23 +71,23 @@ impl Files {
 
     /// Returns the steps that start or restart the unit, if systemd runs.
     pub fn start(&self, has_systemd: bool) -> Vec<Step> {
-        self.tell(has_systemd, &[&["daemon-reload"], &["restart", UNIT]])
+        self.systemctl_steps(has_systemd, &[&["daemon-reload"], &["restart", UNIT]])
     }
 
     /// Returns the steps that stop the unit, which would otherwise reinstall the rules.
     pub fn stop(&self, has_systemd: bool) -> Vec<Step> {
         match self.unit().exists() {
-            true => self.tell(has_systemd, &[&["stop", UNIT]]),
+            true => self.systemctl_steps(has_systemd, &[&["stop", UNIT]]),
             false => Vec::new(),
         }
     }
 
     /// Returns the steps that make systemd reload its units.
     pub fn reload(&self, has_systemd: bool) -> Vec<Step> {
-        self.tell(has_systemd, &[&["daemon-reload"]])
+        self.systemctl_steps(has_systemd, &[&["daemon-reload"]])
     }
 
-    fn tell(&self, has_systemd: bool, commands: &[&[&str]]) -> Vec<Step> {
+    fn systemctl_steps(&self, has_systemd: bool, commands: &[&[&str]]) -> Vec<Step> {
         let is_this_machine = self.root == Path::new("/") && has_systemd;
         let commands = commands.iter().filter(|_| is_this_machine);
         commands.map(|command| Step::Try(Call::new("systemctl", command))).collect()

@@ -137,7 +137,7 @@ pub(crate) fn require_kept(call: &Call, kind: Kind, field: &str) -> Result<(), E
 }
 
 /// Runs `work` on a blocking thread, if a permit is free.
-pub(crate) async fn look<T, F>(call: &Call, work: F) -> Result<T, Error>
+pub(crate) async fn read_blocking<T, F>(call: &Call, work: F) -> Result<T, Error>
 where
     T: Send + 'static,
     F: FnOnce(&View) -> Result<T, Error> + Send + 'static,

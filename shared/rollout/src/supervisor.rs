@@ -77,7 +77,7 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Checks a rollout, and returns the step that is due. Call it about once a second.
-    pub async fn look(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
+    pub async fn next_step(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
         let wave = (rollout.resource.create_revision, rollout.status.wave);
         if self.wave != wave {
             let baseline = Some(std::mem::take(&mut self.baseline)).filter(|_| self.wave.0 == wave.0);

@@ -364,7 +364,7 @@ mod tests {
     }
 
     /// Simulates a zone in which `web` calls `payments` and `stock` 100 times per step. From step `bad` on, half of the calls to `payments` fail.
-    fn look(lookout: &mut Monitor, steps: std::ops::Range<u64>, bad: u64) {
+    fn observe(lookout: &mut Monitor, steps: std::ops::Range<u64>, bad: u64) {
         for step in steps {
             let counts = |failed| Counts {
                 requests: 100,
@@ -376,7 +376,7 @@ mod tests {
                 (edge("east", "web", "payments"), counts(failed)),
                 (edge("east", "web", "stock"), counts(0)),
             ];
-            lookout.look(BEGAN + step * STEP, counted);
+            lookout.observe(BEGAN + step * STEP, counted);
         }
     }
 
@@ -390,7 +390,7 @@ mod tests {
     #[test]
     fn an_alarm_names_the_change_before_it() {
         let mut east = Monitor::default();
-        look(&mut east, 0..60, 60);
+        observe(&mut east, 0..60, 60);
         assert!(of(&[told(&east)]).is_empty());
         assert_eq!(told(&east).findings.unwrap().new_edges, 0);
         let touch = |services: &[&str]| Touch {
@@ -408,7 +408,7 @@ mod tests {
         east.touch(BEGAN + 60 * STEP - 200, &revision(838), touch(&["payments"]));
         east.touch(BEGAN + 60 * STEP - 12, &revision(839), touch(&["stock"]));
         east.touch(BEGAN + 60 * STEP - 9, &revision(840), touch(&["payments"]));
-        look(&mut east, 60..80, 60);
+        observe(&mut east, 60..80, 60);
         let alarms = of(&[told(&east)]);
         assert_eq!(alarms.len(), 1, "{alarms:#?}");
         let alarm = &alarms[0];
@@ -435,7 +435,7 @@ mod tests {
                 .iter()
                 .zip(0..)
                 .map(|(name, index)| (edge("east", "web", name), counts(index)));
-            east.look(BEGAN + step * STEP, counted.collect());
+            east.observe(BEGAN + step * STEP, counted.collect());
             if let Some(name) = step.checked_sub(59).and_then(|index| services.get(index as usize)) {
                 let touch = Touch {
                     mesh: "default".to_owned(),
@@ -470,7 +470,7 @@ mod tests {
                 status_5xx: if step >= 60 { 50 } else { 0 },
                 ..Counts::default()
             };
-            east.look(
+            east.observe(
                 BEGAN + step * STEP,
                 callers.map(|name| (edge("east", name, "payments"), counts.clone())).into(),
             );
@@ -520,7 +520,7 @@ mod tests {
             let now = BEGAN + second;
             ledger.take(now, &source, &report, |name| Some(service(name)));
             if second % STEP == 0 {
-                east.look(now, ledger.drain());
+                east.observe(now, ledger.drain());
             }
             east.check_outages(now, &ledger);
             if second + 1 == CHANGE {
@@ -546,7 +546,7 @@ mod tests {
     #[test]
     fn a_change_at_the_service_is_found_from_another_zone() {
         let (mut east, mut west) = (Monitor::default(), Monitor::default());
-        look(&mut east, 0..60, 60);
+        observe(&mut east, 0..60, 60);
         let touch = Touch {
             mesh: "default".to_owned(),
             workload: caller("west", "payments"),
@@ -554,7 +554,7 @@ mod tests {
             inbound: true,
         };
         west.touch(BEGAN + 60 * STEP - 9, &revision(840), touch);
-        look(&mut east, 60..80, 60);
+        observe(&mut east, 60..80, 60);
         assert_eq!(of(&[told(&east)])[0].cause, None);
         let alarms = of(&[told(&west), told(&east)]);
         assert_eq!(alarms[0].cause.as_ref().map(|cause| cause.revision.revision), Some(840));

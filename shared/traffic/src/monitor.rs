@@ -27,7 +27,7 @@ pub const MINUTE: u64 = 60;
 /// How often the mean of a mesh is recomputed, in seconds.
 const MEAN: u64 = 300;
 
-/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Monitor::look`] every [`STEP`] seconds,
+/// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Monitor::observe`] every [`STEP`] seconds,
 /// and [`Monitor::check_outages`] every [`outage::STEP`] seconds.
 #[derive(Debug, Default)]
 pub struct Monitor {
@@ -113,7 +113,7 @@ impl Monitor {
     }
 
     /// Adds each edge's counts since the last pass. Edges missing from `counted` are dropped.
-    pub fn look(&mut self, now: u64, counted: Vec<(Arc<Edge>, Counts)>) {
+    pub fn observe(&mut self, now: u64, counted: Vec<(Arc<Edge>, Counts)>) {
         let seconds = now.saturating_sub(std::mem::replace(&mut self.looked, now));
         if now >= self.means_at + MEAN {
             self.means_at = now;
@@ -316,7 +316,7 @@ mod tests {
             };
             ledger.take(START + second, &Source::default(), &report, |_| Some(Callee::others()));
             if second % STEP == 0 {
-                lookout.look(START + second, ledger.drain());
+                lookout.observe(START + second, ledger.drain());
             }
             lookout.check_outages(START + second, &ledger);
             troubled.extend(lookout.is_troubled().then_some(second));

@@ -47,7 +47,7 @@ const COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const DURATION: Duration = Duration::from_secs(10);
 const RENEW: Duration = Duration::from_secs(3);
 /// Timeout of one API request, including the last one at shutdown.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This Pod as a candidate for the Lease.
 #[derive(Clone)]
@@ -183,7 +183,7 @@ impl Candidate {
                 continue;
             }
             // The Lease is free or has expired. Read it again, in case the API server was unreachable and the watch missed a renewal.
-            let asked = within(PATIENCE, self.leases.get_opt(&self.name)).await;
+            let asked = within(REQUEST_TIMEOUT, self.leases.get_opt(&self.name)).await;
             let now = match asked {
                 Ok(Ok(now)) => now,
                 failed => {
@@ -205,7 +205,7 @@ impl Candidate {
                 free_at = Some(Deadline::after(self.left(lease.as_ref(), &mut shown).await));
                 continue;
             }
-            match within(PATIENCE, self.write(lease.as_ref(), &self.pod)).await {
+            match within(REQUEST_TIMEOUT, self.write(lease.as_ref(), &self.pod)).await {
                 Ok(Ok(Some(_))) => return true,
                 // Another Pod took the Lease first. The watch will report which one.
                 Ok(Ok(None)) => free_at = Some(Deadline::after(DURATION)),
@@ -220,7 +220,7 @@ impl Candidate {
             return Duration::ZERO;
         };
         // Do not wait for a holder that was force-deleted.
-        if matches!(within(PATIENCE, self.pods.get_metadata_opt(&name)).await, Ok(Ok(None))) {
+        if matches!(within(REQUEST_TIMEOUT, self.pods.get_metadata_opt(&name)).await, Ok(Ok(None))) {
             return Duration::ZERO;
         }
         if *shown != name {
@@ -285,11 +285,11 @@ pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: 
         });
         tokio::select! {
             biased;
-            status = tasks.clone().run(PATIENCE) => return Ok(Err(status)),
+            status = tasks.clone().run(REQUEST_TIMEOUT) => return Ok(Err(status)),
             Ok(true) = turn => {}
         }
         // Free the diagnostics port for the real server.
-        tasks.shutdown(PATIENCE).await;
+        tasks.shutdown(REQUEST_TIMEOUT).await;
         until.send_replace(Deadline::after(DURATION));
         info!("this Pod is active");
     }
@@ -310,7 +310,7 @@ impl Active {
             let mut ticks = heartbeat::every(RENEW, &cancel);
             while ticks.tick().await {
                 let asked = Deadline::after(DURATION);
-                let error = match within(PATIENCE, candidate.renew()).await {
+                let error = match within(REQUEST_TIMEOUT, candidate.renew()).await {
                     Ok(Ok(true)) => {
                         until.send_replace(asked);
                         continue;
@@ -345,7 +345,7 @@ impl Active {
     /// Releases the Lease, so that another Pod can become active at once.
     pub(super) async fn release(&self) {
         let Some(candidate) = &self.candidate else { return };
-        let released = within(PATIENCE, async {
+        let released = within(REQUEST_TIMEOUT, async {
             let lease = candidate.leases.get_opt(&candidate.name).await?;
             if holder(lease.as_ref(), &candidate.pod) == Holder::This {
                 candidate.write(lease.as_ref(), "").await?;

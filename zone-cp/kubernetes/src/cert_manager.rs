@@ -14,7 +14,7 @@ use ursa_model::kind::signed_ca::IssuerRef;
 use ursa_runtime::{error::Chain, lease::within};
 
 /// Timeout of each step: creating the request, waiting for its answer, and deleting it. Manual approval is not awaited.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client of cert-manager.
 #[derive(Clone)]
@@ -46,12 +46,12 @@ impl CertManager {
         });
         let mut request = DynamicObject::new("", &self.kind).data(json!({"spec": spec}));
         (request.metadata.name, request.metadata.generate_name) = (None, Some("ursa-zone-ca-".to_owned()));
-        let created = within(PATIENCE, self.requests.create(&PostParams::default(), &request)).await;
+        let created = within(STEP_TIMEOUT, self.requests.create(&PostParams::default(), &request)).await;
         let created = created.map_err(|_| "the cluster's API does not answer")?.map_err(explain)?;
         let mut status = Value::Null;
-        let watched = within(PATIENCE, self.follow(&created, &mut status)).await;
+        let watched = within(STEP_TIMEOUT, self.follow(&created, &mut status)).await;
         // A failed deletion is harmless: the request contains no secret.
-        let _ = within(PATIENCE, self.requests.delete(&created.name_any(), &DeleteParams::default())).await;
+        let _ = within(STEP_TIMEOUT, self.requests.delete(&created.name_any(), &DeleteParams::default())).await;
         watched.unwrap_or(Ok(())).map_err(explain)?;
         outcome(&status).unwrap_or_else(|| Err(pending(&status)))
     }

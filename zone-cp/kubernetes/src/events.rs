@@ -106,11 +106,12 @@ pub(super) fn start(client: &Client, place: Installation, service: String, host:
     let Some(events) = host.plane.events() else { return };
     let (client, plane) = (client.clone(), host.plane.clone());
     let object = move |event: &Event| about_zone(event, &place, &service).or_else(|| about(&event.subject, &plane.store.view(), &place));
-    host.tasks
-        .spawn("kubernetes-events", OnExit::Ignore, |cancel| tell(events, object, client, cancel));
+    host.tasks.spawn("kubernetes-events", OnExit::Ignore, |cancel| {
+        post_events(events, object, client, cancel)
+    });
 }
 
-fn tell(
+fn post_events(
     events: Arc<dyn Events>,
     about: impl Fn(&Event) -> Option<InvolvedObject> + Send + 'static,
     client: Client,

@@ -77,7 +77,7 @@ pub use self::{cert_manager::CertManager, config::Config, scale::Scaler};
 /// The field manager of this program's writes.
 const MANAGER: &str = "ursa-zone-cp";
 /// Timeout for responses of the API server. A healthy watch never times out, because it gets a bookmark every minute.
-const PATIENCE: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Name of the Service that sidecars call. It does not depend on the Helm release, because Pods outlive a reinstall under another release name.
 const SERVICE: &str = "ursa-zone-cp";
@@ -101,7 +101,7 @@ impl Cluster {
         Box::pin(async move {
             let mut client =
                 ClientConfig::incluster().context("kubernetes.enabled: this program does not run in a Pod with a ServiceAccount token")?;
-            client.read_timeout = Some(PATIENCE);
+            client.read_timeout = Some(RESPONSE_TIMEOUT);
             let client = Client::try_from(client).context("the client of the Kubernetes API")?;
             let active = match active::stand_by(Candidate::new(&client, config), diagnostics).await? {
                 Ok(active) => active,

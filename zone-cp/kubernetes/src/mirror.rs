@@ -48,7 +48,7 @@ const WAITING: usize = 1024;
 /// Maximum size of a changeset in bytes.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
 /// How long startup waits for the API server if the store already has resources to serve.
-const PATIENCE: Duration = Duration::from_secs(10);
+const STARTUP_WAIT: Duration = Duration::from_secs(10);
 /// First and longest delay before a rejected write is retried.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// How long a client of the REST API waits for its write to reach the cluster.
@@ -139,7 +139,7 @@ pub(super) async fn start(
     let (mut all, mut unusable, mut later) = (Vec::new(), Vec::new(), Vec::new());
     // Each kind is listed once, and again if its watch breaks.
     let mut missing: BTreeSet<Kind> = kinds.iter().copied().collect();
-    let deadline = Deadline::after(PATIENCE);
+    let deadline = Deadline::after(STARTUP_WAIT);
     while !missing.is_empty() {
         let next = tokio::select! {
             biased;
@@ -220,7 +220,7 @@ impl Mirror {
             let (mut retry, mut retries): (Option<Deadline>, _) = (None, Backoff::new(RETRY.0, RETRY.1));
             loop {
                 let view = views.borrow_and_update().clone();
-                self.sides.look(&view);
+                self.sides.read_changes(&view);
                 let may_write = paused.is_none() && self.until.as_mut().is_none_or(|until| !until.borrow_and_update().has_passed());
                 while may_write && under_way.len() < PARALLEL {
                     if let Some((key, object)) = self.sides.next_unconfirmed() {
@@ -262,7 +262,7 @@ impl Mirror {
                             match self.sides.refused().get(&key) {
                                 Some(why) => {
                                     if known.as_ref() != Some(why) {
-                                        self.tell(Subject::from(&key), why);
+                                        self.record_event(Subject::from(&key), why);
                                         retries.reset();
                                     }
                                     retry = retry.or_else(|| Some(Deadline::after(retries.next_delay())));
@@ -303,7 +303,7 @@ impl Mirror {
         })
     }
 
-    fn tell(&self, subject: Subject, why: &str) {
+    fn record_event(&self, subject: Subject, why: &str) {
         self.events.record(Report::new(
             Reason::ResourceNotStored,
             subject,

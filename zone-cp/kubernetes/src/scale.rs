@@ -11,7 +11,7 @@ use kube::{
 use serde_json::json;
 use ursa_runtime::{error::Chain, lease::within};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of attempts. An attempt fails if somebody else changes the Deployment at the same time.
 const TRIES: usize = 5;
 
@@ -24,7 +24,7 @@ impl Scaler {
     pub fn start(&self, namespace: &str, name: &str) -> BoxFuture<'static, Result<bool, String>> {
         let (deployments, name) = (Api::namespaced(self.0.clone(), namespace), name.to_owned());
         Box::pin(async move {
-            let scaled = within(PATIENCE, scale(&deployments, &name)).await;
+            let scaled = within(REQUEST_TIMEOUT, scale(&deployments, &name)).await;
             scaled.map_err(|_| "the cluster's API does not answer")?.map_err(explain)
         })
     }

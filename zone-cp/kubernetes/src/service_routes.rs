@@ -171,7 +171,7 @@ impl Reconciler {
                     let (ops, made) = gateway.wanted(&view, &self.place);
                     failed = !generated::store(&self.plane, &self.events, &ops).await;
                     for (route, made) in made {
-                        failed |= !self.tell(route, &made).await;
+                        failed |= !self.update_status(route, &made).await;
                     }
                     is_stale = failed;
                     if !failed {
@@ -200,7 +200,7 @@ impl Reconciler {
     }
 
     /// Writes the status of a route if it changed. Returns `false` if the caller must retry.
-    async fn tell(&self, route: &DynamicObject, made: &TranslatedRoute) -> bool {
+    async fn update_status(&self, route: &DynamicObject, made: &TranslatedRoute) -> bool {
         match made.status(route, &routes::status::now()) {
             Some(parents) => write_status(&self.client, &route_resource(made.kind), route, json!({"parents": parents})).await,
             None => true,

@@ -227,7 +227,7 @@ impl Sides {
     }
 
     /// Records the changes in the store since the last call.
-    pub(super) fn look(&mut self, view: &View) {
+    pub(super) fn read_changes(&mut self, view: &View) {
         let changes: Vec<(ResourceKey, Revision)> = match view.changes_since(self.looked) {
             Ok(changes) => changes
                 .flat_map(|c| c.changes.iter().map(|change| (change.key.clone(), c.revision)))

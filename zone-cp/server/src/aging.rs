@@ -21,7 +21,7 @@ pub struct Aging {
 
 impl Aging {
     /// Returns the warnings that are due now.
-    pub fn look(&mut self, world: &World, now: OffsetDateTime) -> Vec<Report> {
+    pub fn due_warnings(&mut self, world: &World, now: OffsetDateTime) -> Vec<Report> {
         let mut reports = self.old_authorities(world, now);
         reports.extend(self.expiring_certificates(world, now));
         reports

@@ -147,7 +147,7 @@ struct Inner {
     connected: watch::Sender<Connected>,
     /// The connected proxies' streams, in the form that a world stores.
     streams: Mutex<WorldStreams>,
-    /// The proxies whose stream began or ended since the last [`Connections::look`].
+    /// The proxies whose stream began or ended since the last [`Connections::take_changes`].
     moved: Mutex<Vec<ProxyId>>,
     interests: Mutex<Interests>,
     /// The zone revision and global revision of the newest world that all affected streams were notified of.
@@ -194,7 +194,7 @@ impl Connections {
 
     /// Returns the connected proxies, their streams for a world, and the proxies whose stream began or ended since the last call. Only one task may
     /// call this.
-    pub(crate) fn look(&self, connected: &mut watch::Receiver<Connected>) -> (Connected, WorldStreams, BTreeSet<ProxyId>) {
+    pub(crate) fn take_changes(&self, connected: &mut watch::Receiver<Connected>) -> (Connected, WorldStreams, BTreeSet<ProxyId>) {
         // Hold the watch channel's lock while reading, so that the three results are consistent.
         let now = connected.borrow_and_update();
         let moved = mem::take(&mut *self.0.moved.lock());

@@ -49,7 +49,7 @@ use distances::ZoneDistances;
 use probes::{AT_ONCE, Action, Event, INTERVAL, Ingress, Ingresses, Probes};
 
 /// Connect timeout of a probe.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The unreachable ingresses of other zones, and the distance to each zone.
 #[derive(Clone, Debug, Default)]
@@ -138,7 +138,7 @@ impl Prober {
                             return;
                         }
                         first_probes.extend(self.measure_new_zones(&mut distances, first_probes.len()));
-                        self.look()
+                        self.targets_event()
                     }
                     Some((socket, zone, round_trip)) = under_way.next() => match round_trip {
                         Some(round_trip) => {
@@ -166,13 +166,13 @@ impl Prober {
                 // Refresh the ingress list before counting the failure. An ingress that stopped
                 // gracefully has withdrawn its address, and must not be reported as unreachable.
                 if matches!(event, Event::Missed(_)) {
-                    probes.handle(self.look(), Instant::now(), rand::random());
+                    probes.handle(self.targets_event(), Instant::now(), rand::random());
                 }
                 for action in probes.handle(event, Instant::now(), rand::random()) {
                     match action {
                         Action::Probe(socket, ingress) => under_way.push(probe(socket, ingress)),
-                        Action::FellSilent(socket, ingress) => self.tell(Reason::IngressSilent, &socket, &ingress),
-                        Action::AnswersAgain(socket, ingress) => self.tell(Reason::IngressAnswers, &socket, &ingress),
+                        Action::FellSilent(socket, ingress) => self.record_event(Reason::IngressSilent, &socket, &ingress),
+                        Action::AnswersAgain(socket, ingress) => self.record_event(Reason::IngressAnswers, &socket, &ingress),
                     }
                 }
                 let changed = self.reachability.publish(probes.silent(), distances.far_zones());
@@ -197,12 +197,12 @@ impl Prober {
     }
 
     /// Returns the event with the ingresses to probe now.
-    fn look(&self) -> Event {
+    fn targets_event(&self) -> Event {
         let world = self.worlds.borrow().clone();
         Event::Wanted(wanted(&world, &self.connections))
     }
 
-    fn tell(&self, reason: Reason, key: &IngressKey, ingress: &Ingress) {
+    fn record_event(&self, reason: Reason, key: &IngressKey, ingress: &Ingress) {
         let (zone, socket) = (ingress.zone.as_ref(), &key.socket);
         let message = match reason {
             Reason::IngressSilent if key.hidden_zone.is_some() => {
@@ -285,7 +285,7 @@ type Probe = BoxFuture<'static, (IngressKey, Arc<str>, Option<Duration>)>;
 
 fn probe(key: IngressKey, ingress: Ingress) -> Probe {
     Box::pin(async move {
-        let once = async || within(PATIENCE, Box::pin(round_trip(&key, &ingress))).await.ok()?.ok();
+        let once = async || within(CONNECT_TIMEOUT, Box::pin(round_trip(&key, &ingress))).await.ok()?.ok();
         let mut took = once().await;
         // Measure a slow ingress twice, because a lost packet or a busy machine may have caused the delay.
         if let Some(first) = took.filter(|first| Distance::of(*first) > Distance::Region) {

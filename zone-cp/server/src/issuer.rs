@@ -104,11 +104,11 @@ impl Issuer {
     ) {
         let connected: BTreeSet<ProxyId> = connected.cloned().collect();
         let all = connected.iter().chain(self.issued.keys()).cloned().collect();
-        self.look(world, all, |proxy| connected.contains(proxy), now, problems);
+        self.update_due(world, all, |proxy| connected.contains(proxy), now, problems);
     }
 
     /// Updates the `touched` proxies and those whose certificate is due. Returns the proxies whose certificate changed or was removed.
-    pub fn look(
+    pub fn update_due(
         &mut self,
         world: &World,
         mut touched: BTreeSet<ProxyId>,

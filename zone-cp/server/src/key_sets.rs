@@ -33,7 +33,7 @@ use ursa_zone_world::{external_sources::KeySets, world::World};
 /// report unknown keys. Each document has only a few KiB.
 const REFRESH: Duration = Duration::from_secs(10);
 /// How long fetches may fail before this is reported, if the issuer's keys were fetched before.
-const PATIENCE: Duration = Duration::from_secs(5 * 60);
+const REPORT_FAILURE_AFTER: Duration = Duration::from_secs(5 * 60);
 const AT_ONCE: usize = 8;
 /// Maximum number of URLs to fetch. Further ones get no keys, and the affected proxies report that.
 const MAX_ADDRESSES: usize = 1_000;
@@ -121,7 +121,7 @@ impl Fetcher {
         let lasting = self
             .failures
             .iter()
-            .filter(|(address, failure)| !self.sets.contains_key(*address) || failure.since.elapsed() >= PATIENCE);
+            .filter(|(address, failure)| !self.sets.contains_key(*address) || failure.since.elapsed() >= REPORT_FAILURE_AFTER);
         lasting.map(|(_, failure)| format!("the keys of a MeshJWT cannot be fetched: {}", failure.why))
     }
 

@@ -40,8 +40,8 @@ pub mod stock;
 
 use stock::{Allowances, Verdict};
 
-/// How long the global may take to answer. Envoy waits for twice as long ([`PATIENCE`]).
-const GLOBAL_PATIENCE: Duration = Duration::from_millis(500);
+/// How long the global may take to answer. Envoy waits for twice as long ([`RATE_LIMIT_TIMEOUT`]).
+const GLOBAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a verified token is cached.
 const TRUST: Duration = Duration::from_secs(60);
 /// Maximum number of cached tokens.
@@ -149,7 +149,7 @@ impl RateLimiter {
                 let answer = tokio::select! {
                     biased;
                     () = cancel.cancelled() => return,
-                    answer = within(GLOBAL_PATIENCE, global.take(request)) => answer,
+                    answer = within(GLOBAL_TIMEOUT, global.take(request)) => answer,
                 };
                 let why = match answer {
                     Ok(Ok(answer)) => {

@@ -96,7 +96,7 @@ impl Reconciler {
             let mut all_due = Deadline::after(GRACE_CHECK);
             loop {
                 // Read the connections before the view: a proxy stores its Dataplane before it counts as connected, so the view then has it.
-                let (now_connected, seen, mut touched) = self.connections.look(&mut connected);
+                let (now_connected, seen, mut touched) = self.connections.take_changes(&mut connected);
                 let view = self.views.borrow_and_update().clone();
                 let found = given.of(&view).await;
                 let mut problems = Vec::new();
@@ -130,20 +130,20 @@ impl Reconciler {
                     world.meshes.values().for_each(|mesh| pending.note_all(mesh));
                 }
                 let is_connected = |proxy: &ProxyId| now_connected.contains_key(proxy);
-                let certified = issuer.look(&world, touched.clone(), is_connected, OffsetDateTime::now_utc(), &mut problems);
+                let certified = issuer.update_due(&world, touched.clone(), is_connected, OffsetDateTime::now_utc(), &mut problems);
                 world.svids = issuer.svids();
                 let world = Arc::new(world);
                 self.publish(&world);
                 self.connections.publish(&world, moved.into_iter().chain(certified));
 
                 aging
-                    .look(&world, OffsetDateTime::now_utc())
+                    .due_warnings(&world, OffsetDateTime::now_utc())
                     .into_iter()
                     .for_each(|report| self.events.record(report));
                 pending.note(&world, &touched);
                 self.observed.apply(Timestamp::now(), pending.observations(&world, &now_connected));
                 let mut ops = pending.ops(&world, &view, &now_connected, &mut problems);
-                ops.extend(signing.look(&world, &view, OffsetDateTime::now_utc()));
+                ops.extend(signing.run_pass(&world, &view, OffsetDateTime::now_utc()));
                 ops.extend(leases.expired(&view, &now_connected, &touched));
                 if checks_all || fleet::has_revoked_since(&view, places_checked) {
                     ops.extend(fleet::upkeep(&view, Timestamp::now()));

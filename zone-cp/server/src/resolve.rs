@@ -29,7 +29,7 @@ use ursa_zone_world::{
 /// How long a resolved address is cached, as in Kuma.
 const REFRESH: Duration = Duration::from_secs(10);
 /// Timeout of one lookup.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent lookups. Each occupies a thread.
 const AT_ONCE: usize = 16;
 /// Maximum number of names to look up. Further ones stay unresolved, and the affected proxies report that.
@@ -174,10 +174,10 @@ impl Resolver {
 }
 
 async fn resolve(lookup: Lookup, name: &str) -> Result<Addresses, String> {
-    match within(PATIENCE, lookup(name.to_owned())).await {
+    match within(LOOKUP_TIMEOUT, lookup(name.to_owned())).await {
         Ok(Ok(found)) => Addresses::choose(found).ok_or_else(|| "it has no address".to_owned()),
         Ok(Err(err)) => Err(err.to_string()),
-        Err(_) => Err(format!("no answer within {PATIENCE:?}")),
+        Err(_) => Err(format!("no answer within {LOOKUP_TIMEOUT:?}")),
     }
 }
 

@@ -119,7 +119,7 @@ impl Starter {
             Ok(revision) => drop(self.connections.applied(revision, APPLIED).await),
             Err(why) => {
                 let message = format!("requests fail, because the Deployment {} did not start: {why}", service.deployment);
-                self.tell(service, Reason::ScaleFromZeroFailed, message);
+                self.record_event(service, Reason::ScaleFromZeroFailed, message);
                 release.cancel();
                 let _late = within(PAUSE, self.available(&service.key)).await;
             }
@@ -132,7 +132,7 @@ impl Starter {
         let is_needed = !is_available(&self.worlds.borrow(), &service.key);
         if is_needed && (self.scale)(&service.namespace, &service.deployment).await? {
             let message = format!("a request scaled the Deployment {} from 0 to 1", service.deployment);
-            self.tell(service, Reason::ScaledFromZero, message);
+            self.record_event(service, Reason::ScaledFromZero, message);
         }
         self.available(&service.key).await
     }
@@ -145,7 +145,7 @@ impl Starter {
             .map_err(|_| "the control plane is stopping".into())
     }
 
-    fn tell(&self, service: &Scaled, reason: Reason, message: String) {
+    fn record_event(&self, service: &Scaled, reason: Reason, message: String) {
         self.events.record(Report::new(reason, (&service.key).into(), message));
     }
 }

@@ -357,7 +357,7 @@ impl Traffic {
                 ledger.drain()
             });
             if let Some(counted) = counted {
-                self.lookout.lock().look(now, counted);
+                self.lookout.lock().observe(now, counted);
             }
             let is_due = {
                 let ledger = self.ledger.lock();

@@ -110,7 +110,7 @@ fn a_bad_renewal_keeps_the_last_certificate_and_its_end_is_told() {
 
     let (mut aging, end) = (Aging::default(), secrets(&good).certificate("shop").unwrap().not_after);
     let mut told = |hours_left: i64| {
-        let reports = aging.look(&bad, end - time::Duration::hours(hours_left)).into_iter();
+        let reports = aging.due_warnings(&bad, end - time::Duration::hours(hours_left)).into_iter();
         let reports = reports.filter(|report| report.reason == Reason::CertificateExpiring);
         reports.map(|report| report.message).collect::<String>()
     };

@@ -25,7 +25,7 @@ use ursa_proto::peer::{QuotaAnswer, QuotaRequest};
 use ursa_sync::quotas::{Ledger, Quotas};
 use ursa_test_kit::wait;
 use ursa_zone_cp::{dp::ads::Registrar, quotas::RateLimiter};
-use ursa_zone_xds::quotas::{KEY, PATIENCE};
+use ursa_zone_xds::quotas::{KEY, RATE_LIMIT_TIMEOUT};
 
 use crate::{
     common::{MESH, MemoryStore, put},
@@ -147,7 +147,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     let is_slow = async || {
         let began = Instant::now();
         assert_eq!(statuses(call, 1).await, [200]);
-        began.elapsed() > PATIENCE.mul_f64(0.4)
+        began.elapsed() > RATE_LIMIT_TIMEOUT.mul_f64(0.4)
     };
     wait::until("a request waits for it", async || is_slow().await).await;
     let mut slow = 0;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub mod cluster;
 
 /// How long Envoy waits for the rate limit service before it allows the request.
-pub const PATIENCE: Duration = Duration::from_secs(1);
+pub const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Key of the descriptor entry that holds the terms.
 pub const KEY: &str = "quota";
 /// Longest window that a policy may set: 31 days.

@@ -18,7 +18,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::{Semaphore, watch};
 use tracing::{debug, warn};
-use ursa_proxy::program::{Beside, Companion, Error as StartError};
+use ursa_proxy::program::{Companion, CompanionContext, Error as StartError};
 use ursa_proxy::readiness::Phase;
 use ursa_runtime::error::Chain;
 use ursa_runtime::lease::within;
@@ -136,8 +136,8 @@ pub(crate) fn companion(hidden: Option<SocketAddr>) -> Companion {
     Box::new(move |beside| Box::pin(async move { start(beside, hidden) }))
 }
 
-fn start(beside: Beside, hidden: Option<SocketAddr>) -> Result<(), StartError> {
-    let Beside {
+fn start(beside: CompanionContext, hidden: Option<SocketAddr>) -> Result<(), StartError> {
+    let CompanionContext {
         tasks, names, work_dir, ..
     } = beside;
     let path = work_dir.join(SOCKET);

@@ -75,7 +75,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
             }
         }
         let named = paths.iter().map(|(name, _)| name.as_str()).zip(through);
-        tell(&format!("{callers} at a time"), direct, named.collect(), report);
+        report_results(&format!("{callers} at a time"), direct, named.collect(), report);
     }
     Ok(())
 }
@@ -111,7 +111,7 @@ impl Measured {
     }
 }
 
-fn tell(group: &str, direct: Measured, through: Vec<(&str, Measured)>, report: &mut Report) {
+fn report_results(group: &str, direct: Measured, through: Vec<(&str, Measured)>, report: &mut Report) {
     report.fact("without proxies", format!("{:.0} calls/s", direct.rate()));
     for (name, measured) in &through {
         let each_us = measured.cpu_s.map(|cpu_s| cpu_s * 1e6 / measured.times.count() as f64);

@@ -242,7 +242,7 @@ impl<'a> Run<'a> {
         let rows: Vec<Row> = all.iter().map(|(what, effects)| self.row(&name(what), last(effects))).collect();
         self.report.times(rows);
         for (what, effects) in &all {
-            self.tell(what, effects, &last(effects));
+            self.report_effects(what, effects, &last(effects));
         }
         Ok(())
     }
@@ -251,7 +251,7 @@ impl<'a> Run<'a> {
         self.sidecars.effect(&self.zone_cp, self.idle, CHANGE, change)
     }
 
-    fn tell(&mut self, what: &str, effects: &[Effect], last: &Times) {
+    fn report_effects(&mut self, what: &str, effects: &[Effect], last: &Times) {
         let mean = |of: fn(&Effect) -> f64| effects.iter().map(of).sum::<f64>() / effects.len().max(1) as f64;
         let (cpu, proxies) = (mean(|e| e.cpu_s), mean(|e| e.accepted.count() as f64));
         let (built, responses) = (mean(|e| e.built as f64), mean(|e| e.responses as f64));

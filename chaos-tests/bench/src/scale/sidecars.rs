@@ -17,7 +17,7 @@ use super::sidecar::{Reports, Shared, Sidecar};
 use super::topology::{INSTANCES, MOST, Size, ZONE, dataplane, service_name};
 
 /// Poll interval while waiting for all sidecars to join.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Poll interval while a change settles. It has settled after `QUIET_STEPS` consecutive polls without activity.
 const STEP: Duration = Duration::from_millis(200);
 const QUIET_STEPS: u32 = 4;
@@ -166,7 +166,7 @@ impl Sidecars {
                 complete.for_each(|at| times.record(at.saturating_duration_since(began)));
                 return times;
             }
-            pause_until(Instant::now() + LOOK).await;
+            pause_until(Instant::now() + POLL_INTERVAL).await;
         }
     }
 

@@ -29,7 +29,7 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 3);
 /// Time limit for all clients to get the list, and to get the last change.
 const LIMIT: Duration = Duration::from_secs(120);
 /// Poll interval while waiting for the clients.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Pause before memory is measured.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Number of clients that connect at the same time.
@@ -121,7 +121,7 @@ async fn all(clients: &[Arc<Mutex<Received>>], is_done: impl Fn(&Received) -> bo
         if began.elapsed() > LIMIT || clients.iter().any(|got| got.lock().fault.is_some()) {
             return false;
         }
-        pause_until(Instant::now() + LOOK).await;
+        pause_until(Instant::now() + POLL_INTERVAL).await;
     }
 }
 

@@ -25,7 +25,7 @@ const CONNECT: Duration = Duration::from_secs(300);
 /// Time limit for a change to reach all zones.
 const CHANGE: Duration = Duration::from_secs(60);
 /// Poll interval while waiting for the zones. Each zone records its own arrival time.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The wait before the idle control plane is measured.
 const SETTLE: Duration = Duration::from_secs(3);
 /// Duration of the idle measurement. It may miss the periodic write of the zones' health check times, which happens every five minutes.
@@ -183,7 +183,7 @@ impl<'a> Run<'a> {
                 have.for_each(|at| times.record(at.saturating_duration_since(began)));
                 return times;
             }
-            pause_until(Instant::now() + LOOK).await;
+            pause_until(Instant::now() + POLL_INTERVAL).await;
         }
     }
 

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use ursa_harness::client::Api;
 use ursa_harness::oracles::cluster_status::{self, NodeStatus};
 use ursa_harness::processes::wait::{Poll, wait_through};
-use ursa_harness::traffic::sightings::{LOOK, PERIOD, look};
+use ursa_harness::traffic::sightings::{PERIOD, REQUEST_TIMEOUT, read_status};
 
 /// Time limit for the reachable nodes to agree at the end.
 const SETTLE: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const SETTLE: Duration = Duration::from_secs(60);
 pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<NodeStatus>> {
     let mut seen = Vec::new();
     for api in nodes {
-        let one = look(&api.fork().with_deadline(LOOK * 5)).await;
+        let one = read_status(&api.fork().with_deadline(REQUEST_TIMEOUT * 5)).await;
         seen.push(one.with_context(|| format!("{} does not respond: start the check while all nodes are up", api.target()))?);
     }
     let first = seen.first().context("no address: give at least one --address")?;
@@ -45,10 +45,10 @@ fn counting(mut seen: Vec<NodeStatus>) -> Vec<NodeStatus> {
 
 /// Returns the last status of each reachable address, once they agree or the time limit has passed.
 pub async fn settled(nodes: &[Api]) -> Vec<NodeStatus> {
-    let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(LOOK)).collect();
+    let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
     let mut last = Vec::new();
     let agreed = wait_through("all that answer agree", SETTLE, PERIOD, async || {
-        last = counting(join_all(clients.iter().map(look)).await.into_iter().flatten().collect());
+        last = counting(join_all(clients.iter().map(read_status)).await.into_iter().flatten().collect());
         let disagreement = cluster_status::disagreement(&last);
         Ok(Poll::when(disagreement.is_none(), (), || disagreement.unwrap_or_default()))
     });
@@ -59,8 +59,8 @@ pub async fn settled(nodes: &[Api]) -> Vec<NodeStatus> {
 
 /// Returns the addresses that do not respond or have no contact with a majority.
 pub async fn silent(nodes: &[Api]) -> BTreeSet<String> {
-    let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(LOOK)).collect();
-    let seen = join_all(clients.iter().map(look)).await;
+    let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
+    let seen = join_all(clients.iter().map(read_status)).await;
     let silent = nodes
         .iter()
         .zip(seen)

@@ -18,7 +18,7 @@ use super::Options;
 const PORT: u16 = 5682;
 /// Time limit for a request, including all its attempts. The installation may have no leader for a while, because the user may be
 /// injecting faults.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Deadline of one attempt.
 const ATTEMPT: Duration = Duration::from_secs(12);
 /// Pause between two attempts.
@@ -99,7 +99,7 @@ async fn ask(
     request: impl AsyncFn(&Api) -> Result<Answer, ursa_harness::client::Error>,
 ) -> anyhow::Result<Answer> {
     let mut turn = 0;
-    let (answer, _) = wait_through(what, PATIENCE, AGAIN, async || {
+    let (answer, _) = wait_through(what, REQUEST_TIMEOUT, AGAIN, async || {
         let node = nodes.get(turn % nodes.len().max(1)).context("no address")?;
         turn += 1;
         let answer = request(&node.fork().with_deadline(ATTEMPT)).await?;
@@ -184,7 +184,7 @@ impl TemporaryMesh {
             let done = gone.status.is_success() || gone.status == StatusCode::NOT_FOUND;
             Ok(Poll::when(done, (), || format!("{} {}", gone.status, gone.text())))
         };
-        wait_through("the mesh may be removed", PATIENCE, AGAIN, gone).await?;
+        wait_through("the mesh may be removed", REQUEST_TIMEOUT, AGAIN, gone).await?;
         Ok(())
     }
 }

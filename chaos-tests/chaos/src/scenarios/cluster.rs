@@ -11,7 +11,7 @@ use ursa_harness::mesh::{Demo, SOON, START};
 use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
 
 /// A node whose diagnostics port does not answer within this time gets no further requests.
-const LOOK: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node that leads. Waits until there is one.
 ///
@@ -64,7 +64,7 @@ pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
     let (seen, _) = wait_through("all nodes agree on the leader and read", START, POLL, async || {
         let mut seen = Vec::new();
         for (node, global) in nodes.iter().zip(globals) {
-            let read = node.fork().with_deadline(LOOK).get("/meshes/default").await;
+            let read = node.fork().with_deadline(REQUEST_TIMEOUT).get("/meshes/default").await;
             let standing = standing(demo, global).await?;
             read.with_context(|| format!("{}: {standing:?}", global.name()))?
                 .success()
@@ -97,7 +97,11 @@ pub struct Standing {
 /// # Errors
 /// If the node does not answer as expected.
 pub async fn standing(demo: &Demo, node: &Global) -> anyhow::Result<Standing> {
-    let seen = demo.diagnostics(node.ip).with_deadline(LOOK).get_json("/cluster").await?;
+    let seen = demo
+        .diagnostics(node.ip)
+        .with_deadline(REQUEST_TIMEOUT)
+        .get_json("/cluster")
+        .await?;
     standing_in(&seen).with_context(|| format!("/cluster of {} answers {seen}", node.name()))
 }
 

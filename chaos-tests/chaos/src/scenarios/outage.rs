@@ -28,7 +28,7 @@ pub const JOIN_LIMIT: Duration = Duration::from_secs(2);
 /// After the outage, every zone must receive the first accepted write within this time.
 const RETURN_LIMIT: Duration = Duration::from_secs(2);
 /// Interval of the checks of all endpoints in every Envoy of a zone.
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Log lines of zones when the node that serves their stream is gone.
 pub const GONE: [Allowed; 1] = [Allowed {
@@ -101,7 +101,7 @@ pub async fn restart_zone(demo: &mut Demo, name: &str, how: StopMethod) -> anyho
     let diagnostics = demo.diagnostics(zone.ip).with_mode(Mode::NewConnection);
     // Check the endpoints at every poll. Once all proxies have reconnected, continue for two more polls.
     let mut calm = 0;
-    wait_through(&format!("{process} serves its proxies again"), START, LOOK, async || {
+    wait_through(&format!("{process} serves its proxies again"), START, POLL_INTERVAL, async || {
         looks += 1;
         let now = endpoints(demo, &proxies).await?;
         losses.extend(losses_between(&proxies, &before, &now));

@@ -17,7 +17,7 @@ use ursa_harness::rollout::{ROLLOUTS, settled};
 use crate::scenarios::outage::{self, StopMethod};
 use crate::scenarios::stage::Stage;
 
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The API path that lists both policies, by the common part of their names.
 const POLICIES: &str = "/meshes/default/meshtimeouts?name=a-rolled";
 const ROTATION: &str = "/meshes/default/meshidentities/identity/_rotation";
@@ -97,10 +97,15 @@ async fn watch(zones: &[Api], looks: &mut u64) -> anyhow::Result<Infallible> {
 
 async fn all_have(planes: &[Api], round: u32) -> anyhow::Result<()> {
     for plane in planes {
-        wait_through(&format!("the policies of round {round} are in force"), START, LOOK, async || {
-            let found = timeouts(&plane.get_json(POLICIES).await?["items"]);
-            Ok(Poll::when(found == timeouts(&policies(round)), (), || format!("{found:?}")))
-        })
+        wait_through(
+            &format!("the policies of round {round} are in force"),
+            START,
+            POLL_INTERVAL,
+            async || {
+                let found = timeouts(&plane.get_json(POLICIES).await?["items"]);
+                Ok(Poll::when(found == timeouts(&policies(round)), (), || format!("{found:?}")))
+            },
+        )
         .await?;
     }
     Ok(())
@@ -154,7 +159,7 @@ async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (F
     let request =
         json!({"name": "r", "waves": "east; west", "bake": "5s", "minCalls": 10, "ignore": ["slow", "volume"], "put": policies(round)});
     global.post(ROLLOUTS, &request).await?.success()?;
-    wait_through(&format!("the phase {phase:?}"), START, LOOK, async || {
+    wait_through(&format!("the phase {phase:?}"), START, POLL_INTERVAL, async || {
         let status = global.get_json(&format!("{ROLLOUTS}/r")).await?["status"].take();
         if status["phase"] == "Paused" {
             steer("_resume").await?;
@@ -202,7 +207,7 @@ async fn rotation_is(global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> a
         let rotation = global.get_json("/meshes/default/_authorities").await?["rotations"][0].take();
         Ok(Poll::when(is(&rotation), rotation.clone(), || rotation.to_string()))
     };
-    Ok(wait_through(what, START, LOOK * 5, look).await?.0)
+    Ok(wait_through(what, START, POLL_INTERVAL * 5, look).await?.0)
 }
 
 /// Rotates the CAs of both zones. Each rotation begins while west is cut off, and a fault is injected while east switches to its new CA.
@@ -237,7 +242,7 @@ pub async fn rotate(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
         rotation_is(&global, "east changes over", |rotation| rotation["step"] != "Trust").await?;
         inject_fault(stage, fault, "east").await?;
         rotation_is(&global, "the rotation is done", |rotation| rotation["step"] == "Done").await?;
-        let (after, _) = wait_through("each zone has one root", SOON, LOOK, async || {
+        let (after, _) = wait_through("each zone has one root", SOON, POLL_INTERVAL, async || {
             let now = roots(&global).await?;
             Ok(Poll::when(now.len() == before.len(), now.clone(), || {
                 format!("{} roots", now.len())

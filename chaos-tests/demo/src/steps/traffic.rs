@@ -21,9 +21,9 @@ const RATE: u32 = 25;
 const PATH: &str = "/?takes=30";
 /// Time limit of each wait. The calls between two services have a baseline after two minutes. An alarm fires after about two
 /// minutes, and clears after about one.
-const PATIENCE: Duration = Duration::from_secs(300);
+const WAIT_LIMIT: Duration = Duration::from_secs(300);
 /// Poll interval. The global control plane updates its numbers once a second.
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A zone lists an edge as new only some seconds after it has counted the first calls.
 const EDGE_DELAY: Duration = Duration::from_secs(3);
 /// The API path of the wrong timeout.
@@ -56,11 +56,16 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
 
 async fn find(demo: &mut Demo) -> anyhow::Result<()> {
     let global = demo.global()?;
-    let (_, took) = wait_through("the global control plane has the calls", SOON * demo.slack, LOOK, async || {
-        let traffic: Value = global.get("/traffic?service=backend&window=10s").await?.success()?.json()?;
-        let rate = traffic["total"]["callsPerSecond"].as_f64().unwrap_or(0.0);
-        Ok(Poll::when(rate > f64::from(RATE) / 2.0, (), || traffic.to_string()))
-    })
+    let (_, took) = wait_through(
+        "the global control plane has the calls",
+        SOON * demo.slack,
+        POLL_INTERVAL,
+        async || {
+            let traffic: Value = global.get("/traffic?service=backend&window=10s").await?.success()?.json()?;
+            let rate = traffic["total"]["callsPerSecond"].as_f64().unwrap_or(0.0);
+            Ok(Poll::when(rate > f64::from(RATE) / 2.0, (), || traffic.to_string()))
+        },
+    )
     .await?;
     demo.report.did("the global control plane has counted the calls", took);
     let last_new_edge = Cell::new(Instant::now());
@@ -96,7 +101,7 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
         causes.iter().all(fits),
         json!(causes).to_string(),
     );
-    let (told, _) = wait_through("an event reports the alarm", SOON * demo.slack, LOOK, async || {
+    let (told, _) = wait_through("an event reports the alarm", SOON * demo.slack, POLL_INTERVAL, async || {
         let events: Value = global.get("/events?reason=CallsFail&since=10m").await?.success()?.json()?;
         let told = events["items"][0]["message"].as_str().map(str::to_owned);
         Ok(told.map_or_else(|| Poll::NotYet(events.to_string()), Poll::Ready))
@@ -154,7 +159,7 @@ async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
     for text in ["impatient-frontend", "Roll back…", "In the last hour:"] {
         tab.shows(text).await?;
     }
-    tab.look(&demo.places.bin.with_file_name("gui"), "alarm").await?;
+    tab.check_layout(&demo.places.bin.with_file_name("gui"), "alarm").await?;
     tab.click("//section[contains(@class,'case')]//button[.='Roll back…']").await?;
     tab.shows("This would delete 1 resource").await?;
     tab.click("//button[.='Roll back now']").await?;
@@ -179,7 +184,7 @@ fn of_backend(answer: &Value) -> Option<&Value> {
 }
 
 async fn alarms(demo: &Demo, global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
-    wait_through(what, PATIENCE * demo.slack, LOOK, async || {
+    wait_through(what, WAIT_LIMIT * demo.slack, POLL_INTERVAL, async || {
         let answer: Value = global.get("/traffic/alarms?service=backend").await?.success()?.json()?;
         // Without the findings of a zone, the answer has neither alarms nor new edges.
         Ok(match answer["missing"] == json!([]) && is(&answer) {

@@ -95,7 +95,7 @@ impl FollowerRecord {
     }
 
     /// Adds the next response, and checks that each resource's `before` value equals the last value that was reported for it.
-    pub fn tell(&mut self, mut batch: Batch) {
+    pub fn add_batch(&mut self, mut batch: Batch) {
         if batch.anew {
             self.mirror.clear();
         }
@@ -459,7 +459,7 @@ mod tests {
         let told = |values: Vec<Changed>, end: Option<u64>| {
             let mut story = FollowerRecord::of("one".into());
             for (changed, from) in values.into_iter().zip(3..) {
-                story.tell(Batch {
+                story.add_batch(Batch {
                     values: vec![changed],
                     ..batch(from, from + 1, &[])
                 });

@@ -18,7 +18,7 @@ use super::wait::{POLL, Poll, wait_until};
 use crate::client::{Api, Mode, Target};
 
 /// Deadline of one request to `/ready`; a process that does not answer in this time is not ready.
-const READY_LOOK: Duration = Duration::from_secs(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of sending SIGTERM to a process.
 #[derive(Clone, Debug)]
@@ -140,7 +140,7 @@ impl Fleet {
             (
                 Api::new(Target::Tcp(address))
                     .with_mode(Mode::NewConnection)
-                    .with_deadline(READY_LOOK),
+                    .with_deadline(READY_TIMEOUT),
                 path,
             )
         });

@@ -170,7 +170,7 @@ impl Follower {
                 batch.to = from;
                 batch.denied = Some(problem);
                 (self.at, self.anew) = (None, true);
-                break self.story.lock().tell(batch);
+                break self.story.lock().add_batch(batch);
             }
             if answer.status == http::StatusCode::GONE {
                 (self.at, self.anew) = (None, true);
@@ -191,7 +191,7 @@ impl Follower {
                     self.at = Some(batch.to);
                     // Record the batch only if it has something new. Most responses contain no changes.
                     if batch.to != from || batch.anew {
-                        self.story.lock().tell(batch);
+                        self.story.lock().add_batch(batch);
                     }
                     self.anew = false;
                     break;

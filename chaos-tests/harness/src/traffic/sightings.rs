@@ -17,13 +17,13 @@ use crate::report::Report;
 /// Interval of the requests to each node.
 pub const PERIOD: Duration = Duration::from_millis(500);
 /// Deadline of one request.
-pub const LOOK: Duration = Duration::from_secs(2);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads a node's current cluster status.
 ///
 /// # Errors
 /// If the node does not answer as expected, or has not been admitted to the group yet.
-pub async fn look(api: &Api) -> anyhow::Result<NodeStatus> {
+pub async fn read_status(api: &Api) -> anyhow::Result<NodeStatus> {
     let seen = api.get_json("/cluster").await?;
     NodeStatus::of(&seen).with_context(|| format!("{}/cluster answers {seen}", api.target()))
 }
@@ -41,12 +41,12 @@ impl Sightings {
     pub fn start(nodes: &[Api]) -> Self {
         let (seen, mut task) = (Arc::<Mutex<Vec<NodeStatus>>>::default(), JoinSet::new());
         for api in nodes {
-            let (api, seen) = (api.fork().with_deadline(LOOK), seen.clone());
+            let (api, seen) = (api.fork().with_deadline(REQUEST_TIMEOUT), seen.clone());
             task.spawn(async move {
                 let mut pace = Pace::every(PERIOD);
                 loop {
                     pace.slot().await;
-                    match look(&api).await {
+                    match read_status(&api).await {
                         Ok(one) => seen.lock().push(one),
                         Err(_away) => pace = Pace::every(PERIOD),
                     }

@@ -18,7 +18,7 @@ use crate::report::Report;
 /// Interval of the comparisons.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Deadline of one request.
-const LOOK: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of differences that are kept.
 const KEEP: usize = 20;
 
@@ -58,14 +58,14 @@ impl Views {
     pub fn start(nodes: &[Api], mesh: &str) -> Self {
         let (found, mut task) = (Arc::<Mutex<Found>>::default(), JoinSet::new());
         let (seen, path) = (found.clone(), format!("/meshes/{mesh}/meshtrafficpermissions"));
-        let nodes: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(LOOK)).collect();
+        let nodes: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
         let several = nodes.len() > 1;
         task.spawn(async move {
             let (mut pace, mut turn) = (Pace::every(PERIOD), 0);
             loop {
                 pace.slot().await;
                 turn += 1;
-                if look(&nodes, turn % nodes.len().max(1), &path, &seen).await.is_none() {
+                if read_and_compare(&nodes, turn % nodes.len().max(1), &path, &seen).await.is_none() {
                     pace = Pace::every(PERIOD);
                 }
             }
@@ -85,7 +85,7 @@ impl Views {
     }
 }
 
-async fn look(nodes: &[Api], first: usize, path: &str, found: &Mutex<Found>) -> Option<()> {
+async fn read_and_compare(nodes: &[Api], first: usize, path: &str, found: &Mutex<Found>) -> Option<()> {
     // Every answer to a read has the newest revision in a header.
     let revision = nodes
         .get(first)?

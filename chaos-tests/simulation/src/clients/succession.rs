@@ -8,7 +8,7 @@ use crate::world::Running;
 use crate::{ms, pause};
 
 /// Interval at which a client checks who leads, milliseconds.
-const LOOK: u64 = 50;
+const POLL_INTERVAL_MS: u64 = 50;
 /// Time during which others write at the new leader before the old one is asked for its view, milliseconds.
 const BEHIND: std::ops::Range<u64> = 50..400;
 /// Maximum time for which a client keeps a view before it uses it, in milliseconds.
@@ -78,7 +78,7 @@ impl Client {
     async fn is_deposed(&self, running: &Running) {
         let later = |other: &Running| other.store.is_leader() && other.store.status().term > running.store.status().term;
         while !self.world.all_running().iter().any(later) {
-            pause(ms(LOOK)).await;
+            pause(ms(POLL_INTERVAL_MS)).await;
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::process_pause::ProcessPause;
 /// Pause before a refused node is started again.
 const AGAIN: Duration = Duration::from_millis(1500);
 /// Interval of the checks on a node that must not take part.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl World {
     pub(super) async fn run_processes(&self, id: u64, first: Duration) {
@@ -177,7 +177,7 @@ impl World {
                     let text = format!("node {} takes part again without what it had promised: {status:?}", process.node);
                     return world.judge.report("wiped", text);
                 }
-                pause(LOOK).await;
+                pause(POLL_INTERVAL).await;
             }
         });
     }

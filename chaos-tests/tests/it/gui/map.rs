@@ -93,7 +93,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
         tab.run("document.documentElement.style.scrollbarWidth = 'none'").await?;
         tab.screenshot(Path::new(&file), "light").await?;
     }
-    tab.look(&pictures, "map-outage").await?;
+    tab.check_layout(&pictures, "map-outage").await?;
 
     // Pressing Enter on the root cause opens its neighbourhood, which shows the whole call chain.
     tab.run("document.querySelector('.node.bad.root').focus()").await?;
@@ -109,7 +109,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     tab.shows("got gRPC status INTERNAL").await?;
     let fields = "return [...document.querySelectorAll('main input')].map(({ value }) => value)";
     tab.returns(fields, &json!(["checkout", "pay"])).await?;
-    tab.look(&pictures, "why-outage").await
+    tab.check_layout(&pictures, "why-outage").await
 }
 
 /// Checks that each view of a mesh with 300 services keeps to [`LIMITS`], and says what it leaves out.
@@ -129,5 +129,5 @@ pub(super) async fn stays_bounded(tab: &Tab, base: &str, pictures: &Path) -> any
         tab.shows("It leaves out 2").await?;
         tab.returns(&is_bounded, &json!(true)).await?;
     }
-    tab.look(pictures, "map").await
+    tab.check_layout(pictures, "map").await
 }

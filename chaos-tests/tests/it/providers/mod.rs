@@ -17,7 +17,7 @@ mod spire;
 mod vault;
 
 const SOON: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs a scenario in a new folder. The folder is kept if the scenario fails.
 async fn in_folder(scenario: impl AsyncFnOnce(&Path) -> anyhow::Result<()>) {
@@ -59,7 +59,7 @@ async fn calls_get(mesh: &Mesh, status: u16) -> anyhow::Result<()> {
             let answer = Api::new(call.target.clone()).get("/").await?;
             Ok(Poll::when(answer.status == status, (), || answer.text()))
         };
-        wait_through(&format!("a call gets {status}"), patience::scaled(SOON), LOOK, look).await?;
+        wait_through(&format!("a call gets {status}"), patience::scaled(SOON), POLL_INTERVAL, look).await?;
     }
     Ok(())
 }

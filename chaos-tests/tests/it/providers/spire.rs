@@ -45,7 +45,7 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
     };
     let first = serial().await?;
     let renewed = async || Ok(Poll::when(serial().await? != first, (), || first.to_string()));
-    wait_through("the agent renews the certificate", patience::scaled(SOON), LOOK, renewed).await?;
+    wait_through("the agent renews the certificate", patience::scaled(SOON), POLL_INTERVAL, renewed).await?;
     none_failed(loads).await?;
 
     zone.fleet().signal("svc-0-0", nix::sys::signal::Signal::SIGTERM)?;
@@ -101,7 +101,7 @@ plugins {{
         )?))
     };
     let token: Value = serde_json::from_slice(
-        &wait_through("SPIRE's server answers", patience::scaled(SOON), LOOK, generated)
+        &wait_through("SPIRE's server answers", patience::scaled(SOON), POLL_INTERVAL, generated)
             .await?
             .0,
     )?;
@@ -120,7 +120,7 @@ plugins {{
             &format!("spire-agent api fetch x509 -socketPath {at}/agent.sock"),
         )?))
     };
-    wait_through("SPIRE's agent has certificates", patience::scaled(SOON), LOOK, fetched)
+    wait_through("SPIRE's agent has certificates", patience::scaled(SOON), POLL_INTERVAL, fetched)
         .await
         .map(drop)
 }

@@ -37,7 +37,7 @@ async fn scenario(dir: &Path) -> anyhow::Result<()> {
         let is_lasting = |ca: &Value| ca["notBefore"].as_str().map(|at| &at[..10]) != ca["notAfter"].as_str().map(|at| &at[..10]);
         Ok(Poll::when(cas.iter().all(is_lasting), (), || format!("{cas:?}")))
     };
-    wait_through("the CAs have the default lifetime", patience::scaled(SOON), LOOK, look).await?;
+    wait_through("the CAs have the default lifetime", patience::scaled(SOON), POLL_INTERVAL, look).await?;
 
     vault.put("/v1/sys/seal", &json!({})).await?.success()?;
     let provider = json!({"type": "Extension", "extension": {"name": "vault", "config": {"caLifetime": "48h"}}});
@@ -75,7 +75,7 @@ async fn start_vault(fleet: &Fleet, dir: &Path) -> anyhow::Result<(Api, Extras)>
         .await?;
         Ok(Poll::Ready(vault))
     };
-    let (vault, _) = wait_through("Vault answers", patience::scaled(SOON), LOOK, mounted).await?;
+    let (vault, _) = wait_through("Vault answers", patience::scaled(SOON), POLL_INTERVAL, mounted).await?;
     call(
         &vault,
         "pki/root/generate/internal",
@@ -124,7 +124,7 @@ async fn status_says(mesh: &Mesh, text: &str) -> anyhow::Result<()> {
             let identities = zone.api().get_json("/meshes/default/meshidentities").await?.to_string();
             Ok(Poll::when(identities.contains(text), (), || identities))
         };
-        wait_through(&format!("the status says {text:?}"), patience::scaled(SOON), LOOK, look).await?;
+        wait_through(&format!("the status says {text:?}"), patience::scaled(SOON), POLL_INTERVAL, look).await?;
     }
     Ok(())
 }
@@ -144,9 +144,12 @@ async fn all_issue(mesh: &Mesh, earlier: &[Value]) -> anyhow::Result<Vec<Value>>
             .collect();
         Ok(Poll::when(cas.len() == 3, cas, || survey.to_string()))
     };
-    Ok(
-        wait_through("all proxies have certificates of a new CA", patience::scaled(SOON), LOOK, look)
-            .await?
-            .0,
+    Ok(wait_through(
+        "all proxies have certificates of a new CA",
+        patience::scaled(SOON),
+        POLL_INTERVAL,
+        look,
     )
+    .await?
+    .0)
 }

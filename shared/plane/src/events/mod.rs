@@ -27,9 +27,9 @@ use ursa_store::{
 
 use crate::config;
 
+pub(crate) mod forward;
 mod nodes;
 mod resources;
-pub(crate) mod told;
 pub(crate) mod zones;
 
 /// Gives the REST API read access to the event log.

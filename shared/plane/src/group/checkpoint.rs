@@ -33,7 +33,7 @@ const PER_PERIOD: usize = 5_000;
 /// Rows written in one batch. A larger copy is written in several batches, and counts only once the last one is written.
 const ROWS_PER_BATCH: usize = 500;
 /// Timeout for loading the saved state at startup.
-const PATIENCE: Duration = Duration::from_secs(20);
+const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
 /// Largest file of an earlier version that is read.
 const MAX_FILE: u64 = 1024 * 1024 * 1024;
 const SUFFIX: &str = ".json";
@@ -92,7 +92,7 @@ fn head_key(zone: &str) -> [u8; 16] {
 impl Checkpoint {
     /// Loads the saved copies into the observed tier, marked as unconfirmed. `files` is the folder in which earlier versions saved them.
     pub(crate) async fn load(local: Local, files: PathBuf, observed: &Observed) -> Self {
-        let read = within(PATIENCE, read(&local, observed)).await;
+        let read = within(LOAD_TIMEOUT, read(&local, observed)).await;
         let emptied = local.emptied();
         let problem = match read {
             Ok(Ok(())) => None,

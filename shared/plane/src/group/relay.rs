@@ -24,7 +24,7 @@ use super::{
 };
 
 /// Relays the state of node `of` to a peer, until one of the three nodes is gone. Returns why the stream ended.
-pub(super) async fn tell(
+pub(super) async fn stream_state(
     group: &Group,
     of: u64,
     readable: &Readable,

@@ -80,7 +80,7 @@ impl Service for Server {
         let readable = Readable::of(&request.get_ref().kinds);
         if of != 0 {
             self.tasks.spawn("observed-relay", OnExit::Contain, move |cancel| async move {
-                let reason = relay::tell(&group, of, &readable, &tx, &cancel).await;
+                let reason = relay::stream_state(&group, of, &readable, &tx, &cancel).await;
                 debug!(raft_node = node, of, reason, "the state of another node is not relayed");
                 let _ = tx.try_send(Err(Status::unavailable(reason)));
             });
@@ -89,7 +89,7 @@ impl Service for Server {
         self.tasks.spawn("observed-to-peer", OnExit::Contain, move |cancel| {
             let span = info_span!("observed-to-peer", raft_node = node);
             async move {
-                let reason = tell(&group, node, &readable, &tx, &cancel).await;
+                let reason = stream_state(&group, node, &readable, &tx, &cancel).await;
                 info!(reason, "the stream ends");
                 let _ = tx.try_send(Err(Status::unavailable(reason)));
             }
@@ -135,7 +135,7 @@ fn alive(group: &Group) -> Frame {
 }
 
 /// Streams the observed state to a peer, until the peer disconnects or this process stops. Returns why the stream ended.
-async fn tell(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel: &CancellationToken) -> &'static str {
+async fn stream_state(group: &Group, node: u64, readable: &Readable, tx: &Sender, cancel: &CancellationToken) -> &'static str {
     let inner = &group.inner;
     let (mut views, mut claims) = (inner.observed.subscribe(), inner.claims.own());
     let mut follower = Follower::new(node);

@@ -16,7 +16,7 @@ use super::HostConfig;
 use crate::{
     cluster::node_of,
     config::Timing,
-    events::told::FromZones,
+    events::forward::FromZones,
     group::{About, ByClaims, Checkpoint, Group, NodeStatus},
     quotas::LeadersQuotas,
 };

@@ -12,7 +12,7 @@ use super::Host;
 use crate::{
     cluster::StoreQuorum,
     events::{
-        told::{self, FromZones},
+        forward::{self, FromZones},
         zones,
     },
     questions::ZoneQuestions,
@@ -72,7 +72,7 @@ impl Host {
         let Some(events) = self.plane.events() else { return };
         let (zone, store) = (zone.clone(), self.plane.store.clone());
         self.tasks.spawn("events-for-global", OnExit::Ignore, |cancel| {
-            told::tell(events, global, store, zone, cancel)
+            forward::run(events, global, store, zone, cancel)
         });
     }
 

@@ -207,7 +207,7 @@ impl NamesFeed {
                         Interruption::Unknown => pauses.lasts(),
                         _ => false,
                     };
-                    pauses.tell(control_plane, &interruption);
+                    pauses.warn_once(control_plane, &interruption);
                 }
                 self.note_away(topic, true);
                 if !pauses.wait(refused, cancel).await {
@@ -337,7 +337,7 @@ impl RetryState {
     }
 
     /// Warns once of each error. Failures that end quickly cause no warning.
-    fn tell(&mut self, control_plane: &ControlPlane, interruption: &Interruption) {
+    fn warn_once(&mut self, control_plane: &ControlPlane, interruption: &Interruption) {
         let error = Chain(interruption).to_string();
         debug!(%control_plane, error, "no {}", self.topic.what);
         self.silence.get_or_insert_with(|| Deadline::after(WARN_AFTER));

@@ -12,7 +12,7 @@ pub const TASK: &str = "URSA_REDIRECT_TASK";
 /// The full name of the test function that runs the task.
 pub const NAME: &str = "agent::agent";
 /// Timeout that is long enough for a busy machine. A refused connection fails at once.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for calls that are expected to get no response.
 const SHORT: Duration = Duration::from_millis(300);
 
@@ -95,7 +95,7 @@ fn call(protocol: &str, to: SocketAddr) -> ExitCode {
     let answer = match protocol {
         "udp" => query_from(0, to),
         "udp from one port" => query_from(ONE_PORT, to),
-        "tcp" => connect(PATIENCE),
+        "tcp" => connect(CONNECT_TIMEOUT),
         "lost" => connect(SHORT),
         _ => panic!("unknown protocol {protocol}"),
     };
@@ -108,8 +108,8 @@ fn call(protocol: &str, to: SocketAddr) -> ExitCode {
 
 /// Keeps a connection open. Prints the name of the server that answers, and then every line that comes back.
 fn hold(to: SocketAddr) -> ExitCode {
-    let stream = TcpStream::connect_timeout(&to, PATIENCE).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let stream = TcpStream::connect_timeout(&to, CONNECT_TIMEOUT).unwrap();
+    stream.set_read_timeout(Some(CONNECT_TIMEOUT)).unwrap();
     let mut answers = BufReader::new(&stream);
     let mut next = || {
         let mut answer = String::new();
@@ -128,7 +128,7 @@ fn hold(to: SocketAddr) -> ExitCode {
 }
 
 fn greeting(stream: &TcpStream) -> std::io::Result<String> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line)?;
     Ok(line.trim().to_owned())
@@ -141,7 +141,7 @@ fn query_from(port: u16, to: SocketAddr) -> std::io::Result<String> {
 fn socket_to(port: u16, to: SocketAddr) -> std::io::Result<UdpSocket> {
     let any: IpAddr = if to.is_ipv4() { [0, 0, 0, 0].into() } else { [0_u16; 8].into() };
     let socket = UdpSocket::bind((any, port))?;
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
     socket.connect(to)?;
     Ok(socket)
 }

@@ -43,7 +43,7 @@ async fn get_past(kind: Kind, point: Point, call: Call) -> Answer {
     call.require_read(kind)?;
     let mesh = call.param("mesh").to_owned();
     let subject = key(kind, &mesh, call.param("name"));
-    let (revision, resource) = past::look(&call, move |view| {
+    let (revision, resource) = past::read_blocking(&call, move |view| {
         let revision = point.resolve(view, "revision")?;
         let get = |key: Option<ResourceKey>| {
             let found = key.map(|key| view.past().get(&key, revision)).transpose();

@@ -55,7 +55,7 @@ pub(super) async fn changes(call: Call) -> Answer {
     let from = past::parameter(&call, "from")?
         .ok_or_else(|| Error::invalid_field("Could not read the history", "from", "must be given: a revision, or a time"))?;
     let to = past::parameter(&call, "to")?;
-    let (from, to, found) = past::look(&call, move |view| {
+    let (from, to, found) = past::read_blocking(&call, move |view| {
         let from = from.resolve(view, "from")?;
         let to = to.map_or(Ok(view.revision()), |to| to.resolve(view, "to"))?;
         in_order(from, to)?;
@@ -83,7 +83,7 @@ pub(super) async fn log(call: Call) -> Answer {
     let size = call.query.size()?;
     let wanted = selection(&call)?;
     let (from, to) = (past::parameter(&call, "from")?, past::parameter(&call, "to")?);
-    let (from, to, mut found) = past::look(&call, move |view| {
+    let (from, to, mut found) = past::read_blocking(&call, move |view| {
         let past = view.past();
         let from = from.map_or(Ok(past.oldest()), |from| from.resolve(view, "from"))?;
         let to = to.map_or(Ok(view.revision()), |to| to.resolve(view, "to"))?;

@@ -73,7 +73,7 @@ async fn list_past(kind: Kind, point: Point, call: Call) -> Answer {
     let filter = Filter::parse(kind, &call.query, &call.route)?;
     call.require_read(kind)?;
     let mesh = call.param("mesh").to_owned();
-    let (revision, all) = past::look(&call, move |view| {
+    let (revision, all) = past::read_blocking(&call, move |view| {
         let revision = point.resolve(view, "revision")?;
         let past = view.past();
         let failed = |error| past::failed("revision", error);

@@ -66,7 +66,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     let point = request.to.point("to")?;
     let subject = subject(&request.kind, &request.mesh, &request.name);
     let (shared, catalog) = (call.shared.clone(), call.catalog.clone());
-    let (to, plan) = past::look(&call, move |view| {
+    let (to, plan) = past::read_blocking(&call, move |view| {
         let to = point.resolve(view, "to")?;
         let named = selection.key().is_some();
         if to == 0 && !named && matches!(point, Point::Time(_)) {

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Maximum seconds for which a step waits for a zone, or for an obstacle to end.
-const MAX_PATIENCE: u64 = 60;
+const MAX_WAIT_SECONDS: u64 = 60;
 /// Seconds after a first finding from which later calls must confirm it. A restart of one instance fails calls only briefly.
 const CONFIRM_AFTER: u64 = 2;
 /// Maximum seconds between two checks of the calls.
@@ -73,7 +73,7 @@ struct Check<'a> {
 
 impl Supervisor {
     /// Checks an active drain, and returns its next state if a step is due. Call it about once a second.
-    pub async fn look(&mut self, drain: &Drain, catalog: &Catalog, respondent: &dyn Respondent, now: Timestamp) -> Option<Record> {
+    pub async fn next_step(&mut self, drain: &Drain, catalog: &Catalog, respondent: &dyn Respondent, now: Timestamp) -> Option<Record> {
         let record = &drain.record;
         if self.started != record.started {
             *self = Self::default();
@@ -87,7 +87,7 @@ impl Supervisor {
             };
         }
         let (bake, lag) = (record.bake.0.as_secs(), lag(drain, catalog));
-        let patience = bake.saturating_mul(4).min(MAX_PATIENCE);
+        let patience = bake.saturating_mul(4).min(MAX_WAIT_SECONDS);
         if lag.is_none() {
             self.step.since.get_or_insert(now);
         }

@@ -289,7 +289,10 @@ impl Mesh {
                 self.observe((key(Kind::ZoneInsight, zone), Labels::new()), json!({"subscriptions": [stream]}));
             }
             let mut supervisor = std::mem::take(&mut self.supervisor);
-            let step = supervisor.look(&rollout, &self.catalog(), self, self.now()).now_or_never().unwrap();
+            let step = supervisor
+                .next_step(&rollout, &self.catalog(), self, self.now())
+                .now_or_never()
+                .unwrap();
             self.supervisor = supervisor;
             step.iter().for_each(|step| self.take(step));
         }

@@ -67,7 +67,7 @@ fn content(view: &ObservedView, zone: &str) -> Content {
     view.of_zone(zone).map(entry).collect()
 }
 
-fn tell(from: (u64, &Observed), to: &Observed, follower: &mut Follower) -> Vec<Merged> {
+fn replicate(from: (u64, &Observed), to: &Observed, follower: &mut Follower) -> Vec<Merged> {
     let updates = follower.updates(&from.1.view(), Timestamp(9));
     updates.into_iter().map(|update| to.merge(from.0, update)).collect()
 }
@@ -78,7 +78,7 @@ fn a_holder_sends_a_full_copy_and_then_what_changed() {
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1), put("east", "b", 1)]);
     let mut follower = Follower::new(2);
-    assert_eq!(tell((1, &one), &two, &mut follower), [Merged::Taken]);
+    assert_eq!(replicate((1, &one), &two, &mut follower), [Merged::Taken]);
     assert_eq!(two.view().copy_of("east").unwrap().holder, Holder::Node(1));
 
     one.apply(Timestamp(2), [put("east", "a", 2), put("east", "c", 1)]);
@@ -103,16 +103,16 @@ fn the_newer_stream_wins_and_the_late_words_of_the_older_are_lost() {
     first.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
     let (mut to_two, mut to_one) = (Follower::new(2), Follower::new(1));
-    tell((1, &one), &two, &mut to_two);
+    replicate((1, &one), &two, &mut to_two);
 
     second.claim("east", 6);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
     // Node 1 does not know of the takeover yet, and writes.
     one.apply(Timestamp(3), [put("east", "a", 99)]);
     first.release("east");
-    tell((1, &one), &two, &mut to_two);
+    replicate((1, &one), &two, &mut to_two);
     assert_eq!(content(&two.view(), "east").values().next().unwrap().0, json!({ "value": 2 }));
-    tell((2, &two), &one, &mut to_one);
+    replicate((2, &two), &one, &mut to_one);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
     assert_eq!(one.view().copy_of("east").unwrap().holder, Holder::Node(2));
     // Now node 1 knows of the takeover.
@@ -125,7 +125,7 @@ fn a_clock_that_is_behind_does_not_lose_what_the_zone_says() {
     let ((one, first), (two, second)) = (node(1), node(2));
     first.claim("east", 1_000);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
-    tell((1, &one), &two, &mut Follower::new(2));
+    replicate((1, &one), &two, &mut Follower::new(2));
     // Node 1 dies; node 2's clock is far behind.
     two.lost(1, Timestamp(7));
     second.claim("east", 3);
@@ -135,8 +135,8 @@ fn a_clock_that_is_behind_does_not_lose_what_the_zone_says() {
     let (back, _) = node(1);
     back.merge(1, one.view().full("east", Timestamp(8)).unwrap());
     back.lost(1, Timestamp(8));
-    tell((1, &back), &two, &mut Follower::new(2));
-    tell((2, &two), &back, &mut Follower::new(1));
+    replicate((1, &back), &two, &mut Follower::new(2));
+    replicate((2, &two), &back, &mut Follower::new(1));
     assert_eq!(content(&back.view(), "east").values().next().unwrap().0, json!({ "value": 2 }));
     assert_eq!(content(&back.view(), "east"), content(&two.view(), "east"));
 }
@@ -147,7 +147,7 @@ fn who_is_too_far_behind_gets_a_full_copy() {
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 0)]);
     let mut follower = Follower::new(2);
-    tell((1, &one), &two, &mut follower);
+    replicate((1, &one), &two, &mut follower);
     for value in 0..=u32::try_from(MAX_JOURNAL).unwrap() {
         one.apply(Timestamp(2), [put("east", "b", value)]);
     }
@@ -166,8 +166,8 @@ fn a_delta_on_something_else_is_a_gap() {
     let mut follower = Follower::new(2);
     follower.updates(&one.view(), Timestamp(9));
     one.apply(Timestamp(2), [put("east", "b", 1)]);
-    assert_eq!(tell((1, &one), &two, &mut follower), [Merged::Gap]);
-    assert_eq!(tell((1, &one), &two, &mut Follower::new(2)), [Merged::Taken]);
+    assert_eq!(replicate((1, &one), &two, &mut follower), [Merged::Gap]);
+    assert_eq!(replicate((1, &one), &two, &mut Follower::new(2)), [Merged::Taken]);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
 }
 
@@ -177,16 +177,16 @@ fn a_deleted_zone_goes_everywhere_and_may_come_again() {
     claims.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
     let mut follower = Follower::new(2);
-    tell((1, &one), &two, &mut follower);
+    replicate((1, &one), &two, &mut follower);
     one.forget(|zone| zone == "east");
     claims.release("east");
     one.apply(Timestamp(2), [put("east", "a", 2)]);
     assert!(one.view().copy_of("east").is_none(), "nobody speaks for it any more");
-    assert_eq!(tell((1, &one), &two, &mut follower), [Merged::Taken]);
+    assert_eq!(replicate((1, &one), &two, &mut follower), [Merged::Taken]);
     assert_eq!(two.view().list(Kind::Dataplane).count(), 0);
     claims.claim("east", 6);
     one.apply(Timestamp(3), [put("east", "b", 1)]);
-    assert_eq!(tell((1, &one), &two, &mut follower), [Merged::Taken]);
+    assert_eq!(replicate((1, &one), &two, &mut follower), [Merged::Taken]);
     assert_eq!(content(&one.view(), "east"), content(&two.view(), "east"));
 }
 
@@ -199,7 +199,7 @@ fn a_late_drop_does_not_take_what_came_after_it() {
     second.claim("east", 6);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
     let (three, _) = node(3);
-    tell((2, &two), &three, &mut Follower::new(3));
+    replicate((2, &two), &three, &mut Follower::new(3));
     let drop = Update::Drop {
         zone: "east".into(),
         up_to: fence,
@@ -213,13 +213,17 @@ fn a_delta_of_another_line_is_a_gap() {
     let ((one, first), (two, second), (three, _)) = (node(1), node(2), node(3));
     first.claim("east", 5);
     one.apply(Timestamp(1), [put("east", "a", 1)]);
-    tell((1, &one), &three, &mut Follower::new(3));
+    replicate((1, &one), &three, &mut Follower::new(3));
     second.claim("east", 6);
     let mut follower = Follower::new(3);
     two.apply(Timestamp(2), [put("east", "a", 2)]);
     follower.updates(&two.view(), Timestamp(9));
     two.apply(Timestamp(3), [put("east", "b", 2)]);
-    assert_eq!(tell((2, &two), &three, &mut follower), [Merged::Gap], "it would mix two copies");
+    assert_eq!(
+        replicate((2, &two), &three, &mut follower),
+        [Merged::Gap],
+        "it would mix two copies"
+    );
     assert_eq!(content(&three.view(), "east"), content(&one.view(), "east"));
 }
 
@@ -235,7 +239,7 @@ fn what_no_zone_owns_stays_here() {
     };
     one.apply(Timestamp(1), [mine]);
     assert_eq!(one.view().list(Kind::Dataplane).count(), 1);
-    assert!(tell((1, &one), &two, &mut Follower::new(2)).is_empty());
+    assert!(replicate((1, &one), &two, &mut Follower::new(2)).is_empty());
 }
 
 #[test]
@@ -251,7 +255,7 @@ fn a_zone_that_nobody_sees_is_shown_offline_with_its_proxies() {
         owner: Some(zone_key("east")),
     };
     one.apply(Timestamp(1), [insight("east", open), proxy, put("east", "a", 1)]);
-    tell((1, &one), &two, &mut Follower::new(2));
+    replicate((1, &one), &two, &mut Follower::new(2));
     let ends = |view: &ObservedView| {
         let of = |kind| {
             view.list(kind)

@@ -60,7 +60,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
             timings = shared.clock.timings();
             (ticker, clock) = (heartbeat::every(timings.heartbeat, &closing), Clock::new(timings.heartbeat));
         }
-        let found = look(&store, &peers);
+        let found = take_sample(&store, &peers);
         if std::mem::replace(&mut committing_after, found.committing_after) != committing_after {
             *shared.uncommitted_since.lock() = committing_after.map(|_| Instant::now());
         }
@@ -91,7 +91,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
                 (calls, answered) = (FuturesUnordered::new(), 0);
                 if let (Some(term), Some(next)) = (found.leads, found.next) {
                     let message = transfer_message(peers.node_id(), term, next);
-                    calls.extend(others.map(|id| tell(peers.clone(), id, message.clone(), timings.election_min)));
+                    calls.extend(others.map(|id| send_transfer(peers.clone(), id, message.clone(), timings.election_min)));
                 }
             }
             Action::Probe if calls.is_empty() => {
@@ -129,7 +129,7 @@ fn adapt(peers: &Peers, base: &Timings) -> bool {
     has_changed
 }
 
-fn look(store: &Store, peers: &Peers) -> TickSample {
+fn take_sample(store: &Store, peers: &Peers) -> TickSample {
     let metrics = store.inner().raft.metrics();
     let metrics = metrics.borrow_watched();
     let leads = metrics.current_leader == Some(peers.node_id());
@@ -189,7 +189,7 @@ fn transfer_message(me: u64, term: u64, next: u64) -> bytes::Bytes {
     })
 }
 
-fn tell(peers: Peers, node: u64, message: bytes::Bytes, wait: Duration) -> BoxFuture<'static, bool> {
+fn send_transfer(peers: Peers, node: u64, message: bytes::Bytes, wait: Duration) -> BoxFuture<'static, bool> {
     Box::pin(async move {
         let told = peers
             .call(node, ConnectionClass::Control, Method::TransferLeader, message, wait)

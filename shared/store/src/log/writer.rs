@@ -151,7 +151,7 @@ impl<E: Item> Writer<E> {
                     continue;
                 }
                 Err(WriteError::Refused(error)) if !self.waiting.iter().any(|job| matches!(job.op, Op::Close)) => {
-                    return self.tell(Some(error.to_string()));
+                    return self.publish_disk_state(Some(error.to_string()));
                 }
                 // The log is being closed, so nobody would try again.
                 Err(WriteError::Refused(error)) => (
@@ -167,7 +167,7 @@ impl<E: Item> Writer<E> {
     }
 
     /// Publishes whether the disk accepts writes.
-    fn tell(&self, reason: Option<String>) {
+    fn publish_disk_state(&self, reason: Option<String>) {
         let closed = self.batch.is_some() || !self.has_room();
         let refused = reason.clone().map(|reason| Refused { reason, closed });
         if !self.memory.lock().refuse(refused) {
@@ -189,7 +189,7 @@ impl<E: Item> Writer<E> {
             // Mark the log as closed before the callback runs, so that the caller finds it closed.
             self.memory.lock().fail(Failure::Closed);
         }
-        self.tell(self.no_room.clone());
+        self.publish_disk_state(self.no_room.clone());
         let mut rewritten = Vec::new();
         for job in self.waiting.drain(..batch.jobs) {
             match job.op {
@@ -223,7 +223,7 @@ impl<E: Item> Writer<E> {
             self.buf.clear();
             // The result is not needed, because nothing is waiting to be written.
             let _ = self.reserve();
-            self.tell(self.no_room.clone());
+            self.publish_disk_state(self.no_room.clone());
         }
     }
 

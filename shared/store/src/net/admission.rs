@@ -75,7 +75,7 @@ async fn send_hello(peers: &Peers, node: u64, words: Bytes) -> Result<HelloAnswe
         peers.learn(*id, address);
     }
     peers.shared.acked.told(&hello.confirmed);
-    roster.tell(node, hello.members.keys().copied().collect());
+    roster.set_reported(node, hello.members.keys().copied().collect());
     Ok(hello)
 }
 

@@ -89,7 +89,7 @@ impl Roster {
     }
 
     /// Sets the members that `by` reports.
-    pub(crate) fn tell(&self, by: u64, members: BTreeSet<u64>) {
+    pub(crate) fn set_reported(&self, by: u64, members: BTreeSet<u64>) {
         self.state.write().told.insert(by, members);
     }
 
@@ -141,9 +141,9 @@ mod tests {
         assert_eq!(roster.check(4), Ok(()));
         roster.set_effective(set(&[1, 2]));
         assert_eq!(roster.check(4), stranger);
-        roster.tell(2, set(&[1, 2, 4]));
+        roster.set_reported(2, set(&[1, 2, 4]));
         assert_eq!(roster.check(4), Ok(()));
-        roster.tell(2, set(&[1, 2]));
+        roster.set_reported(2, set(&[1, 2]));
         assert_eq!(roster.check(4), stranger);
     }
 
@@ -151,7 +151,7 @@ mod tests {
     fn a_node_that_left_is_refused_even_if_others_name_it() {
         let roster = Roster::new(1, set(&[1, 2, 3]));
         roster.set_effective(set(&[1, 2, 3]));
-        roster.tell(2, set(&[1, 2, 3]));
+        roster.set_reported(2, set(&[1, 2, 3]));
         roster.set_left(set(&[3]), HistoryId(7));
         assert_eq!((roster.check(3), roster.has_left(3)), (Ok(()), false), "said, but not done yet");
         roster.set_effective(set(&[1, 2]));

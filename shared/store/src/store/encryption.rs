@@ -134,7 +134,7 @@ pub(crate) async fn run(inner: Weak<Inner>, closing: CancellationToken) {
             if let Some(problem) = &problem {
                 tracing::warn!(error = problem, "the data is not re-encrypted yet: it will be tried again");
             }
-            inner.tell(problem).await;
+            inner.publish_problem(problem).await;
             drop(inner);
             if done.is_ok() {
                 break;
@@ -156,9 +156,9 @@ async fn pass(inner: &Inner) -> Result<(), Unfinished> {
     if before > 0 {
         tracing::info!(%key, files = before, "encrypting data that does not use the active key yet");
     }
-    inner.tell(None).await;
+    inner.publish_problem(None).await;
     inner.log.reseal().await?;
-    inner.tell(None).await;
+    inner.publish_problem(None).await;
     let snapshots = inner.snapshots.clone();
     disk::run(&*inner.disk, move || Ok(snapshots.reseal())).await??;
     if let Some(local) = &inner.local {
@@ -202,7 +202,7 @@ impl Inner {
         }
     }
 
-    async fn tell(&self, problem: Option<String>) {
+    async fn publish_problem(&self, problem: Option<String>) {
         let key = self.keys.active_id();
         let snapshots = self.snapshots.clone();
         let foreign = disk::run(&*self.disk, move || Ok(snapshots.foreign())).await;

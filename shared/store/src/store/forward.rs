@@ -11,7 +11,7 @@ use crate::net::{ConnectionClass, Peers};
 
 /// How long to wait for the leader before the request is sent through another member. A working leader responds much sooner. Resending is
 /// safe, because a duplicate request takes effect only once.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How the leader is reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,12 +74,12 @@ pub(super) async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline)
     answer.unwrap_or_else(|error| Barrier::NoQuorum { reason: error.to_string() })
 }
 
-/// Returns [`PATIENCE`], or more if the members are far apart. A read barrier takes up to four round trips, and a lease is five round trips
+/// Returns [`LEADER_TIMEOUT`], or more if the members are far apart. A read barrier takes up to four round trips, and a lease is five round trips
 /// long.
 pub(super) fn patience(peers: &Peers) -> Duration {
     match peers.shared.clock.scale() {
-        1 => PATIENCE,
-        _ => PATIENCE.max(peers.shared.lease() * 2),
+        1 => LEADER_TIMEOUT,
+        _ => LEADER_TIMEOUT.max(peers.shared.lease() * 2),
     }
 }
 

@@ -6,7 +6,7 @@ fn zone() -> ZoneName {
 }
 
 /// Sends the current claims of one node to another.
-fn tell(from: &Claims, to: &Claims) {
+fn replicate(from: &Claims, to: &Claims) {
     to.learn(from.node(), from.own().borrow().to_vec());
 }
 
@@ -51,19 +51,19 @@ async fn a_late_session_of_the_same_process_is_refused() {
 async fn an_older_stream_ends_when_its_node_hears_of_the_newer() {
     let (n1, n2) = (Claims::new("n1"), Claims::new("n2"));
     let old = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 1).unwrap();
-    tell(&n1, &n2);
+    replicate(&n1, &n2);
     let new = n2.claim(&zone(), StreamKind::ZoneToGlobal, "a", 2).unwrap();
     assert!(new.claim().epoch > old.claim().epoch && !old.lost.is_cancelled());
-    tell(&n2, &n1);
+    replicate(&n2, &n1);
     assert!(old.lost.is_cancelled() && !new.lost.is_cancelled());
     assert_eq!(n1.owner(&zone()).unwrap().node.as_ref(), "n2");
-    tell(&n1, &n2);
+    replicate(&n1, &n2);
     assert!(
         !new.remote_predecessors[0].is_cancelled() && !new.lost.is_cancelled(),
         "the old one still stores what it had begun"
     );
     drop(old);
-    tell(&n1, &n2);
+    replicate(&n1, &n2);
     assert!(new.remote_predecessors[0].is_cancelled());
     let third = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 3).unwrap();
     n1.node_gone("n2");
@@ -81,8 +81,8 @@ async fn two_processes_at_two_nodes_fight_three_times_and_the_incumbent_stays() 
             Ok(claim) => held.push(claim),
             Err(err) => refused = Some(err),
         }
-        tell(here, there);
-        tell(there, here);
+        replicate(here, there);
+        replicate(there, here);
     }
     assert_eq!(refused, None, "three swaps are allowed");
     let err = n1.claim(&zone(), StreamKind::ZoneToGlobal, "a", 9).unwrap_err();
@@ -139,7 +139,7 @@ proptest! {
                     held.push(new);
                 }
                 Step::End => { if !held.is_empty() { held.remove(0); } }
-                Step::Tell(from, to) => tell(&nodes[from], &nodes[to]),
+                Step::Tell(from, to) => replicate(&nodes[from], &nodes[to]),
             }
             for node in &nodes {
                 let alive = held.iter().filter(|h| h.claim().node == *node.node() && !h.lost.is_cancelled()).count();
@@ -147,7 +147,7 @@ proptest! {
             }
         }
         for _ in 0..2 {
-            for from in &nodes { for to in &nodes { tell(from, to); } }
+            for from in &nodes { for to in &nodes { replicate(from, to); } }
         }
         let newest = held.iter().map(|h| h.claim().clone()).max_by(|a, b| a.fence().cmp(&b.fence()));
         // A stream that lost its claim does not regain it when its successor ends, because its zone was already told to reconnect.

@@ -19,7 +19,7 @@ pub struct EventsToGlobal(pub(super) watch::Receiver<Option<ActiveSession>>);
 impl EventsToGlobal {
     /// Waits for a session and sends `reports`. After a failure it retries, after a pause or on the next session. Drops the reports if the global
     /// does not store zone events, as Kuma's does not. Returns `false` if there will be no further session.
-    pub async fn tell(&mut self, reports: Vec<EventReport>) -> bool {
+    pub async fn send(&mut self, reports: Vec<EventReport>) -> bool {
         loop {
             let Ok(live) = self.0.wait_for(Option::is_some).await.map(|live| live.clone()) else {
                 return false;

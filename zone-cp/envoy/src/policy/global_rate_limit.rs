@@ -38,7 +38,7 @@ use super::{Effect, Inbound, trace::grpc};
 use crate::{
     encode::duration,
     plan::Extension,
-    quotas::{KEY, PATIENCE, Terms, cluster},
+    quotas::{KEY, RATE_LIMIT_TIMEOUT, Terms, cluster},
 };
 
 /// The two filters that call the rate limit service. Each Envoy enables exactly one of them (see [`cluster`]).
@@ -74,7 +74,7 @@ impl RateLimitFilter {
         pack_any(Filter {
             // This domain is only a placeholder. Each route overrides it with the name of its mesh.
             domain: "mesh".into(),
-            timeout: Some(duration(PATIENCE)),
+            timeout: Some(duration(RATE_LIMIT_TIMEOUT)),
             rate_limited_as_resource_exhausted: true,
             rate_limit_service: Some(RateLimitServiceConfig {
                 grpc_service: Some(grpc(self.cluster)),

@@ -31,7 +31,7 @@ use crate::{
 /// Filter name. It differs from Envoy's usual one, which a MeshProxyPatch may use for real authorization.
 const FILTER: &str = "ursa.scale_from_zero";
 /// Envoy's timeout for the control plane's answer. It is longer than the control plane's own limit.
-const PATIENCE: Duration = LONGEST.saturating_add(Duration::from_secs(5));
+const RESPONSE_TIMEOUT: Duration = LONGEST.saturating_add(Duration::from_secs(5));
 
 /// Returns the listener's filter, which is off until a route configures it.
 pub(crate) fn of_listener() -> Extension {
@@ -39,7 +39,7 @@ pub(crate) fn of_listener() -> Extension {
         pack_any(ExtAuthz {
             transport_api_version: ApiVersion::V3.into(),
             services: Some(Services::GrpcService(GrpcService {
-                timeout: Some(duration(PATIENCE)),
+                timeout: Some(duration(RESPONSE_TIMEOUT)),
                 ..grpc("system_ads")
             })),
             // If the control plane is unreachable, the request is forwarded at once.

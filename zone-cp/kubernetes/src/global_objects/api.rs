@@ -4,7 +4,7 @@ use hyper::{Method, StatusCode, header::HeaderValue};
 use serde::Deserialize;
 use serde_json::Value;
 use ursa_api::owned::{Owned, OwnedResource};
-use ursa_client::{CONNECT, Connection, PATIENCE, part, request};
+use ursa_client::{CONNECT, Connection, RESPONSE_TIMEOUT, part, request};
 use ursa_model::{ResourceKey, ownership::HEADER};
 use ursa_runtime::{address, error::Chain, text, tls};
 
@@ -81,7 +81,7 @@ impl<'a> GlobalConnection<'a> {
         request
             .headers_mut()
             .extend(HeaderValue::from_str(self.zone).map(|zone| (hyper::header::HeaderName::from_static(HEADER), zone)));
-        let answer = self.connection.exchange(request, PATIENCE).await;
+        let answer = self.connection.exchange(request, RESPONSE_TIMEOUT).await;
         let (head, body) = answer.map_err(|why| Failure::Unavailable(why.to_string()))?;
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
         match head.status {

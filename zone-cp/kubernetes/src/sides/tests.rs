@@ -64,7 +64,7 @@ impl Both {
             let set = Changeset::each(RequestId(self.index.into()), Timestamp(self.index), ops);
             self.state.apply(self.index, &Command::Change(set));
         }
-        self.sides.look(self.state.view());
+        self.sides.read_changes(self.state.view());
     }
 
     /// Simulates a user's write in the cluster. `None` deletes the object.

@@ -1,7 +1,7 @@
 //! Reads the certificates and keys that MeshIdentities take from this control plane's files and
 //! environment variables, and polls the files for changes.
 //!
-//! A read that hangs delays the caller only once, for at most [`PATIENCE`].
+//! A read that hangs delays the caller only once, for at most [`READ_TIMEOUT`].
 //!
 //! A change applies only after two reads return the same content. Otherwise a half-written
 //! certificate, or a certificate without its new key, would stop the traffic of every proxy that
@@ -24,7 +24,7 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// Delay before the read that confirms a change.
 const SETTLE: Duration = Duration::from_secs(1);
 /// Timeout for reading a file. After it, the file system is assumed to be unreachable.
-const PATIENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum file size, which is also the limit of a Secret.
 const MAX_BYTES: u64 = 1024 * 1024;
 
@@ -60,7 +60,7 @@ impl Reader {
         self.seen = None;
         let mut reading = read(wanted.clone());
         self.due = Deadline::after(REFRESH);
-        match within(PATIENCE, &mut reading).await {
+        match within(READ_TIMEOUT, &mut reading).await {
             Ok(given) => {
                 self.running = None;
                 self.known = Arc::new(given);

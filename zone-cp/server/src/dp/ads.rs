@@ -133,7 +133,7 @@ impl AdsServer {
         let on_demand = meta.is_on_demand.then(OnDemand::default);
         let stream = StreamTask::new(self, &proxy, responses, &registration, told_at, on_demand);
         self.metrics.connected(1);
-        self.tell(
+        self.record_event(
             &proxy,
             Reason::ProxyConnected,
             format!("its configuration stream began{}", from(address)),
@@ -155,7 +155,7 @@ impl AdsServer {
     }
 
     /// Records an event about a proxy.
-    fn tell(&self, proxy: &ProxyId, reason: Reason, message: String) {
+    fn record_event(&self, proxy: &ProxyId, reason: Reason, message: String) {
         self.events.record(report(proxy, reason, message));
     }
 

@@ -18,7 +18,7 @@ use ursa_zone_world::proxy::ProxyId;
 use super::registrar::Registrar;
 
 /// Timeout for a client's first message, and for its Dataplane, which the ADS stream registers.
-const PATIENCE: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The stream of responses that the server sends on an HDS or LRS call.
 pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -54,8 +54,8 @@ pub(super) fn token<T>(request: &Request<T>) -> Option<String> {
 
 /// Waits for the client's first message. Returns `None` if the client closes the stream first.
 pub(super) async fn first<T>(messages: &mut Streaming<T>) -> Result<Option<T>, Status> {
-    let first = lease::within(PATIENCE, messages.message()).await;
-    first.map_err(|_| Status::deadline_exceeded(format!("no request within {PATIENCE:?}")))?
+    let first = lease::within(OPEN_TIMEOUT, messages.message()).await;
+    first.map_err(|_| Status::deadline_exceeded(format!("no request within {OPEN_TIMEOUT:?}")))?
 }
 
 /// Waits for the node's Dataplane to be stored, and checks that the token is valid for it.
@@ -63,7 +63,7 @@ pub(super) async fn authenticate(registrar: &Registrar, node_id: &str, token: Op
     let proxy = ProxyId::parse(node_id).ok_or_else(|| Status::invalid_argument(format!("node id {node_id:?} is not <mesh>.<name>")))?;
     let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).map_err(|e| Status::invalid_argument(e.to_string()))?;
     let mut views = registrar.views.clone();
-    let view = match lease::within(PATIENCE, views.wait_for(|view| view.get(&key).is_some())).await {
+    let view = match lease::within(OPEN_TIMEOUT, views.wait_for(|view| view.get(&key).is_some())).await {
         Ok(view) => view.map_err(|_| stopping())?.clone(),
         Err(_) => registrar.view(),
     };

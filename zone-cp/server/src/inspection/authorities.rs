@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How long proxies get to accept what they were sent.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers [`ursa_state::question::Question::Authorities`]. `view` must be at least as new as `world`.
 pub(super) async fn answer(world: &World, view: &View, connections: &Connections, mesh: &str) -> ZoneAuthorities {
@@ -37,7 +37,7 @@ pub(super) async fn answer(world: &World, view: &View, connections: &Connections
     };
     // Read all facts from the same revision.
     let view = view.at(world.zone_revision).unwrap_or_else(|_| view.clone());
-    let applied = connections.applied(world.zone_revision, PATIENCE).await;
+    let applied = connections.applied(world.zone_revision, ACCEPT_TIMEOUT).await;
     let connected = connections.now();
     let names = of_mesh.dataplanes.values().map(|dataplane| dataplane.resource.name());
     let offline = names.filter(|name| !connected.contains_key(&ProxyId::new(mesh, name)));

@@ -31,7 +31,7 @@ use ursa_zone_xds::{
 };
 
 /// Time limit of a plan. The global control plane waits 11 s.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Maximum length of each list in an answer: the groups, a group's proxies and resources, and a resource's fields.
 const SHOWN: usize = 20;
 /// Maximum length of a value in an answer, in characters.
@@ -44,7 +44,7 @@ type Compared = Arc<(ResourceDifference, Hash)>;
 
 /// Answers [`ursa_state::question::Question::Plan`]. This function blocks, so call it on a blocking thread.
 pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, changes: Vec<Planned>) -> Result<ZonePlan, NoAnswer> {
-    let deadline = Deadline::after(PATIENCE);
+    let deadline = Deadline::after(TIME_LIMIT);
     let (planned, _) = view
         .preview(changes.into_iter().map(op).collect())
         .map_err(|(_, why)| NoAnswer::unanswered(why))?;
@@ -63,7 +63,7 @@ pub(super) fn answer(generator: &dyn Generator, world: &World, view: &View, chan
         for class in classes(&before, &after, mesh) {
             if deadline.has_passed() {
                 return Err(NoAnswer::unanswered(format_args!(
-                    "its proxies were not all compared within {PATIENCE:?}"
+                    "its proxies were not all compared within {TIME_LIMIT:?}"
                 )));
             }
             let Some(first) = class.first() else { continue };

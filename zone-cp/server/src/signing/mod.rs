@@ -157,7 +157,7 @@ impl Signing {
     }
 
     /// Starts the requests that are due. Returns the puts of the CAs that were signed since the last pass.
-    pub fn look(&mut self, world: &World, view: &View, now: OffsetDateTime) -> Vec<Op> {
+    pub fn run_pass(&mut self, world: &World, view: &View, now: OffsetDateTime) -> Vec<Op> {
         let (mut before, mut ops, mut waits) = (std::mem::take(&mut self.jobs), Vec::new(), Vec::new());
         for mesh in world.meshes.values() {
             for need in mesh.identities.iter().filter_map(|identity| Need::of(world, mesh, identity)) {

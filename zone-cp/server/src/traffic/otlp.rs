@@ -33,7 +33,7 @@ use super::{
 /// Maximum number of edges in one request. Each takes up to 9 KiB, and collectors accept 4 MiB or more.
 const EDGES: usize = 400;
 /// Timeout of one request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest answer of a collector.
 const MAX_ANSWER: usize = 64 * 1024;
 /// Two of Ursa's metric names, each with its alias from OpenTelemetry's HTTP conventions. The
@@ -113,7 +113,7 @@ impl Exporter {
         let mut first_refusal = None;
         for part in totals.chunks(EDGES) {
             let body = request(part, now.saturating_mul(NANOS / 1000), self.has_http_names).encode_to_vec();
-            let answer = within(PATIENCE, self.post(body)).await;
+            let answer = within(REQUEST_TIMEOUT, self.post(body)).await;
             let refusal = answer.map_err(|_| "it does not answer in time".to_owned())??;
             first_refusal = first_refusal.or(refusal);
         }

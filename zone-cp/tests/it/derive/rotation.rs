@@ -101,7 +101,7 @@ fn an_abort_drops_an_unused_ca_and_keeps_a_used_one() {
 #[test]
 fn a_ca_is_warned_of_from_half_of_its_life_on_once_a_day() {
     let (z, mut aging) = (zone(), Aging::default());
-    let mut after = |hours| aging.look(&z.world, OffsetDateTime::now_utc() + Duration::hours(hours));
+    let mut after = |hours| aging.due_warnings(&z.world, OffsetDateTime::now_utc() + Duration::hours(hours));
     let year = 365 * 24;
     assert!(after(4 * year).is_empty());
     assert!(after(6 * year)[0].message.contains("`ursactl ca rotate id --mesh default`"));

@@ -115,11 +115,11 @@ impl Bed {
     }
 
     /// Runs one pass of the reconciler, with the clock `days` days ahead.
-    fn look(&mut self, days: i64) {
+    fn run_pass(&mut self, days: i64) {
         self.zone.unsigned = self.signing.failures();
         self.zone.settle(Timestamp(1));
         let now = OffsetDateTime::now_utc() + Duration::days(days);
-        let ops = self.signing.look(&self.zone.world, self.zone.state.view(), now);
+        let ops = self.signing.run_pass(&self.zone.world, self.zone.state.view(), now);
         self.zone.apply(ops);
         self.zone.unsigned = self.signing.failures();
         self.zone.settle(Timestamp(1));
@@ -129,19 +129,19 @@ impl Bed {
     async fn ask(&mut self, days: i64) {
         let before = self.signer.requests.load(SeqCst);
         while self.signer.requests.load(SeqCst) == before {
-            self.look(days);
+            self.run_pass(days);
             let changed = tokio::time::timeout(patience::deadline(), self.signing.changed());
             changed.await.expect("the signer is asked");
         }
-        self.look(days);
+        self.run_pass(days);
     }
 
     /// Runs the reconciler until the global control plane has answered once.
     async fn ask_global(&mut self, days: i64) {
-        self.look(days);
+        self.run_pass(days);
         let changed = tokio::time::timeout(patience::deadline(), self.signing.changed());
         changed.await.expect("the global control plane is asked");
-        self.look(days);
+        self.run_pass(days);
     }
 
     /// The number of roots in the zone's MeshTrust.
@@ -168,7 +168,7 @@ impl Bed {
 
     fn warnings(&self, days: i64) -> usize {
         Aging::default()
-            .look(&self.zone.world, OffsetDateTime::now_utc() + Duration::days(days))
+            .run_pass(&self.zone.world, OffsetDateTime::now_utc() + Duration::days(days))
             .len()
     }
 }
@@ -188,7 +188,7 @@ async fn a_ca_is_renewed_at_half_of_its_life_and_kept_while_the_signer_fails() {
     bed.signer.is_sealed.store(false, SeqCst);
     bed.ask(0).await;
     let first = bed.ca().unwrap();
-    bed.look(14);
+    bed.run_pass(14);
     assert!(futures::poll!(Box::pin(bed.signing.changed())).is_pending(), "nothing is due");
     assert_eq!((bed.signer.requests.load(SeqCst), bed.warnings(16)), (2, 0));
 
@@ -225,7 +225,7 @@ async fn a_ca_without_its_root_waits_for_the_operators_mesh_trust() {
     assert!(bed.zone.state.view().get(&key(Kind::Secret, "id-signed-ca")).is_none());
     let trust = json!({"trustDomain": "default.west.mesh.local", "caBundles": [{"type": "Pem", "pem": {"value": bed.root}}]});
     bed.zone.apply(vec![put(Kind::MeshTrust, "company", trust, &[])]);
-    bed.look(0);
+    bed.run_pass(0);
     assert!(bed.ca().is_some() && bed.signer.requests.load(SeqCst) == 1);
 }
 
@@ -246,7 +246,7 @@ async fn a_ca_under_a_new_root_waits_until_other_zones_have_that_root() {
             bed.ask_global(16).await;
         } else {
             // The old CA expires in three days.
-            bed.look(27);
+            bed.run_pass(27);
         }
         assert!(bed.ca().is_some() && bed.ca() != first, "confirmed: {is_confirmed}");
         assert!(!bed.status().contains("has not reached"), "{}", bed.status());

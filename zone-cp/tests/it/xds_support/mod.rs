@@ -43,7 +43,7 @@ pub const BAD: u8 = 3;
 
 /// Maximum number of responses that may contain one bad resource until it is rejected alone. With 6 names per type these are the whole set, three
 /// rounds of halves, and the endpoints that follow a cluster.
-const PATIENCE: usize = 10;
+const MAX_REJECTED_RESPONSES: usize = 10;
 
 pub fn is_bad(content: &str) -> bool {
     content.ends_with(&format!("#{BAD}"))
@@ -203,7 +203,10 @@ impl Envoy {
             self.alone.remove(&key);
             let came = self.came.entry(key).or_default();
             *came = (version.clone(), if came.0 == *version { came.1 + 1 } else { 1 });
-            prop_assert!(!is_bad(version) || came.1 <= PATIENCE, "{kind:?} {name} comes again and again");
+            prop_assert!(
+                !is_bad(version) || came.1 <= MAX_REJECTED_RESPONSES,
+                "{kind:?} {name} comes again and again"
+            );
         }
         let (bad, good): (Vec<_>, Vec<_>) = versions.into_iter().partition(|(_, version)| is_bad(version));
         let is_busy = |name: &String| kind == XdsType::Listener && self.busy.contains(name);

@@ -21,7 +21,7 @@ pub fn beside(ads: &Value) -> Value {
     let mut cluster = ads.clone();
     cluster["name"] = CLUSTER.into();
     cluster["load_assignment"]["cluster_name"] = CLUSTER.into();
-    // The connect timeout must be shorter than [`super::PATIENCE`]. Otherwise the request times out
+    // The connect timeout must be shorter than [`super::RATE_LIMIT_TIMEOUT`]. Otherwise the request times out
     // first, and the host is not ejected.
     cluster["connect_timeout"] = "0.5s".into();
     cluster["outlier_detection"] = json!({

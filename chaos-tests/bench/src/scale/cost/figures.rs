@@ -25,7 +25,7 @@ fn sorted(rounds: &[Figures], name: &str) -> Vec<f64> {
 }
 
 /// Reports the median, minimum and maximum of each figure.
-pub(super) fn tell(ours: &[Figures], peers: &[Figures], report: &mut Report) {
+pub(super) fn report_results(ours: &[Figures], peers: &[Figures], report: &mut Report) {
     let median = |values: &[f64]| values.get(values.len() / 2).copied();
     let shown = |values: &[f64]| Some(format!("{:.2} ({:.2} to {:.2})", median(values)?, values.first()?, values.last()?));
     for (name, unit, _) in ours.iter().take(1).flat_map(|round| &round.0) {

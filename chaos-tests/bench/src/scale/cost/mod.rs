@@ -40,7 +40,7 @@ const SETTLE: Duration = Duration::from_secs(15);
 /// Duration of the idle measurement.
 const IDLE: Duration = Duration::from_secs(15);
 /// Poll interval while waiting for a change. Each sidecar records its own arrival time.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Options of the comparison benchmark.
 #[derive(Clone, Debug)]
@@ -102,7 +102,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         }
     }
     report.step("Medians of the rounds");
-    figures::tell(&own, &peers, report);
+    figures::report_results(&own, &peers, report);
     Ok(())
 }
 
@@ -225,7 +225,7 @@ impl Planes {
     async fn change(&self, sidecars: &[Arc<Sidecar>], number: usize) -> anyhow::Result<Duration> {
         let began = Instant::now();
         self.put_timeout(1 + number).await?;
-        let (last, _) = wait_until("every proxy has the change", CHANGE, LOOK, async || {
+        let (last, _) = wait_until("every proxy has the change", CHANGE, POLL_INTERVAL, async || {
             let times = sidecars.iter().map(|sidecar| sidecar.progress().clusters.filter(|at| *at > began));
             let last = times.collect::<Option<Vec<_>>>().and_then(|all| all.into_iter().max());
             Ok(match last {

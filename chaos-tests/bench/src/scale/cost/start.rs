@@ -24,7 +24,7 @@ const NAME: &str = "real";
 /// Maximum number of services that the Envoy calls.
 const SERVICES: usize = 200;
 /// Poll interval while waiting for the listeners.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Measures the start of an Envoy in a zone that has `services` services.
 pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Path, figures: &mut Figures) -> anyhow::Result<()> {
@@ -57,7 +57,7 @@ pub(super) async fn measure(envoy: &Path, zone: &Zone, services: usize, dir: &Pa
     // Envoy opens no port before it has its whole first configuration.
     for port in (port::OUTBOUND..).take(called.len()) {
         let listens = async || Ok(Poll::Ready(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?));
-        wait_through("the Envoy listens", START, LOOK, listens).await?;
+        wait_through("the Envoy listens", START, POLL_INTERVAL, listens).await?;
     }
     let (_, pid) = fleet.pids().pop().context("the Envoy was not started")?;
     let used = Usage::of(pid)?;

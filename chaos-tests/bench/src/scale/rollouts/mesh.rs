@@ -30,7 +30,7 @@ const PATH: &str = "/?takes=100";
 pub const SLOW: Duration = Duration::from_millis(350);
 /// A service counts as healthy after this many seconds of good calls.
 const WELL: u32 = 6;
-const LOOK: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The running programs of the mesh. Dropping it stops them.
 pub struct Mesh {
@@ -138,7 +138,7 @@ impl Mesh {
         for call in mesh.calls() {
             let api = Api::new(call.target);
             let look = async || Ok(echo_reply(&api.get("/").await?).map_or_else(Poll::NotYet, Poll::Ready));
-            wait_through("a service answers", START, LOOK, look).await?;
+            wait_through("a service answers", START, POLL_INTERVAL, look).await?;
         }
         Ok(mesh)
     }
@@ -233,6 +233,8 @@ impl Mesh {
                 .count();
             Ok(Poll::when(well == ZONES.len(), (), || picture["edges"].to_string()))
         };
-        wait_through("the calls of a service are well", START, LOOK, look).await.map(drop)
+        wait_through("the calls of a service are well", START, POLL_INTERVAL, look)
+            .await
+            .map(drop)
     }
 }

@@ -30,7 +30,7 @@ const SAMPLES: usize = 10;
 /// Maximum number of services in one report.
 const MOST: usize = 1000;
 /// Poll interval.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Measures the cost with `services` services. With `restart`, also counts calls for that long around a restart.
 ///
@@ -130,7 +130,7 @@ async fn soon(caller: &Caller, first: usize, zone: &Api, global: &Api) -> anyhow
                 let is_there = picture["total"]["calls"] == 1 && !picture["total"][field].is_null();
                 Ok(Poll::when(is_there, (), || picture.to_string()))
             };
-            anyhow::Ok(wait_through("the call is counted", SOON * 2, LOOK, look).await?.1)
+            anyhow::Ok(wait_through("the call is counted", SOON * 2, POLL_INTERVAL, look).await?.1)
         };
         let took = Box::pin(try_join3(seen(zone, "calls"), seen(zone, "latency"), seen(global, "latency"))).await?;
         for ((_, times), took) in rows.iter_mut().zip([took.0, took.1, took.2]) {
@@ -151,7 +151,7 @@ async fn count(caller: &Caller, services: usize, zone_cp: &ControlPlane, time: D
     let made = caller.calls();
     let all = async || Ok(Poll::when(counted(zone_cp.api()).await? >= made, (), String::new));
     // Ignore a timeout here, because the check below reports it.
-    let _waited = wait_through("all calls are counted", SOON, LOOK, all).await;
+    let _waited = wait_through("all calls are counted", SOON, POLL_INTERVAL, all).await;
     let found = counted(zone_cp.api()).await?;
     let name = format!("after {time:?} with a restart, the zone has counted the calls to 0.1 %");
     report.check(&name, found.abs_diff(made) * 1000 <= made, format!("{found} of {made}"));

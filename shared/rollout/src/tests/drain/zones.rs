@@ -204,7 +204,7 @@ impl Zones {
             let drain = Drain::get(&catalog.durable, "east").filter(|drain| drain.record.is_active() && !self.is_leaderless);
             let Some(drain) = drain else { continue };
             let mut supervisor = std::mem::take(&mut self.supervisor);
-            let next = supervisor.look(&drain, &catalog, self, self.now()).now_or_never().unwrap();
+            let next = supervisor.next_step(&drain, &catalog, self, self.now()).now_or_never().unwrap();
             self.supervisor = supervisor;
             assert!(next.is_none_or(|next| self.apply(vec![next.put("east", &catalog.durable).unwrap()])));
         }

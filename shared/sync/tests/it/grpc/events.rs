@@ -32,13 +32,13 @@ async fn a_zone_tells_as_whom_its_token_says_and_waits_for_a_session() {
     west.connected().await;
     let mut events = west.events.clone();
     assert!(
-        wait::within("an answer", events.tell(report("nobody listens"))).await,
+        wait::within("an answer", events.send(report("nobody listens"))).await,
         "it is told once"
     );
 
     let kept = Arc::new(Kept::default());
     global.server.keep_events(kept.clone());
-    assert!(wait::within("an answer", events.tell(report("one"))).await);
+    assert!(wait::within("an answer", events.send(report("one"))).await);
     let mut stranger = EventsClient::new(global.channel().await);
     let mut as_west = Request::new(EventReports {
         zone: "east".into(),
@@ -50,6 +50,6 @@ async fn a_zone_tells_as_whom_its_token_says_and_waits_for_a_session() {
 
     global.stop().await;
     wait::until("the zone knows", async || west.status.borrow().connected.is_none()).await;
-    let mut telling = std::pin::pin!(events.tell(report("two")));
+    let mut telling = std::pin::pin!(events.send(report("two")));
     assert!(futures::poll!(&mut telling).is_pending(), "it is kept until somebody can be told");
 }

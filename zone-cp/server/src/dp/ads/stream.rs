@@ -161,7 +161,7 @@ impl<'a> StreamTask<'a> {
         {
             self.progress.revision = revision;
             if built.snapshot.global == global {
-                self.look();
+                self.publish_progress();
                 return Ok(());
             }
             // A new global revision needs no rebuild, only a report.
@@ -247,7 +247,7 @@ impl<'a> StreamTask<'a> {
                 self.server.insights.certificate(self.proxy, svid, self.trusts.clone());
                 let end = u64::try_from(svid.not_after).unwrap_or(0).saturating_mul(1_000);
                 let message = format!("it has a certificate for {} until {}", svid.spiffe_id, Timestamp(end).rfc3339());
-                self.server.tell(self.proxy, Reason::CertificateIssued, message);
+                self.server.record_event(self.proxy, Reason::CertificateIssued, message);
             }
             Some(_) if !trusts().eq(self.trusts.iter().cloned()) => {
                 self.trusts = trusts().collect();
@@ -277,7 +277,7 @@ impl<'a> StreamTask<'a> {
         }
         // Log at INFO, not WARN, because proxies often start before the services that they call.
         info!(warnings = text, "the configuration of the proxy is incomplete");
-        self.server.tell(
+        self.server.record_event(
             self.proxy,
             Reason::ConfigIncomplete,
             format!("its configuration is incomplete: {text}"),
@@ -285,7 +285,7 @@ impl<'a> StreamTask<'a> {
     }
 
     /// Publishes Envoy's progress.
-    fn look(&mut self) {
+    fn publish_progress(&mut self) {
         let Some(built) = &self.built else { return };
         if !self.progress.unanswered.is_empty() {
             return;
@@ -405,7 +405,7 @@ impl<'a> StreamTask<'a> {
                     if names.len() == 1 && names.iter().all(has_other) {
                         refusal += "; it is sent again without what a MeshProxyPatch or MeshAccessLog added";
                     }
-                    self.server.tell(self.proxy, Reason::ConfigRefused, refusal);
+                    self.server.record_event(self.proxy, Reason::ConfigRefused, refusal);
                     warn!(type_url = kind.type_url(), ?names, %message, "proxy refused configuration and keeps the previous one; valid resources are sent again, a refused one when it changes, and a listener whose port is in use after a delay");
                 }
                 Action::Report(Report::Settled { global, refused, .. }) => {
@@ -418,7 +418,7 @@ impl<'a> StreamTask<'a> {
         }
         self.progress.plan_retry(&self.machine);
         self.release();
-        self.look();
+        self.publish_progress();
         Ok(())
     }
 }

@@ -29,7 +29,7 @@ impl StreamTask<'_> {
                 "its application has called more than {MAX_VACANT} addresses of the mesh's ranges that have no service; until it restarts, \
                  this proxy gets the list of all services' addresses, and each change of it"
             );
-            self.server.tell(self.proxy, Reason::AddressesScanned, message);
+            self.server.record_event(self.proxy, Reason::AddressesScanned, message);
         }
         if news.was_unreachable {
             self.tell_missed(&news.called, "was unreachable");

@@ -27,11 +27,11 @@ use ursa_sync::{
 use crate::group::NodeOf;
 
 /// Timeout for forwarding events to another node. If it expires, that node does not get the events.
-const PATIENCE: Duration = Duration::from_secs(2);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs in a zone, and forwards its new events to the global control plane until cancelled. Events from before this start are skipped, because the previous
 /// process sent them.
-pub(crate) fn tell(
+pub(crate) fn run(
     events: Arc<dyn ursa_backend::Events>,
     mut global: EventsToGlobal,
     store: Store,
@@ -56,7 +56,7 @@ pub(crate) fn tell(
                         .iter()
                         .filter_map(|event| to_global(event, name_at_global(&view, &zone, &event.subject)));
                     let reports: Vec<_> = reports.collect();
-                    if !reports.is_empty() && !global.tell(reports).await {
+                    if !reports.is_empty() && !global.send(reports).await {
                         return;
                     }
                     told = reached;
@@ -119,7 +119,7 @@ impl Listener for FromZones {
                 let (channel, reports) = (peers.channel(node), reports.clone());
                 async move {
                     // A node that is unreachable, or runs an earlier version, misses these events.
-                    let _told = within(PATIENCE, EventsClient::new(channel).tell(reports)).await;
+                    let _sent = within(FORWARD_TIMEOUT, EventsClient::new(channel).tell(reports)).await;
                 }
             };
             join_all(peers.others().into_iter().map(pass_on)).await;
