@@ -2,7 +2,6 @@
 //!
 //! A token is only sent to the control plane that it belongs to. So `--address` without `--context` uses nothing from the current context.
 use std::ffi::OsStr;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -133,13 +132,11 @@ impl InMesh {
 }
 
 fn read_token(file: &Path) -> Result<String> {
-    let failed = |error: std::io::Error| Error::usage(format!("cannot read the token file {}: {error}", file.display()));
-    if file != Path::new("-") {
-        return text::read(file, MAX_TOKEN).map_err(failed);
+    if file == Path::new("-") {
+        let token = text::read_from(std::io::stdin(), MAX_TOKEN);
+        return token.map_err(|error| Error::usage(format!("cannot read the token from standard input: {error}")));
     }
-    let mut bytes = Vec::new();
-    std::io::stdin().take(MAX_TOKEN).read_to_end(&mut bytes).map_err(failed)?;
-    text::decode(&bytes).map_err(|error| Error::usage(format!("the token on standard input: {error}")))
+    text::read(file, MAX_TOKEN).map_err(|error| Error::usage(format!("cannot read the token file {}: {error}", file.display())))
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 //!
 //! All files are read and checked before anything is changed, so that a mistake in the last one does not leave half of the work done.
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
@@ -102,13 +101,8 @@ impl Files {
 /// Reads a file, a folder or standard input. Returns each text with the name of its source.
 fn texts(path: &Path, recursive: bool) -> Result<Vec<(String, String)>> {
     if path == Path::new("-") {
-        let mut bytes = Vec::new();
-        let read = std::io::stdin().take(MAX_FILE + 1).read_to_end(&mut bytes);
-        let read = read.map_err(|error| Error::usage(format!("cannot read standard input: {error}")))?;
-        if u64::try_from(read).unwrap_or(u64::MAX) > MAX_FILE {
-            return Err(Error::usage(format!("standard input is larger than {MAX_FILE} bytes")));
-        }
-        let text = text::decode(&bytes).map_err(|error| Error::usage(format!("standard input: {error}")))?;
+        let text =
+            text::read_from(std::io::stdin(), MAX_FILE).map_err(|error| Error::usage(format!("cannot read standard input: {error}")))?;
         return Ok(vec![("standard input".to_owned(), text)]);
     }
     let url = path.to_string_lossy();

@@ -3,13 +3,12 @@
 //! `{{ name }}` has the same meaning as in kuma-dp, which renders Mustache. A variable without a value is an error. The schema is checked by the
 //! control plane.
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::Path;
 
 use minijinja::{Environment, UndefinedBehavior, Value as Variable};
 use serde_json::{Map, Value};
 use tracing::debug;
-use ursa_runtime::document;
+use ursa_runtime::{document, text};
 
 use crate::{Config, own_variables};
 
@@ -69,14 +68,11 @@ pub(crate) fn read(config: &Config) -> Result<Option<Dataplane>, Error> {
 }
 
 fn read_file(path: &Path) -> Result<String, Error> {
-    let (from, bytes) = if path == Path::new(STDIN) {
-        let mut bytes = Vec::new();
-        let read = std::io::stdin().take(MAX_BYTES).read_to_end(&mut bytes);
-        ("standard input".to_owned(), read.map(|_| bytes))
+    let (from, text) = if path == Path::new(STDIN) {
+        ("standard input".to_owned(), text::read_from(std::io::stdin(), MAX_BYTES))
     } else {
-        (path.display().to_string(), ursa_runtime::fs::read_bounded(path, MAX_BYTES))
+        (path.display().to_string(), text::read(path, MAX_BYTES))
     };
-    let text = bytes.and_then(|bytes| ursa_runtime::text::decode(&bytes).map_err(std::io::Error::other));
     text.map_err(|source| Error::Read { from, source })
 }
 

@@ -2,7 +2,6 @@
 //!
 //! Missing settings keep Kuma's defaults. Settings that concern only the installation of the rules are accepted and ignored.
 //! Source: kuma-dp, `app/kuma-dp/cmd/run.go` and `pkg/transparentproxy/config/config.go`.
-use std::io::Read;
 use std::path::Path;
 
 use serde_json::Value;
@@ -92,22 +91,14 @@ fn is_inline(value: &str) -> bool {
 }
 
 fn read_file(path: &str) -> Result<(String, String), Error> {
-    if path == STDIN {
-        let from = "standard input".to_owned();
-        let mut bytes = Vec::new();
-        let read = std::io::stdin().take(MAX_BYTES).read_to_end(&mut bytes);
-        let text = read.and_then(|_| text::decode(&bytes).map_err(std::io::Error::other));
-        return match text {
-            Ok(text) => Ok((from, text)),
-            Err(source) => Err(Error::Read { from, source }),
-        };
-    }
-    match text::read(Path::new(path), MAX_BYTES) {
-        Ok(text) => Ok((path.to_owned(), text)),
-        Err(source) => Err(Error::Read {
-            from: path.to_owned(),
-            source,
-        }),
+    let (from, read) = if path == STDIN {
+        ("standard input".to_owned(), text::read_from(std::io::stdin(), MAX_BYTES))
+    } else {
+        (path.to_owned(), text::read(Path::new(path), MAX_BYTES))
+    };
+    match read {
+        Ok(text) => Ok((from, text)),
+        Err(source) => Err(Error::Read { from, source }),
     }
 }
 

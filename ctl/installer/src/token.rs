@@ -1,7 +1,7 @@
 //! The token with which an administrator enrols one machine: `ursa1.` followed by base64url JSON. It contains the control plane's addresses and CA.
 //! Anyone who has it can use it once, so it is read from a file, standard input or a variable, never from the command line.
 use std::collections::BTreeMap;
-use std::io::{IsTerminal, Read};
+use std::io::IsTerminal;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -101,10 +101,8 @@ impl Token {
 }
 
 fn from_input() -> Result<String> {
-    let mut text = String::new();
-    let read = std::io::stdin().take(MAX_BYTES).read_to_string(&mut text);
-    read.map_err(|error| InstallError::usage(format!("cannot read the token from standard input: {error}")))?;
-    Ok(text)
+    ursa_runtime::text::read_from(std::io::stdin(), MAX_BYTES)
+        .map_err(|error| InstallError::usage(format!("cannot read the token from standard input: {error}")))
 }
 
 /// Encodes content as a token.

@@ -1,7 +1,7 @@
 //! Writes small files atomically: after a crash there is either the old file or the new one. The new file is written beside the old one and synced,
 //! then renamed, and then the directory is synced.
 use std::fs::{DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -43,9 +43,13 @@ pub fn create_dir(dir: &Path, mode: u32) -> io::Result<()> {
 /// # Errors
 /// The file cannot be read, or is longer than `limit` bytes.
 pub fn read_bounded(path: &Path, limit: u64) -> io::Result<Vec<u8>> {
-    use std::io::Read;
+    read_at_most(File::open(path)?, limit)
+}
+
+/// Reads `source` to its end. Fails if it is longer than `limit` bytes.
+pub(crate) fn read_at_most(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let read = File::open(path)?.take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
+    let read = source.take(limit.saturating_add(1)).read_to_end(&mut bytes)?;
     if u64::try_from(read).unwrap_or(u64::MAX) > limit {
         return Err(io::Error::new(ErrorKind::FileTooLarge, format!("larger than {limit} bytes")));
     }

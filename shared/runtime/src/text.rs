@@ -1,6 +1,7 @@
 //! Reads text files that users write or copy: configuration, certificates, keys, tokens.
 //!
 //! Byte-order marks, UTF-16 and Windows line ends never change the meaning of a file. Anything that is not text is an error.
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
@@ -40,7 +41,15 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
 /// # Errors
 /// The file cannot be read, is longer than `limit` bytes, or is not text.
 pub fn read(path: &Path, limit: u64) -> io::Result<String> {
-    let bytes = crate::fs::read_bounded(path, limit)?;
+    read_from(File::open(path)?, limit)
+}
+
+/// Reads a small text whole from `source`, such as standard input. A longer text is refused, and never cut.
+///
+/// # Errors
+/// `source` cannot be read, is longer than `limit` bytes, or is not text.
+pub fn read_from(source: impl io::Read, limit: u64) -> io::Result<String> {
+    let bytes = crate::fs::read_at_most(source, limit)?;
     decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
@@ -50,6 +59,12 @@ mod tests {
 
     fn in_utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
         text.encode_utf16().flat_map(bytes).collect()
+    }
+
+    #[test]
+    fn a_stream_above_the_limit_is_refused_and_not_cut() {
+        assert_eq!(read_from(&b"12345"[..], 5).unwrap(), "12345");
+        assert_eq!(read_from(&b"12345"[..], 4).unwrap_err().to_string(), "larger than 4 bytes");
     }
 
     #[test]
