@@ -57,6 +57,9 @@ impl Delete {
         } else {
             kinds.targets(&self.words, &mesh)?
         };
+        if let Some(Target { kind, .. }) = targets.iter().find(|target| target.name.is_none()) {
+            return Err(Error::usage(format!("name what to delete: `ursactl delete {} NAME`", kind.path)));
+        }
         if self.waves.rollout.is_some() {
             let references = targets
                 .iter()
@@ -76,9 +79,7 @@ impl Delete {
         }
         let mut last = Answer::default();
         for Target { kind, mesh, name } in &targets {
-            let Some(name) = name else {
-                return Err(Error::usage(format!("name what to delete: `ursactl delete {} NAME`", kind.path)));
-            };
+            let name = name.as_deref().unwrap_or_default();
             let title = safe(&kind.title(mesh, name));
             match client.call(Method::DELETE, &(kind.item(mesh, name) + self.waves.query()), None) {
                 Ok(answer) => {
@@ -99,7 +100,7 @@ impl Delete {
 
     /// Asks for confirmation if the deletion also deletes other resources. Without a terminal, prints a warning and continues.
     fn may_go_on(&self, client: &mut Client, targets: &[Target]) -> Result<bool> {
-        let is_owner = |target: &&Target| target.name.is_some() && !target.kind.is_in_mesh();
+        let is_owner = |target: &&Target| !target.kind.is_in_mesh();
         let owners: Vec<&Target> = targets.iter().filter(is_owner).collect();
         if self.yes || owners.is_empty() {
             return Ok(true);

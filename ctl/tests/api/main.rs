@@ -59,6 +59,10 @@ fn what_is_applied_can_be_read_changed_and_deleted() {
         bed.run(&["delete", "meshtimeout/a", "mt/default/b"]).out,
         "MeshTimeout default/a deleted\nMeshTimeout default/b deleted\n"
     );
+    for nameless in [&["delete", "meshtimeout"][..], &["delete", "meshtimeout", "--rollout", "rest"]] {
+        let refused = bed.run(nameless);
+        assert!(refused.code == 2 && refused.err.contains("name what to delete"), "{}", refused.err);
+    }
     assert_eq!(bed.run(&["delete", "meshtimeout", "a"]).code, 3);
     assert_eq!(bed.run(&["delete", "meshtimeout", "a", "--ignore-not-found"]).code, 0);
 }
