@@ -54,15 +54,21 @@ impl Counted {
 
 /// Returns an upper bound for the bytes that a changeset adds. Resources that are deleted with their owner are not subtracted.
 fn growth(view: &View, set: &Changeset) -> u64 {
-    let (mut more, mut less) = (0_u64, 0_u64);
+    // Each key counts once, with the largest size that an op gives it.
+    let mut sizes = BTreeMap::new();
     for op in &set.ops {
-        let key = op.key();
-        less += view.get(key).map_or(0, |resource| weight::of(resource));
+        let stored = view.get(op.key());
+        let (_, after) = sizes
+            .entry(op.key())
+            .or_insert_with(|| (stored.map_or(0, |resource| weight::of(resource)), 0));
         if let Op::Put(put) = op {
-            more += weight::parts(key, &put.labels, &put.spec, put.status.as_ref());
+            // A put without a status keeps the stored one.
+            let status = put.status.as_ref().or(stored.and_then(|resource| resource.status.as_ref()));
+            *after = weight::parts(&put.key, &put.labels, &put.spec, status).max(*after);
         }
     }
-    more.saturating_sub(less)
+    let (before, after) = sizes.values().fold((0_u64, 0_u64), |sum, size| (sum.0 + size.0, sum.1 + size.1));
+    after.saturating_sub(before)
 }
 
 impl Store {
@@ -156,6 +162,16 @@ mod tests {
 
     fn set(n: u64, ops: Vec<Op>) -> Changeset {
         Changeset::atomic(RequestId(u128::from(n)), Timestamp(n), ops)
+    }
+
+    #[test]
+    fn growth_counts_a_kept_status_and_a_repeated_key() {
+        let mut state = State::default();
+        let Op::Put(first) = put("m", 1000) else { unreachable!() };
+        let status = Some(json!("s".repeat(1000)));
+        state.apply(1, &Command::Change(set(1, vec![Op::Put(Put { status, ..first })])));
+        assert_eq!(growth(state.view(), &set(2, vec![put("m", 1500)])), 500);
+        assert_eq!(growth(state.view(), &set(2, vec![put("m", 0), put("m", 1500)])), 500);
     }
 
     #[test]
