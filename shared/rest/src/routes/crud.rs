@@ -178,6 +178,7 @@ fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> R
             .headers
             .get(header)
             .map(|value| value.to_str().unwrap_or_default().to_owned())?;
+        // Weak tags match too. A tag names a version of the resource, and a proxy that compresses responses may mark it as weak.
         let is_there = |present: &String| tags.trim() == "*" || tags.split(',').any(|tag| tag.trim().trim_start_matches("W/") == present);
         Some(present.as_ref().is_some_and(is_there))
     };
