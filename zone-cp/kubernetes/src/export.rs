@@ -17,7 +17,8 @@ use ursa_model::{Labels, labels::EXPORTED, service_labels::MULTI_ZONE};
 
 /// Name prefix of the labels that hold the encoded export. The part's number follows it.
 const PART: &str = "export.ursa.io/part-";
-/// Number of data characters in one label. A letter is added at each end, because a label value cannot begin or end with `-` or `_`.
+/// Number of data characters in one label value. The letter `x` is added before and after the data, because a label value cannot begin or
+/// end with `-` or `_`.
 const PART_LENGTH: usize = 61;
 /// Maximum number of labels of one export. That is 4,500 bytes of JSON, or about 80 ports.
 const MAX_PARTS: usize = 100;
@@ -83,7 +84,8 @@ impl Export {
         }
     }
 
-    /// Returns the labels that export a Service and join it to those of other zones, or `None` if the export is too large.
+    /// Returns the labels that hold the encoded export and mark the MeshService as a multi-zone service. Returns `None` if the export is
+    /// too large.
     pub(super) fn to_labels(&self) -> Option<Labels> {
         let text = URL_SAFE_NO_PAD.encode(json!(self).to_string());
         let parts = text.as_bytes().chunks(PART_LENGTH).enumerate();
@@ -92,7 +94,8 @@ impl Export {
         (text.len() <= MAX_PARTS * PART_LENGTH).then(|| parts.chain(flags).collect())
     }
 
-    /// Decodes the export in a MeshService's labels. Another zone wrote them, so they may be invalid. In that case it returns `None`.
+    /// Decodes the export in a MeshService's labels. Returns `None` if the labels are invalid, which is possible because another zone wrote
+    /// them.
     pub(super) fn from_labels(labels: &Labels) -> Option<Self> {
         let parts = (0..MAX_PARTS).map_while(|n| labels.get(&format!("{PART}{n}"))?.strip_prefix('x')?.strip_suffix('x'));
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts.collect::<String>()).ok()?).ok()
@@ -119,7 +122,8 @@ impl Export {
         all.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
     }
 
-    /// Merges the exports of one service, oldest first. Also returns the reasons of their conflicts.
+    /// Merges the exports of one service. The oldest export wins each conflict. Returns the merged export, and the reason for each
+    /// conflict.
     pub(super) fn merge<'a>(oldest: &Self, others: impl Iterator<Item = &'a Self>) -> (Self, Vec<&'static str>) {
         let (mut merged, mut conflicts) = (oldest.clone(), Vec::new());
         for other in others {

@@ -16,7 +16,8 @@ pub(crate) use self::part::{List, Part};
 /// The API group of all kinds of the Gateway API.
 pub(crate) const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
-/// Parses the spec of an object, and returns an empty spec if that fails. So `T` must wrap every field whose errors need a status in a [`Part`] or [`List`].
+/// Parses the spec of an object, and returns an empty spec if parsing fails. To report an invalid field in the object's status instead,
+/// wrap that field of `T` in a [`Part`] or [`List`].
 pub(crate) fn spec<T: DeserializeOwned + Default>(object: &DynamicObject) -> T {
     T::deserialize(&object.data["spec"]).unwrap_or_default()
 }

@@ -48,7 +48,7 @@ use super::{
 const CONTROLLER: &str = "ursa.io/gateway-controller";
 /// Label on everything that is generated from a Gateway. Its value is the Gateway's namespace and name.
 const OWNER: &str = "ursa.io/gateway";
-/// The entry in the list of namespaces that means all of them.
+/// The wildcard in the list of namespaces. It allows Gateways in every namespace.
 const ALL_NAMESPACES: &str = "*";
 
 /// Starts to run the Gateways in `namespaces`. Does nothing if the list is empty.

@@ -1,5 +1,5 @@
-//! Labels and stores the resources that are generated from Kubernetes objects. A resource that the store rejects is reported, because it would
-//! otherwise be retried unnoticed.
+//! Adds labels to the resources that are generated from Kubernetes objects, and stores them. If the store rejects a resource, that is
+//! reported. Otherwise the write would be retried again and again without anyone noticing.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -45,9 +45,10 @@ use super::{
     user_objects::UserObjects,
 };
 
-/// Changes are collected into one commit until none has arrived for this long. Flux and kubectl write objects one at a time, and then prune.
+/// Debounce time: changes are collected into one commit until no new change has arrived for this long. This is needed because Flux and
+/// kubectl write objects one at a time, and delete old objects afterwards.
 const QUIET: Duration = Duration::from_secs(2);
-/// Interval of the passes that notice changes at the global control plane, and retry refused writes.
+/// Interval of the periodic resync, which detects changes at the global control plane and retries rejected writes.
 const RESYNC: Duration = Duration::from_secs(30);
 /// Maximum number of resources that an event names.
 const NAMED: usize = 10;
@@ -168,8 +169,8 @@ impl Publisher {
         needs_person.then_some(RESYNC)
     }
 
-    /// Compares the cluster with the global control plane, makes at most one write, and updates the statuses. Returns whether nothing is left to wait
-    /// for. `changes` is the value of the change counter when the objects stopped changing.
+    /// Compares the cluster with the global control plane, makes at most one write, and updates the statuses. Returns `true` if no work is
+    /// pending. `changes` is the value that the change counter had when the objects stopped changing.
     async fn pass(&self, changes: u64) -> Result<bool, Failure> {
         let watched = self.watched();
         if !self.config.is_set() {
@@ -215,7 +216,7 @@ impl Publisher {
         Ok(is_done)
     }
 
-    /// Parses the listed objects. Also returns for each its key, or why it is invalid.
+    /// Parses the listed objects. The second result has one entry for each object: its resource key, or the reason why it is invalid.
     fn read(&self, listed: &[(Kind, DynamicObject)], ids: BTreeMap<Kind, String>) -> (Objects, Vec<Result<ResourceKey, String>>) {
         let mut all = Objects { ids, ..Objects::default() };
         let mut one = |(kind, object): &(Kind, DynamicObject)| {
@@ -312,14 +313,16 @@ impl Publisher {
                 .map_err(unreadable)?;
             all.extend(listed.items.into_iter().map(|object| (kind, object)));
         }
-        // Objects that are missing because their CRD or namespace is being deleted must not count as deleted by a user.
+        // Discard the list if a CRD or the namespace was deleted or recreated meanwhile. Objects that are missing for that reason must not
+        // count as deleted by a user.
         match self.ids(&kinds).await? == before {
             true => Ok((all, before)),
             false => Err(Failure::Outdated),
         }
     }
 
-    /// Returns for each kind a hash of the UIDs of its CRD and of the namespace. It leaves a kind out if either is missing or being deleted.
+    /// Returns an ID for each kind: a hash of the UIDs of the kind's CRD and of the namespace. A kind gets no ID if its CRD or the
+    /// namespace is missing or being deleted.
     async fn ids(&self, kinds: &BTreeSet<Kind>) -> Result<BTreeMap<Kind, String>, Failure> {
         let mut ids = BTreeMap::new();
         let Some(namespace) = self.uid("", "Namespace", &self.place.namespace).await? else {
@@ -350,7 +353,8 @@ impl Publisher {
     }
 }
 
-/// Adds to `global` the existing resources that new objects with a rollout annotation take over. An object that equals its resource then needs no rollout.
+/// Adds to `global` the resources that this cluster is about to take over. For each new object with a rollout annotation, it fetches the
+/// existing resource with the same key. If the two are equal, the object needs no rollout.
 async fn add_unowned(connection: &mut GlobalConnection<'_>, objects: &Objects, global: &mut Owned) -> Result<(), Failure> {
     let owned: BTreeSet<ResourceKey> = global.resources.iter().map(|stored| stored.key.clone()).collect();
     for object in objects

@@ -7,8 +7,8 @@
 //! ```
 //! 401: the token does not belong to that Pod. 503: the cluster does not respond, or the Dataplane does not exist yet; retry.
 //!
-//! The zone's ingresses run in the namespace of the installation, and send their own Dataplanes. They may be egresses too. They publish no address;
-//! their Service's address is published ([`super::pods`]).
+//! The zone's ingresses run in the control plane's namespace, and send their own Dataplanes. An ingress may also be an egress. Other zones
+//! are told the address of the ingresses' Service, not the addresses of the Pods ([`super::pods`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,7 +33,8 @@ use ursa_state::View;
 
 /// The audience that a ServiceAccount token must have.
 pub(super) const AUDIENCE: &str = "ursa-zone";
-/// Lifetime of a dataplane token. It is longer than any Pod lives. The Dataplane that it names is deleted with the Pod.
+/// Lifetime of a dataplane token: longer than any Pod lives. The token becomes useless earlier, because its Dataplane is deleted together
+/// with the Pod.
 const LIFE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 const POD: &str = "authentication.kubernetes.io/pod-name";
 

@@ -35,8 +35,8 @@ const TRANSPARENT: &str = "--transparent-proxy";
 /// Termination message policy: `kubectl describe` shows the end of a failed container's log.
 const ENDED: &str = "FallbackToLogsOnError";
 const CONTROL_PLANE: &str = "--cp-address=";
-/// Default port on which the sidecar answers the containers' probes. The annotation [`PROBE_PORT`] changes it. With 0 the sidecar answers none, and
-/// the probes' own ports are not redirected, as with Kuma (`RealProbePorts`, `pkg/plugins/runtime/k8s/probes`).
+/// Default port on which the sidecar answers the containers' probes. The annotation [`PROBE_PORT`] changes the port. Port 0 turns this off,
+/// and excludes the ports that the probes call from redirection, as in Kuma (`RealProbePorts`, `pkg/plugins/runtime/k8s/probes`).
 const PROBES: u16 = 9001;
 const PROBE_PORT: &str = "kuma.io/application-probe-proxy-port";
 /// The sidecar's ports for redirected traffic.
@@ -56,7 +56,7 @@ const EXCLUSIONS: [(&str, &str); 5] = [
 ];
 /// Annotation of a Pod that takes calls from outside of the mesh, such as an ingress controller. Its incoming traffic bypasses the sidecar.
 pub(super) const GATEWAY: &str = "kuma.io/gateway";
-/// Annotation of a Pod that runs a Gateway of the Gateway API. Nothing in it is redirected.
+/// Annotation of a Pod that runs a Gateway of the Gateway API. The traffic of such a Pod is not redirected.
 pub(super) const PROXY_ALONE: &str = "ursa.io/proxy-alone";
 /// The valid values of [`GATEWAY`].
 const GATEWAYS: [&str; 3] = ["enabled", "true", "provided"];
@@ -186,7 +186,8 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
     };
     let first = containers.first().map(name).unwrap_or_default();
     let mut annotations = with("/metadata/annotations", &[(INJECTED, "true"), (ZONE, &sidecar.zone)]);
-    // Remove the annotation in case it was copied from another Pod. It would make the CNI plugin redirect this one.
+    // Remove the annotation in case it was copied from another Pod. A copied annotation would make the CNI plugin redirect this Pod's
+    // traffic.
     annotations.remove(REDIRECT);
     annotations.extend(cni_flags.map(|flags| (REDIRECT.to_owned(), flags)));
     annotations.entry("kubectl.kubernetes.io/default-container").or_insert(first.into());
@@ -207,8 +208,8 @@ fn own_volumes() -> [Value; 2] {
     ]
 }
 
-/// Builds the container and volumes of a Pod that runs only a proxy, without redirection. The proxy stops `stop_delay` seconds after the Pod is told
-/// to.
+/// Builds the container and volumes of a Pod that runs only a proxy, without redirection. The proxy shuts down `stop_delay` seconds after
+/// the Pod starts terminating.
 pub(super) fn proxy_alone(mesh: &str, sidecar: &Sidecar, stop_delay: u64) -> (Value, Vec<Value>) {
     let mut container = run(mesh, sidecar, 0, &BTreeSet::new());
     if let Some(args) = container["args"].as_array_mut() {
@@ -406,7 +407,8 @@ fn redirect(pod: &Value, sidecar: &Sidecar, not_redirected: &BTreeSet<u16>) -> V
 fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>) -> Value {
     let from = |field: &str| json!({"fieldRef": {"fieldPath": field}});
     let ready = json!({"path": "/ready", "port": READINESS});
-    // A gateway in a drained zone is not ready, and must not be restarted for that.
+    // A gateway in a drained zone reports that it is not ready. This probe ignores the drain, so that the kubelet does not restart the
+    // gateway.
     let started = json!({"path": "/ready?ignore-zone-drain", "port": READINESS});
     let mut args: Vec<String> = ["run", "--name=$(POD_NAME).$(POD_NAMESPACE)", TRANSPARENT, "--work-dir=/tmp/ursa"]
         .map(String::from)

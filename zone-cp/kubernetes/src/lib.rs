@@ -81,10 +81,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Name of the Service that sidecars call. It does not depend on the Helm release, because Pods outlive a reinstall under another release name.
 const SERVICE: &str = "ursa-zone-cp";
-/// Timeout of the check at startup whether [`SERVICE`] exists.
+/// Timeout of the startup check that [`SERVICE`] exists.
 const ASKED: Duration = Duration::from_secs(5);
 
-/// The cluster in which this program runs, while this Pod is the active one.
+/// A handle to the Kubernetes cluster in which this program runs. It exists only while this Pod is the active control plane.
 pub struct Cluster {
     client: Client,
     config: Config,
@@ -92,8 +92,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Connects with the Pod's account, waits until this Pod is active, and restores the control plane's CA into `tls_dir` if the cluster has one.
-    /// The inner error means that the process was asked to stop while it waited.
+    /// Connects with the Pod's ServiceAccount, and waits until this Pod is the active one. Then restores the control plane's CA into
+    /// `tls_dir`, if the cluster has a stored CA. The inner error means that the process was asked to shut down while it waited.
     ///
     /// # Errors
     /// The program does not run in a Pod, the Pod has no account, the cluster denies access, or the diagnostics port is in use.

@@ -57,7 +57,7 @@ const WRITE: Duration = Duration::from_secs(10);
 /// A watch event with the kind of its object.
 type WatchEvent = (Kind, Update<DynamicObject>);
 
-/// The revision of the store up to which the cluster is current, and the writes that it rejected.
+/// Progress of the mirroring: the store revision that the cluster has caught up with, and the writes that the cluster rejected.
 #[derive(Clone, Default)]
 struct Progress {
     through: Revision,
@@ -187,7 +187,7 @@ struct Mirror {
     plane: Plane,
     events: Recorder,
     sides: Sides,
-    /// The global revision that the ConfigMap records.
+    /// The global revision that was last written to the ConfigMap `ursa-zone-state`.
     noted: Option<GlobalRevision>,
     /// The deadline until which this Pod may write ([`super::active`]).
     until: Option<watch::Receiver<Deadline>>,
@@ -198,7 +198,7 @@ struct Mirror {
 enum Done {
     Written(ResourceKey, Written),
     Noted(Option<GlobalRevision>),
-    /// Whether an object that a list lacked exists. `None`: the API server did not say.
+    /// The result of checking whether an object still exists after it was missing from a list response. `None` means that the check failed.
     Confirmed(ResourceKey, u64, Option<bool>),
 }
 
@@ -343,7 +343,8 @@ impl Mirror {
         self.user_objects.send_if_modified(|all| all.apply(kind, update, &self.place));
     }
 
-    /// Returns a deletion event for a zone's resource whose object has become a global object.
+    /// Returns a deletion event if a user turned this object from a zone object into a global object. The event removes the zone's own
+    /// resource.
     fn made_global(&self, kind: Kind, object: &DynamicObject) -> Option<News> {
         let key = objects::key_in_zone(kind, object, &self.place).ok().flatten()?;
         let was_its_object = self
@@ -441,7 +442,7 @@ impl Mirror {
         .boxed()
     }
 
-    /// Asks whether an object that a list lacked exists.
+    /// Asks the API server whether an object still exists after it was missing from a list response.
     fn confirm(&self, key: ResourceKey, object: ObjectState) -> BoxFuture<'static, Done> {
         let api = api(&self.client, key.kind(), &object.address);
         async move {
@@ -521,7 +522,7 @@ async fn send(client: &Client, place: &Installation, write: Write) -> Result<Wri
         Some(held) => {
             let mut object = objects::object(&resource, place);
             if at.is_users {
-                // Keep the user's object, and change only what changed in the store.
+                // A user wrote this object. Start from its current content, and overwrite only the fields that changed in the store.
                 let Some(theirs) = api.get_opt(name).await? else {
                     return Ok(Written::Changed(None));
                 };

@@ -192,7 +192,7 @@ impl Importer {
     fn apply(&mut self, kind: &'static str, update: Update<DynamicObject>) {
         let name = |object: &DynamicObject| (object.namespace().unwrap_or_default(), object.name_any());
         match update {
-            // A list with version 0 means that the CRD is missing.
+            // The CRD is missing, so forget all objects of this kind.
             Update::Listed(_, Availability::Missing) => drop(self.objects.remove(kind)),
             Update::Listed(all, _) => drop(
                 self.objects
@@ -280,7 +280,8 @@ impl Importer {
         )
     }
 
-    /// Checks whether the Service of an export can join the mesh. The inner error is the reason why it cannot. The inner `Ok` means that it will join shortly.
+    /// Checks whether an exported Service can join the mesh. Returns `Ok(Ok(()))` if it will join shortly, and `Ok(Err(..))` with the
+    /// reason if it cannot.
     async fn validate(&self, (namespace, name): &Name, export: &DynamicObject) -> Result<Result<(), (&'static str, &'static str)>, Error> {
         let service = Api::<Service>::namespaced(self.client.clone(), namespace).get_opt(name).await?;
         Ok(match service {

@@ -28,8 +28,9 @@ use ursa_zone_world::phase;
 
 /// Annotation of objects that this control plane writes.
 pub(super) const STORED: &str = "ursa.io/stored";
-/// Annotations that keep Argo CD from deleting an object that has the tracking label of a Service or Pod. The label cannot be removed, because
-/// policies may select by it. Source: <https://argo-cd.readthedocs.io/en/stable/user-guide/compare-options/>.
+/// Annotations that stop Argo CD from deleting a generated object. Such an object inherits Argo CD's tracking label from its Service or
+/// Pod. That label cannot be removed, because policies may select by it. Source:
+/// <https://argo-cd.readthedocs.io/en/stable/user-guide/compare-options/>.
 const NOT_TRACKED: [(&str, &str); 2] = [
     ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
     ("argocd.argoproj.io/sync-options", "Prune=false"),
@@ -71,7 +72,8 @@ struct Stored {
     name: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     mesh: String,
-    /// Labels whose values Kubernetes would reject, and [`SCOPE`], which would make a copy a global object.
+    /// Labels that cannot be set on the object itself: those whose values Kubernetes would reject, and [`SCOPE`], which would turn the
+    /// object into a global object.
     #[serde(default, skip_serializing_if = "Labels::is_empty")]
     labels: Labels,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -86,7 +88,7 @@ pub(super) fn kinds() -> impl Iterator<Item = Kind> {
         .filter(|kind| kind.descriptor().tier_zone == Tier::Durable && !matches!(kind, Kind::Enrolment | Kind::Rollout))
 }
 
-/// The type of secrets in Kubernetes; `None` for other kinds.
+/// Returns the `type` of the Kubernetes Secret that stores this kind, or `None` if the kind is not a secret.
 pub(super) fn secret_type(kind: Kind) -> Option<&'static str> {
     match kind {
         Kind::Secret => Some("system.kuma.io/secret"),
@@ -146,7 +148,7 @@ pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
             is_users: !is_made(&resource.labels),
         };
     }
-    // The plain name of a Mesh is taken if this cluster has a global object for that Mesh.
+    // If this cluster has a global object for a Mesh, that object already uses the Mesh's name. The zone's copy then needs another name.
     let has_object = kind == Kind::Mesh && resource.label(ownership::CLUSTER) == Some(&place.zone);
     let plain = is_dns1123_subdomain(name) && matches!(resource.key.mesh(), "" | DEFAULT_MESH) && !has_object;
     let name = match plain {
@@ -213,7 +215,8 @@ pub(super) fn has_mesh_field(kind: Kind) -> bool {
     kind.descriptor().scope == Scope::Mesh && matches!(kind.descriptor().encoding, Encoding::Proto(_)) && is_custom(kind)
 }
 
-/// Reads the annotation [`STORED`] of an object that this control plane stored. An annotated object in another namespace is a user's copy.
+/// Reads the annotation [`STORED`] of an object that this control plane wrote. Returns `None` for an object outside of the control plane's
+/// namespace: such an object is a copy that a user made.
 fn stored(kind: Kind, object: &DynamicObject, place: &Installation) -> Option<Stored> {
     let metadata = &object.metadata;
     let is_ours = is_cluster_wide(kind) || metadata.namespace.as_ref() == Some(&place.namespace);
@@ -312,8 +315,9 @@ pub(super) fn wrong(field: &str, why: &str) -> Violations {
     found
 }
 
-/// Whether a resource is allowed only in the namespace of the installation. As in Kuma, write access to some namespace must not let a user change the
-/// mesh's trust or names. It must also not let a user send the mesh's Secrets to a proxy, as a MeshGateway or a MeshJWT with a login does.
+/// Whether a resource is allowed only in the control plane's namespace. As in Kuma, write access to any other namespace must not let a user
+/// change the mesh's trust or host names. Nor must it let a user send the mesh's Secrets to a proxy, which a MeshGateway or a MeshJWT with
+/// a login would do.
 fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
     match kind {
         Kind::MeshIdentity

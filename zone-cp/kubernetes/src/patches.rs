@@ -39,7 +39,7 @@ pub(super) struct Patches {
 struct Operation {
     op: JsonOperation,
     path: String,
-    /// The value itself, or a string with its JSON. Kuma accepts only the string.
+    /// The operation's value, either as plain JSON or as a string that contains JSON. Kuma accepts only the string form.
     #[serde(default)]
     value: Option<Value>,
     #[serde(default)]

@@ -71,7 +71,7 @@ pub(super) struct Cluster {
 #[derive(Debug, Default)]
 struct NamespaceChanges {
     ops: Vec<Op>,
-    /// The Pods and Services that are not in the mesh, or not correctly, with the reason.
+    /// The Pods and Services that could not be added to the mesh or are misconfigured, each with the reason.
     wrong: BTreeMap<ResourceKey, (Reason, String)>,
 }
 
@@ -82,7 +82,7 @@ enum WatchEvent {
     Nodes(Update<PartialObjectMeta<Node>>),
 }
 
-/// Tracks which kinds have been listed. Until all have, objects that are not listed yet would look deleted.
+/// Tracks which kinds have received their first list. Until all have received it, objects that are not loaded yet would look deleted.
 #[derive(Default)]
 struct Complete {
     pods: bool,
@@ -184,7 +184,8 @@ impl Cluster {
         for pod in &pods {
             match self.dataplane(pod, &services, view, place) {
                 Some(Ok(put)) => {
-                    // Repeat the admission warnings as an event. For a Deployment's Pod, only the controller saw them, not the user.
+                    // Repeat the admission warnings as an event. If a Deployment created the Pod, the warnings went to its controller and
+                    // the user never saw them.
                     let ignored = inject::ignored(pod.annotations().iter().map(|(key, value)| (key.as_str(), value.as_str())));
                     if !ignored.is_empty() {
                         wrong.insert(put.key.clone(), (Reason::ConfigIncomplete, ignored.join("; ")));
@@ -348,7 +349,8 @@ impl Cluster {
     }
 }
 
-/// Copies the labels that the zone derives from Dataplanes from the stored resource to `put`. A Service cannot set these labels.
+/// Keeps the labels that the zone derives from Dataplanes: copies them from the stored resource into `put`. A Service cannot set these
+/// labels.
 fn keep_derived_labels(put: &mut Put, view: &View) {
     let is_derived = |key: &str| ursa_model::instances::is_label(key) || ursa_model::kind::mesh_zone_address::DERIVED_LABELS.contains(&key);
     put.labels.retain(|key, _| !is_derived(key));
@@ -407,7 +409,7 @@ pub(super) fn start(client: &Client, place: Installation, addresses: &[String], 
         api: Api::all(client.clone()),
         labels: None,
         name: None,
-        // The role of an older chart does not let this program read nodes.
+        // The RBAC role of an older Helm chart does not let this program read nodes.
         may_be_missing: true,
     };
     let exports = Watch::<DynamicObject> {

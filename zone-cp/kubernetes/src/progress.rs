@@ -30,10 +30,10 @@ pub(super) enum Progress {
         message: String,
         /// The parts of the object that have no effect.
         warnings: Vec<String>,
-        /// The zones that are not known to have a global object. `None` for a zone's own object.
+        /// The zones that have not confirmed that they received this global object. `None` if the object is not global.
         missing_in: Option<Vec<String>>,
     },
-    /// The object will become ready, or stall, without help.
+    /// The object is still being applied. It will become ready or stalled without any user action.
     Reconciling(&'static str, String),
     /// The object needs a person's action.
     Stalled(&'static str, String),
@@ -45,7 +45,7 @@ pub(super) enum Progress {
 pub(super) struct Submission {
     /// The hash of the content that the global control plane last accepted.
     pub(super) content_hash: Option<String>,
-    /// The rollout that carries that content, until it has succeeded.
+    /// Name of the rollout that delivers the accepted content. It is cleared when the rollout has succeeded.
     pub(super) rollout: Option<String>,
 }
 

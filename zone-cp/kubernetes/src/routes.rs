@@ -41,7 +41,8 @@ use super::{
 
 /// Kuma's label on resources that are generated from a route. Its value is the route's namespace and name.
 pub(super) const OWNER: &str = "gateways.kuma.io/gateway.networking.k8s.io-owner";
-/// Controller name in the status of a mesh route. It is Kuma's, so that a migrated cluster has only one entry.
+/// Controller name in the status of a route that is attached to a Service. It is the name that Kuma uses, so that after a migration from
+/// Kuma the status does not list two controllers.
 const CONTROLLER: &str = "gateways.kuma.io/controller";
 pub(super) const KUMA: &str = "kuma.io";
 /// Longest value of a label.
@@ -49,7 +50,7 @@ const MAX_LABEL: usize = 63;
 /// Longest name of a resource.
 const MAX_NAME: usize = 253;
 
-/// The translation of a route: its policies and the facts for its status.
+/// The result of translating a route: the generated policies, and the data needed to write the route's status.
 #[derive(Debug)]
 pub(super) struct TranslatedRoute {
     /// HTTPRoute or GRPCRoute.
@@ -134,7 +135,8 @@ fn attach(
     };
     let of_section = |section: String| {
         let mut rules = rules.to_vec();
-        // Add the 404 rule only to a port that is declared as HTTP. Any other port is treated as HTTP only while some rule has a backend.
+        // Add the rule that returns 404 for unmatched requests only if the port is declared as HTTP. A port that is not declared as HTTP is
+        // treated as HTTP only while at least one rule has a backend.
         if service.takes_http(&section) {
             rules.push(precedence::unmatched());
         }
@@ -142,7 +144,7 @@ fn attach(
         json!({"targetRef": to, "rules": rules})
     };
     let to: Vec<Value> = sections.into_iter().map(of_section).collect();
-    // The name is unique, because only its first part can contain dots.
+    // Joining with dots gives a unique name, because only the first part (the route's name) can itself contain dots.
     let name = format!("{}.{own}.{}.{namespace}", route.name_any(), named.name);
     let name = match kind {
         // Hash a GRPCRoute's name, because an HTTPRoute may have the same name.

@@ -37,7 +37,7 @@ async fn scale(deployments: &Api<Deployment>, name: &str) -> Result<bool, Error>
         if scale.spec.and_then(|spec| spec.replicas).unwrap_or(0) > 0 {
             return Ok(false);
         }
-        // Send the version, so that this never lowers a number that an autoscaler has just set.
+        // Send the `resourceVersion`, so that the patch fails instead of lowering a replica count that an autoscaler has just set.
         let one = json!({"metadata": {"resourceVersion": scale.metadata.resource_version}, "spec": {"replicas": 1}});
         match deployments.patch_scale(name, &PatchParams::default(), &Patch::Merge(one)).await {
             Err(Error::Api(status)) if status.code == 409 && tries < TRIES => tries += 1,

@@ -28,7 +28,7 @@ use super::{
     watch::{Update, Watch},
 };
 
-/// The status of a write to an object that changed in the meantime. The next pass handles that change.
+/// HTTP status of a write that failed because the object changed after it was read. The next pass handles that change.
 const CONFLICT: u16 = 409;
 const GONE: u16 = 404;
 

@@ -28,7 +28,7 @@ use super::{
 const PROTOCOL: &str = ".service.kuma.io/protocol";
 /// A Service with this annotation stays out of the mesh.
 const IGNORE: &str = "kuma.io/ignore";
-/// Labels of a MeshService that name its Service, and the Pod of a headless one. The mesh's host names are built from them.
+/// Labels of a MeshService that name its Service and, for a headless Service, its Pod. The mesh's host names are built from these labels.
 pub(super) const NAME: &str = "k8s.kuma.io/service-name";
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
@@ -54,8 +54,9 @@ pub(super) fn selects(service: &Service, pod: &Pod) -> bool {
     selector.is_some_and(|selector| selector.iter().all(|(key, value)| pod.labels().get(key) == Some(value)))
 }
 
-/// Whether a Service selects another release of the Pod's application. The Pod then gets its inbounds in advance, so that no call fails when a tool
-/// switches the selector to it. Kuma ignores the first label of [`RELEASE`] in the same way (`ignoredServiceSelectorLabels`).
+/// Whether a Service selects the Pod's application, but possibly another release of it. Such a Pod gets its inbounds in advance, so that no
+/// request fails when a rollout tool switches the selector to the Pod's release. Kuma ignores the first label of [`RELEASE`] in the same
+/// way (`ignoredServiceSelectorLabels`).
 pub(super) fn may_switch_to(service: &Service, pod: &Pod) -> bool {
     let selector = service.spec.iter().flat_map(|spec| spec.selector.iter().flatten());
     let (of_release, others): (Vec<_>, Vec<_>) = selector.partition(|(key, _)| RELEASE.contains(&key.as_str()));
@@ -154,8 +155,8 @@ pub(super) fn problems(service: &Service) -> Vec<String> {
     all
 }
 
-/// Builds the MeshServices of a Service. A Service gets its MeshService with its first Pod that has a sidecar, and keeps it when the Pods are gone. A
-/// Service that joins other zones needs no Pod.
+/// Builds the MeshServices of a Service. The MeshService is created when the Service first selects a Pod with a sidecar, and it stays when
+/// the Pods are gone. A multi-zone Service gets its MeshService even without a Pod.
 pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installation) -> Vec<Put> {
     let behind = || pods.iter().copied().filter(|pod| selects(service, pod) && !is_gateway(pod));
     let spec = service.spec.as_ref();
@@ -199,8 +200,8 @@ pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &
     of_pods.chain(whole.and_then(|whole| whole.put(view, place))).collect()
 }
 
-/// Builds the MeshService of one Pod behind a headless Service, at the Pod's address. It has the Service's ports and, as without a mesh, the
-/// containers' ports.
+/// Builds the MeshService for one Pod of a headless Service, with the Pod's IP as its address. It has the Service's ports. It also has the
+/// containers' ports, because those are reachable without a mesh too.
 fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) -> Option<Put> {
     let (service_name, pod_name, namespace) = (service.name_any(), pod.name_any(), service.namespace()?);
     let address = pod.status.as_ref()?.pod_ip.clone()?;
@@ -370,7 +371,7 @@ mod tests {
             .iter()
             .map(|port| (&port["port"], &port["targetPort"]))
             .collect();
-        // The Pod gets no entry for the port that it lacks. One port belongs to a native sidecar.
+        // A Service port that the Pod does not have is left out. One of the expected ports belongs to a native sidecar container.
         let expected =
             [(80, 5432), (9000, 9000), (91, 9187), (5432, 5432), (9187, 9187)].map(|(port, target)| (json!(port), json!(target)));
         assert_eq!(ports, expected.iter().map(|(port, target)| (port, target)).collect::<Vec<_>>());

@@ -35,12 +35,12 @@ pub(super) enum News {
         objects: Vec<ClusterResource>,
         /// Objects that exist but are invalid.
         unusable: Vec<ResourceKey>,
-        /// The newest version of a listed object. The list itself may be newer.
+        /// The highest `resourceVersion` among the listed objects. The version of the list itself may be higher.
         version: u64,
     },
 }
 
-/// A write that the cluster needs.
+/// A pending write that brings one object in the cluster up to date with the store.
 #[derive(Debug)]
 pub(super) struct Write {
     pub(super) key: ResourceKey,
@@ -82,9 +82,11 @@ pub(super) struct Sides {
     held: BTreeMap<ResourceKey, ObjectState>,
     /// The last version of each object that this program deleted. Older watch events for it may still arrive.
     deleted: BTreeMap<ResourceKey, u64>,
-    /// The objects that a list lacked, but that may be newer than the list. Each is read once to see whether it was deleted.
+    /// Known objects that were missing from a list response. They may have been created after the list was read, so each is fetched once to
+    /// check whether it was really deleted.
     unconfirmed: BTreeSet<ResourceKey>,
-    /// The resources that the cluster does not have yet, each with the store revision since which it differs.
+    /// The resources whose latest change is not written to the cluster yet, each with the store revision at which the store and the cluster
+    /// began to differ.
     behind: BTreeMap<ResourceKey, Revision>,
     by_revision: BTreeSet<(Revision, ResourceKey)>,
     writing: BTreeMap<ResourceKey, Writing>,
@@ -92,7 +94,7 @@ pub(super) struct Sides {
     refused: BTreeMap<ResourceKey, String>,
     /// The keys in `refused` that are due for a retry.
     retried: BTreeSet<ResourceKey>,
-    /// How often in a row the API server has answered the write of a resource with a failure.
+    /// For each resource, the number of consecutive writes that got an error response from the API server.
     failures: BTreeMap<ResourceKey, u32>,
     /// The newest store revision that was compared.
     looked: Revision,
@@ -119,8 +121,9 @@ fn is_globals(resource: &Resource) -> bool {
 }
 
 impl Sides {
-    /// Compares everything at startup. The store is either as this program left it, or empty. An empty store also takes the global control plane's
-    /// resources from the cluster. For `unusable` objects, the stored resource stays.
+    /// Compares the store with the cluster at startup, and returns the ops for the store. The store either has its content from before the
+    /// restart, or is empty. If it is empty, the resources from the global control plane are also restored from the cluster. The stored
+    /// resources of `unusable` objects stay unchanged.
     pub(super) fn begin(&mut self, objects: Vec<ClusterResource>, unusable: &[ResourceKey], view: &View) -> Vec<Op> {
         let is_new = view.is_empty();
         let mut ops = Vec::new();
@@ -207,19 +210,21 @@ impl Sides {
         }
     }
 
-    /// Returns the next object whose existence is in doubt. Pass the cluster's answer to [`Sides::confirmed`].
+    /// Returns the next object that was missing from a list response and may have been deleted. Ask the API server whether it exists, and
+    /// pass the result to [`Sides::confirmed`].
     pub(super) fn next_unconfirmed(&mut self) -> Option<(ResourceKey, ObjectState)> {
         std::iter::from_fn(|| self.unconfirmed.pop_first()).find_map(|key| Some((key.clone(), self.held.get(&key)?.clone())))
     }
 
-    /// Records whether the object that had this version exists, and returns the store ops. Without an answer it stays in doubt.
+    /// Records whether an object still exists, and returns the ops for the store. `version` is the object's last known version. If `exists`
+    /// is `None`, the check failed and is queued again.
     pub(super) fn confirmed(&mut self, key: ResourceKey, version: u64, exists: Option<bool>, view: &View) -> Vec<Op> {
         match exists {
             Some(false) => {
                 let version = version.saturating_add(1);
                 return self.news(News::Gone { key, version }, view);
             }
-            // The watch reports it.
+            // The object exists. The watch reports its changes, so there is nothing to do.
             Some(true) => {}
             None => drop(self.unconfirmed.insert(key)),
         }
@@ -336,7 +341,7 @@ impl Sides {
         late.into_iter().filter_map(|news| self.one(news, view)).collect()
     }
 
-    /// Returns the revision up to which the cluster has every resource that it accepts.
+    /// Returns the store revision up to which all changes are written to the cluster. Writes that the cluster rejected count as done.
     pub(super) fn through(&self) -> Revision {
         match self.by_revision.first() {
             Some((revision, _)) => revision.saturating_sub(1).min(self.looked),

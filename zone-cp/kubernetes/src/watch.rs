@@ -20,7 +20,8 @@ const GONE: u16 = 410;
 const MISSING: u16 = 404;
 /// The account may not read the kind.
 const FORBIDDEN: u16 = 403;
-/// A failure this long after the previous one begins a new outage. The watcher does not report that it has reconnected.
+/// A failure that comes this long after the previous failure counts as a new outage. A time limit is needed because kube's watcher does not
+/// report that it has reconnected.
 const RECOVERED: Duration = Duration::from_secs(120);
 
 /// A change of the watched objects.
@@ -103,7 +104,7 @@ where
                 Err(error) => {
                     let is_list = matches!(error, Error::InitialListFailed(_));
                     match status(&error) {
-                        // The watcher would try some of these again with the same version, without end.
+                        // Restart the watcher. For some of these errors, it would otherwise retry forever with the same `resourceVersion`.
                         Some(status) if !is_list && (status.code == GONE || self.is_missing(status)) => {
                             events = start();
                             if status.code == GONE {
@@ -142,7 +143,7 @@ where
     }
 }
 
-/// The API server's answer, if it has caused the error.
+/// Returns the API server's error response, or `None` if the error has another cause.
 fn status(error: &Error) -> Option<&Status> {
     match error {
         Error::WatchError(status)
@@ -153,11 +154,11 @@ fn status(error: &Error) -> Option<&Status> {
     }
 }
 
-/// Paces the retries of one watch, and logs each reason for them once.
+/// The backoff for the retries of one watch. It logs each cause of failure only once.
 struct Retries<'a> {
     what: &'a str,
     backoff: Backoff,
-    /// The last failure, and when it no longer counts.
+    /// The message of the last failure, and the time after which a further failure counts as a new outage.
     last: Option<(String, Deadline)>,
 }
 
@@ -206,7 +207,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A client whose API server gives these answers, one after the other, and then none any more.
+    /// Returns a client for a mock API server. The server sends these responses in order, and then stops responding.
     pub(crate) fn client(answers: Vec<(u16, String)>) -> Client {
         let answers = Mutex::new(answers.into_iter());
         let service = tower::service_fn(move |_: Request<Body>| {
@@ -276,7 +277,7 @@ pub(super) mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn after_changes_that_are_forgotten_all_is_read_again() {
-        // An API server says it in the stream of changes, or in place of it.
+        // An API server reports an expired version either as an event in the watch stream, or as the response to the watch request.
         let answers = vec![
             page("a", ""),
             event("ERROR", failure(GONE)),

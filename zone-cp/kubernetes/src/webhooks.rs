@@ -2,10 +2,12 @@
 //! and the API server then creates Pods without sidecars.
 //!
 //! Invariants:
-//! - After the first write, only a webhook that is missing or no longer leads here causes another. Selectors and other settings may change: AKS adds to
-//!   every `namespaceSelector`, and would undo each correction (<https://github.com/Azure/AKS/issues/1771>).
-//! - Only the Pod that holds the Lease restores webhooks, and it pauses longer after each restoration in a row.
-//! - A deleted object is reported, and never created again: it would outlive `helm uninstall`, and block all new Pods of the mesh.
+//! - After the first write, the configuration is written again only if a webhook is missing or no longer points to this control plane.
+//!   Changes to selectors and other settings are left alone, because AKS extends every `namespaceSelector` and would undo each correction
+//!   (<https://github.com/Azure/AKS/issues/1771>).
+//! - Only the Pod that holds the Lease restores webhooks. It backs off if it has to restore them repeatedly.
+//! - A deleted webhook configuration is reported, but never recreated. A recreated one would outlive `helm uninstall`, and block all new
+//!   Pods of the mesh.
 
 #[cfg(test)]
 mod tests;

@@ -71,7 +71,7 @@ fn run(
             let catalog = plane.catalog(Freshness::Stale).await;
             let mut is_done = catalog.is_ok();
             for (kind, object) in all.iter().filter(|(_, object)| is_resync || !has_settled(object)) {
-                // Skip an object without a progress status. Its CRD is an older one, or its status is part of the resource.
+                // Skip an object whose status is not a progress report. Either its CRD is outdated, or its status is part of the resource.
                 let judged = catalog.as_ref().ok().filter(|_| objects::is_progress(&object.data["status"]));
                 let Some(progress) = judged.and_then(|catalog| judge(kind, object, catalog, &place)) else {
                     continue;

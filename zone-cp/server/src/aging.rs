@@ -9,7 +9,8 @@ use ursa_pki::{server::host_names, trust::Fingerprint};
 use ursa_state::events::{Reason, Report, Subject};
 use ursa_zone_world::{authority::Authority, world::World};
 
-/// How long before its expiry a gateway's certificate causes a warning. A working renewal replaces a 90-day certificate earlier, when 30 days are left.
+/// A warning is raised when a gateway's certificate expires within this time. If automatic renewal works, this never happens: it replaces a
+/// 90-day certificate when 30 days are left.
 const WARN_BEFORE: Duration = Duration::days(14);
 
 /// Remembers when each CA and each gateway certificate was last warned about.

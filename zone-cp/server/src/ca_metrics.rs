@@ -10,7 +10,7 @@ use prometheus_client::{
 use tokio::sync::watch;
 use ursa_zone_world::{authority::Authority, world::World};
 
-/// Reads the CAs from the newest world at each scrape.
+/// The collector for the CA expiry metric. At each scrape it reads the CAs from the newest `World` snapshot.
 #[derive(Debug)]
 pub struct CaExpiry(pub watch::Receiver<Arc<World>>);
 

@@ -1,11 +1,11 @@
 //! The registry of connected proxies, their streams and their progress.
 //!
-//! A new stream of a proxy replaces the old one, so that a half-open connection cannot lock the
-//! proxy out. If two processes compete for one name, the connected one keeps it after [`MAX_SWAPS`]
-//! swaps within [`SWAP_WINDOW`].
+//! A proxy's new stream replaces its old one, so that a half-open connection cannot lock the proxy out. Two processes with the same proxy
+//! name would keep replacing each other's stream. So after [`MAX_SWAPS`] replacements within [`SWAP_WINDOW`], the connected process keeps
+//! the name.
 //!
-//! The registry also wakes the streams that a new world affects, tracks each proxy's hostnames, and
-//! lets callers wait until all proxies run a revision.
+//! The registry also wakes the streams that a new `World` snapshot affects, tracks each proxy's hostnames, and lets callers wait until all
+//! proxies have applied a revision.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,13 +69,13 @@ struct StreamState {
     serving: AtomicBool,
     /// Whether the proxy announced that it will stop, but was not drained because no other proxy can take its calls.
     stops: AtomicBool,
-    /// Notified when a new world affects the proxy.
+    /// Notified when a new `World` snapshot affects the proxy.
     news: Notify,
     /// The part of the configuration that must be rebuilt.
     stale: Mutex<Stale>,
     /// The last zone and global revisions at which the configuration was still up to date.
     current_until: Mutex<Option<(u64, Option<GlobalRevision>)>>,
-    /// The revisions that Envoy has not answered yet.
+    /// The zone revisions that Envoy has not acknowledged or rejected yet.
     reached: watch::Sender<Reached>,
     /// The host names that Envoy has listeners for, or `None` before it has accepted any.
     names: watch::Sender<Option<Arc<Records>>>,
@@ -145,19 +145,20 @@ pub struct Connections(Arc<Inner>);
 struct Inner {
     next: AtomicU64,
     connected: watch::Sender<Connected>,
-    /// The connected proxies' streams, in the form that a world stores.
+    /// The streams of the connected proxies, in the format that `World` uses.
     streams: Mutex<WorldStreams>,
     /// The proxies whose stream began or ended since the last [`Connections::take_changes`].
     moved: Mutex<Vec<ProxyId>>,
     interests: Mutex<Interests>,
-    /// The zone revision and global revision of the newest world that all affected streams were notified of.
+    /// The zone revision and global revision of the last published `World` snapshot. All streams that the snapshot affects have been
+    /// notified.
     published: watch::Sender<(u64, Option<GlobalRevision>)>,
-    /// The streams that were notified of a world since the global revision last changed.
+    /// The streams that were notified of a change since the global revision last changed.
     told: Mutex<Streams>,
     contests: Mutex<Contests>,
-    /// The workloads' calls that have not been stored yet.
+    /// The services that each workload has called, until the reconciler stores these records.
     calls: Mutex<BTreeMap<WorkloadId, Called>>,
-    /// Notified when a stream begins to serve, and when there are new `calls`.
+    /// Notified when a proxy becomes ready for traffic, and when `calls` has new entries.
     hint: Notify,
     refusals: Throttle,
 }
@@ -165,7 +166,7 @@ struct Inner {
 /// The result of waiting for all proxies to apply a revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// Number of streams that run the revision.
+    /// Number of proxies that have applied the revision.
     pub done: usize,
     /// Proxies that rejected part of the revision, with the reason. They run the rest.
     pub refused: Vec<(ProxyId, Arc<str>)>,
@@ -192,8 +193,8 @@ impl Connections {
         self.0.connected.borrow().clone()
     }
 
-    /// Returns the connected proxies, their streams for a world, and the proxies whose stream began or ended since the last call. Only one task may
-    /// call this.
+    /// Returns three things: the connected proxies, their streams in the format that `World` uses, and the proxies whose stream began or
+    /// ended since the last call. Only one task may call this.
     pub(crate) fn take_changes(&self, connected: &mut watch::Receiver<Connected>) -> (Connected, WorldStreams, BTreeSet<ProxyId>) {
         // Hold the watch channel's lock while reading, so that the three results are consistent.
         let now = connected.borrow_and_update();
@@ -201,8 +202,8 @@ impl Connections {
         (now.clone(), self.0.streams.lock().clone(), moved.into_iter().collect())
     }
 
-    /// Wakes the streams that depend on a change in the new world, and the streams of the proxies
-    /// in `others`. Call it only after the world is visible to the streams.
+    /// Wakes the streams that a change in the new `world` affects, and the streams of the proxies in `others`. Call it only after the
+    /// streams can read the new `world`.
     pub(crate) fn publish(&self, world: &World, others: impl IntoIterator<Item = ProxyId>) {
         let revision = world.zone_revision;
         let mut concerned = self.0.interests.lock().publish(world.number, &world.changes);
@@ -219,8 +220,8 @@ impl Connections {
         let before = self.0.published.send_replace((revision, world.global)).1;
         let mut told = self.0.told.lock();
         if before != world.global {
-            // Wake these streams again so that they report the new global revision. They got the
-            // change itself shortly before that revision was recorded.
+            // Wake these streams again, so that they report the new global revision. The change from that revision reached them slightly
+            // earlier, before the revision itself was recorded.
             for state in mem::take(&mut *told).into_values() {
                 state.news.notify_one();
             }
@@ -235,7 +236,8 @@ impl Connections {
         self.0.interests.lock().is_read(mesh, topic)
     }
 
-    /// Returns the zone revision and global revision of the newest world that all affected streams were notified of.
+    /// Returns the zone revision and global revision of the last published `World` snapshot. All streams that the snapshot affects have
+    /// been notified.
     pub(crate) fn published(&self) -> (u64, Option<GlobalRevision>) {
         *self.0.published.borrow()
     }
@@ -252,8 +254,8 @@ impl Connections {
         &self.0.refusals
     }
 
-    /// Waits until a stream begins to serve or a workload calls something new. Events since the
-    /// previous call count too. Cancel-safe.
+    /// Waits until a proxy becomes ready for traffic, or a workload calls a new service. Returns at once if that has happened since the
+    /// last wait. Cancel-safe.
     pub async fn served(&self) {
         self.0.hint.notified().await;
     }
@@ -370,7 +372,8 @@ impl Registration {
         *self.state.served.lock() = Some(snapshot);
     }
 
-    /// Records that Envoy is about to switch to these hostnames. Until it has, only the names in both sets are served.
+    /// Records that Envoy is about to switch to the hostnames in `next`. Until the switch is complete, only the names that are in both the
+    /// old and the new set are served.
     pub(crate) fn renames(&self, next: Option<&Records>) {
         self.state.names.send_if_modified(|names| {
             let (Some(now), Some(next)) = (names.as_ref(), next) else {
@@ -385,7 +388,7 @@ impl Registration {
         });
     }
 
-    /// Completes when a new world affects the proxy. Cancel-safe.
+    /// Completes when a new `World` snapshot affects the proxy. Cancel-safe.
     pub async fn news(&self) {
         self.state.news.notified().await;
     }
@@ -406,7 +409,8 @@ impl Registration {
         self.state.current_until.lock().take()
     }
 
-    /// Records the topics that a build read in the world with this number. Wakes the stream again if one of them changed in the meantime.
+    /// Records the topics (parts of the mesh) that a configuration build read. `world` is the number of the `World` snapshot that the build
+    /// used. Wakes the stream again if one of these topics has changed since.
     pub(crate) fn built(&self, reads: Reads, world: u64) {
         let stale = self
             .connections
@@ -419,7 +423,8 @@ impl Registration {
         }
     }
 
-    /// Records that Envoy has answered everything up to this zone revision. `refusing` is its reason for rejecting a part.
+    /// Records that Envoy has acknowledged or rejected everything up to this zone revision. `refusing` is Envoy's error message if it
+    /// rejected a part.
     pub fn answered(&self, revision: u64, refusing: Option<Arc<str>>) {
         self.state.reached.send_if_modified(|reached| {
             let before = (reached.due, reached.refusing.is_some());

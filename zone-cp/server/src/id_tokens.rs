@@ -28,7 +28,8 @@ use ursa_zone_world::{
 
 /// Lifetime of Google's ID tokens: one hour.
 const LIFE: Duration = Duration::from_secs(3600);
-/// Renewal interval. Calls then work for at least 45 minutes without this control plane or Google.
+/// Interval between token renewals. A token lasts an hour, so calls keep working for at least 45 minutes if this control plane or Google is
+/// down.
 const RENEWAL: Duration = Duration::from_secs(15 * 60);
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum length of a refusal's reason, in characters.
@@ -95,7 +96,7 @@ impl Renewer {
             .filter_map(|(key, service)| Some(format!("{key} gets no new token: {}", service.failure.as_ref()?)))
     }
 
-    /// Updates the set of functions from a world. A zone without an egress needs no tokens.
+    /// Updates the set of Cloud Run functions that need tokens from a `World` snapshot. A zone without an egress needs no tokens.
     pub fn want(&mut self, world: &World) {
         let mut wanted = BTreeMap::new();
         for mesh in world.meshes.values().filter(|mesh| !mesh.egresses.proxies.is_empty()) {

@@ -1,10 +1,8 @@
-//! Probes the ingresses of other zones, so that a failed zone does not break calls from this zone.
-//! The global control plane cannot tell whether a zone has failed, because a zone keeps working
-//! without it.
-//! In: the worlds, and which zones' endpoints the connected proxies have.
-//! Out: [`UnreachableIngresses`] and [`Distances`] for the next world, an event and a metric.
-//! A probe opens a TCP connection to the address that proxies use, and sends nothing. A probe of a hidden zone also crosses its tunnel.
-//! `zone-cp/envoy/src/endpoints/remote.rs` uses the result.
+//! Probes the ingresses of other zones, so that a failed zone does not break calls from this zone. The global control plane cannot tell
+//! whether a zone has failed, because a zone keeps working without the global control plane. The inputs are the `World` snapshots, and the
+//! zones in which connected proxies have endpoints. The outputs are [`UnreachableIngresses`] and [`Distances`] for the next snapshot, an
+//! event and a metric. A probe opens a TCP connection to the address that proxies use, and sends nothing. A probe of a hidden zone also
+//! crosses its tunnel. `zone-cp/envoy/src/endpoints/remote.rs` uses the result.
 
 use std::{collections::BTreeSet, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -236,7 +234,7 @@ fn wanted(world: &World, connections: &Connections) -> Ingresses {
     let mut wanted = Ingresses::new();
     for (name, mesh) in &world.meshes {
         for (socket, ingress) in ingresses_of(mesh) {
-            // A hidden zone also probes itself, so that a missing tunnel shows before anybody calls.
+            // A hidden zone also probes itself through its relay, so that a missing tunnel is detected before any call fails.
             if ingress.zone == mesh.zone || connections.is_read(name, &Topic::Ingresses(ingress.zone.clone())) {
                 wanted.entry(socket).or_insert(ingress);
             }
@@ -298,7 +296,8 @@ fn probe(key: IngressKey, ingress: Ingress) -> Probe {
 /// Measures the time after which one of an ingress' addresses accepts a connection, or a hidden zone answers through its relay.
 async fn round_trip(key: &IngressKey, ingress: &Ingress) -> io::Result<Duration> {
     let began = Instant::now();
-    // The key then has a socket of this zone's own ingress, which accepts every connection.
+    // If the ingress is behind an HTTP proxy, connect through that proxy. `key.socket` is useless for the probe in this case: it belongs to
+    // this zone's own ingress, which accepts every connection.
     if let (Some((host, port)), None) = (&ingress.behind_proxy, &key.hidden_zone) {
         if host.parse().is_ok_and(|ip| !can_be_probed(ip)) {
             return Err(io::ErrorKind::InvalidInput.into());

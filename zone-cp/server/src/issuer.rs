@@ -30,8 +30,8 @@ const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 3600);
 const MIN_EXPIRY: Duration = Duration::from_secs(10);
 /// Delay before a failed renewal is retried.
 const RETRY: time::Duration = time::Duration::seconds(30);
-/// Delay before proxies switch to a new CA. Other proxies and zones get its MeshTrust slightly
-/// later than this control plane, and would reject its certificates until then.
+/// Delay before proxies get certificates from a new CA. Other proxies and zones receive the new CA's MeshTrust slightly later than this
+/// control plane does, and would reject those certificates until then.
 const SPREAD: time::Duration = time::Duration::seconds(10);
 /// Minimum time between issuing and renewing a certificate, even if its CA is about to expire.
 const MIN_RENEWAL: time::Duration = time::Duration::seconds(1);
@@ -68,7 +68,7 @@ impl Entry {
 enum DesiredSvid {
     /// No identity issues a certificate for the proxy.
     Nothing,
-    /// The proxy keeps what it has, because its identity cannot issue now.
+    /// The proxy keeps its current certificate, because its identity cannot issue one now.
     Same,
     Certificate(Basis, Arc<CertificateAuthority>),
 }
@@ -144,7 +144,7 @@ impl Issuer {
         touched
     }
 
-    /// Makes the certificate of one connected proxy match the world.
+    /// Issues, renews or removes the certificate of one connected proxy, as `world` requires.
     fn follow(&mut self, world: &World, proxy: &ProxyId, now: OffsetDateTime) {
         let mut problems = Vec::new();
         let wanted = wanted(world, proxy, &mut problems);
@@ -232,7 +232,7 @@ fn wanted(world: &World, proxy: &ProxyId, problems: &mut Vec<String>) -> Desired
     };
     let ca = match mesh.authority(chosen) {
         Authority::NotNeeded | Authority::Spire => return DesiredSvid::Nothing,
-        // The change that makes the CA ready triggers another pass.
+        // Keep the current certificate for now. When the CA becomes ready, that change triggers another pass.
         Authority::Missing(_) | Authority::Untrusted(_) | Authority::Failed(_) => return DesiredSvid::Same,
         Authority::Ready(ca) => ca,
     };

@@ -2,9 +2,9 @@
 //! connection to an issuer. It also fetches the discovery documents of the issuers that browsers
 //! log in to.
 //!
-//! A key set is kept until a newer one is fetched, even across a restart (`file`), so an
-//! unreachable issuer locks nobody out. The same keys always give the same text, because a changed
-//! text closes connections at the proxies.
+//! A key set is kept until a newer one is fetched, and is saved to a file to survive a restart. So users are not locked out when an issuer
+//! is unreachable. The same keys are always serialized to the same text, because any change of that text makes the proxies close
+//! connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +44,7 @@ pub type Fetch = Arc<dyn Fn(String) -> BoxFuture<'static, Result<String, String>
 
 type Round = Vec<(String, Result<String, String>)>;
 
-/// The error of a URL that cannot be fetched, and since when it fails.
+/// Why a URL cannot be fetched, and when the failures began.
 struct Failure {
     why: String,
     since: Instant,
@@ -58,12 +58,12 @@ pub struct Fetcher {
     sets: Arc<KeySets>,
     /// The last error for each URL that cannot be fetched.
     failures: BTreeMap<String, Failure>,
-    /// The result of [`Fetcher::problems`] after the last round.
+    /// The value of [`Fetcher::problems`] after the last round of fetches.
     told: Vec<String>,
     /// The URLs that were fetched at least once since they were added.
     tried: BTreeSet<String>,
     due: Deadline,
-    /// The round in progress. It survives a cancelled [`Fetcher::changed`].
+    /// The round of fetches in progress. It continues even if [`Fetcher::changed`] is cancelled.
     running: Option<BoxFuture<'static, Round>>,
 }
 
@@ -103,7 +103,7 @@ impl Fetcher {
         self.sets.clone()
     }
 
-    /// Updates the set of URLs from a world's policies.
+    /// Updates the set of URLs to fetch from the policies in a `World` snapshot.
     pub fn want(&mut self, world: &World) {
         let policies = world.meshes.values().flat_map(|mesh| mesh.policies.of(Kind::MeshJWT));
         let confs = policies.flat_map(|policy| &policy.rules).filter_map(|rule| {

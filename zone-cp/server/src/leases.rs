@@ -36,13 +36,13 @@ const MANY: usize = 10;
 /// Tracks the disconnected proxies, and decides when their Dataplanes are deleted.
 pub(crate) struct Leases {
     away: BTreeMap<ProxyId, Away>,
-    /// The disconnected proxies that left in an orderly way.
+    /// The disconnected proxies that shut down gracefully.
     in_order: BTreeSet<ProxyId>,
     /// The proxies that were connected at the last pass.
     before: Connected,
-    /// Earliest start of a [`LEASE`]: the last time at which many or all proxies were disconnected.
+    /// The last time at which many or all proxies were disconnected. A [`LEASE`] is counted from this time at the earliest.
     anew: Instant,
-    /// Earliest start of a [`LEASE_OF_MANY`].
+    /// A [`LEASE_OF_MANY`] is counted from this time at the earliest.
     longest_anew: Instant,
     /// Whether many proxies were disconnected at the last pass. When that ends, the proxies that
     /// are still disconnected get a full new lease.
@@ -53,15 +53,15 @@ pub(crate) struct Leases {
 #[derive(Debug)]
 struct Away {
     since: Instant,
-    /// The process whose stream ended, if this control plane saw that.
+    /// The proxy process that disconnected. `None` if this control plane did not see the disconnect.
     left: Option<ProxyProcess>,
     /// Whether the proxy was the last one of its service, and announced its stop.
     has_announced_stop: bool,
 }
 
 impl Away {
-    /// Whether the disconnected process had requested the drain itself. For a stock proxy, which
-    /// has no run ID, any drain counts.
+    /// Whether the proxy shut down gracefully, that is, whether the disconnected process had requested the drain itself. A stock `kuma-dp`
+    /// has no instance ID, so for it any drain counts.
     fn left_in_order(&self, stored: &Resource) -> bool {
         let drained = || Phase::of(stored) == Phase::Draining;
         match self.left.as_ref().map(|peer| peer.instance.as_deref()) {
@@ -90,9 +90,8 @@ impl Leases {
     ///
     /// A proxy gets a full lease when it is first seen disconnected, also after this process starts.
     ///
-    /// Leases are suspended while no proxy is connected, because then either this control plane is
-    /// cut off or nobody needs the update. They restart when the first proxy returns, and when the
-    /// number of disconnected proxies is no longer high.
+    /// Leases are suspended while no proxy is connected: either this control plane is cut off from the network, or there is no proxy to
+    /// update. All leases start again when the first proxy reconnects, and again when the number of disconnected proxies is no longer high.
     pub(crate) fn expired<'a>(&mut self, view: &View, connected: &Connected, touched: impl IntoIterator<Item = &'a ProxyId>) -> Vec<Op> {
         let now = Instant::now();
         let mut ops = Vec::new();

@@ -119,7 +119,7 @@ struct Found {
     assignment: Value,
 }
 
-/// Returns the assignments for a Prometheus client. A client that no policy names gets the targets without a client name.
+/// Returns the scrape targets for a Prometheus client. If no policy names this client, it gets the targets whose policy names no client.
 fn assignments(world: &World, client: &str) -> Vec<Value> {
     let mut found = Vec::new();
     let mut named = BTreeSet::new();

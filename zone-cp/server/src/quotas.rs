@@ -67,7 +67,7 @@ struct Inner {
     global: Option<Arc<dyn Quotas>>,
     began: Instant,
     stocks: Mutex<Allowances>,
-    /// Notified when a quota needs more from the global.
+    /// Notified when the zone must reserve more of some quota from the global control plane.
     needed: Notify,
     /// Notified when the global has answered or failed.
     answered: Notify,
@@ -78,7 +78,8 @@ struct Inner {
     counted: Mutex<HashSet<String>>,
 }
 
-/// A guard for a request that waits for the global. It ends the wait if the client leaves.
+/// A guard for a request that waits for quota from the global control plane. If the client disconnects, dropping the guard removes the
+/// request from the count of waiting requests.
 struct Waiting<'a> {
     limiter: &'a Inner,
     quota: Option<&'a str>,
@@ -126,7 +127,7 @@ impl RateLimiter {
         );
     }
 
-    /// Requests from the global the quota that proxies will soon need, until cancelled.
+    /// Reserves the quota that proxies will soon need from the global control plane. Runs until cancelled.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Some(global) = self.inner.global.clone() else {

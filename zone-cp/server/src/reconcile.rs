@@ -1,7 +1,6 @@
-//! Turns each revision of the zone's store into the [`World`] from which proxies are configured,
-//! and stores the derived resources. Other inputs are the connected proxies, the reachable zones
-//! and certificate renewals. Invariant: the world is published before the derived resources are
-//! written, so derived resources never delay a change.
+//! Turns each revision of the zone's store into the [`World`] snapshot from which proxies are configured, and stores the derived resources.
+//! Other inputs are the connected proxies, the reachable zones and certificate renewals. Invariant: the snapshot is published before the
+//! derived resources are written, so derived resources never delay a change.
 
 use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
@@ -48,10 +47,10 @@ pub struct Reconciler {
     pub reachability: Reachability,
     pub store: Arc<dyn Propose>,
     pub worlds: watch::Sender<Arc<World>>,
-    /// The observed state, in which Workloads are published.
+    /// The in-memory state that holds the Workload resources.
     pub observed: Observed,
     pub events: Recorder,
-    /// File that keeps the keys of issuers over a restart.
+    /// The file in which the keys of JWT issuers are saved, so that they survive a restart.
     pub issuer_keys: Option<PathBuf>,
     /// Asks Vault or cert-manager for a CA.
     pub sign: Sign,
@@ -60,7 +59,8 @@ pub struct Reconciler {
     pub other_zones: Option<Arc<dyn OtherZones>>,
 }
 
-/// Returns the proxies that a world's changes affect: those whose Dataplane changed, and all connected ones of a mesh whose identities changed.
+/// Returns the proxies that the changes in `world` affect: each proxy whose Dataplane changed, and every connected proxy of a mesh whose
+/// identities changed.
 fn concerned(world: &World, connected: &Connected) -> BTreeSet<ProxyId> {
     let mut concerned = BTreeSet::new();
     for (mesh, changes) in &world.changes {
@@ -95,7 +95,8 @@ impl Reconciler {
             let mut places_checked = self.views.borrow().revision();
             let mut all_due = Deadline::after(GRACE_CHECK);
             loop {
-                // Read the connections before the view: a proxy stores its Dataplane before it counts as connected, so the view then has it.
+                // Read the connections before the store view. A proxy's Dataplane is stored before the proxy counts as connected, so this
+                // order guarantees that the view contains the Dataplane.
                 let (now_connected, seen, mut touched) = self.connections.take_changes(&mut connected);
                 let view = self.views.borrow_and_update().clone();
                 let found = given.of(&view).await;
@@ -182,7 +183,7 @@ impl Reconciler {
         })
     }
 
-    /// Publishes the world unless it is unchanged, so that a check of leases and grace periods wakes no proxy.
+    /// Publishes the snapshot only if it has changed, so that the periodic check of leases and grace periods wakes no proxy's stream.
     fn publish(&self, world: &Arc<World>) {
         self.worlds.send_if_modified(|published| {
             let changed = !published.same(world);

@@ -41,12 +41,12 @@ pub type Lookup = fn(String) -> BoxFuture<'static, io::Result<Vec<IpAddr>>>;
 /// The result of the lookup of each name.
 type Round = Vec<(String, Result<Addresses, String>)>;
 
-/// Resolves the DNS names in a world, and refreshes them periodically.
+/// Resolves the DNS names in a `World` snapshot, and refreshes them periodically.
 pub struct Resolver {
     lookup: Lookup,
     /// Every name that is looked up.
     wanted: BTreeSet<String>,
-    /// The wanted names that only a zone egress connects to.
+    /// The subset of `wanted` that names external servers, to which only a zone egress connects.
     outside: BTreeSet<String>,
     names: Arc<Names>,
     /// The last error for each name that does not resolve.
@@ -54,7 +54,7 @@ pub struct Resolver {
     /// The names that were looked up at least once since they were added.
     tried: BTreeSet<String>,
     due: Deadline,
-    /// The round in progress. It survives a cancelled [`Resolver::changed`].
+    /// The round of lookups in progress. It continues even if [`Resolver::changed`] is cancelled.
     running: Option<BoxFuture<'static, Round>>,
 }
 
@@ -91,7 +91,7 @@ impl Resolver {
         self.names.clone()
     }
 
-    /// Updates the set of names from a world.
+    /// Updates the set of names to resolve from a `World` snapshot.
     pub fn want(&mut self, world: &World) {
         let of_proxies = names_in(world);
         let outside: BTreeSet<String> = names_outside(world).difference(&of_proxies).cloned().collect();

@@ -61,8 +61,8 @@ pub struct Starter {
     pub events: Recorder,
     pub tasks: Tasks,
     pub scale: Scale,
-    /// A token for each service that is starting or has just failed to start. It is cancelled when
-    /// the held requests may continue.
+    /// A cancellation token for each service that is starting or has just failed to start. The token is cancelled when the waiting requests
+    /// may continue.
     pub starts: Arc<Mutex<HashMap<ResourceKey, CancellationToken>>>,
 }
 
@@ -74,8 +74,7 @@ struct Scaled {
 }
 
 impl Starter {
-    /// Waits until each service of the hold runs or has failed to start. Services that do not scale
-    /// from zero are ignored.
+    /// Waits until each service that `hold` lists is running or has failed to start. Services that do not scale from zero are ignored.
     pub async fn hold(&self, hold: &Hold) {
         let world = self.worlds.borrow().clone();
         let scaled = hold.services.iter().filter_map(|name| {

@@ -23,11 +23,10 @@ use ursa_store::{MemberChange, Role, Store};
 
 use self::relay::Relay;
 
-/// Name of the task that ends the run when another node becomes active.
+/// Name of the task that stops this node's active phase when another node becomes active.
 const ACTIVE: &str = "active";
-/// How long the Raft group may have no leader before the active node becomes a standby. It is much
-/// longer than an election, and shorter than a proxy's timeout. If three election timeouts are
-/// longer, as for distant nodes, those apply instead.
+/// How long the Raft group may have no leader before the active node becomes a standby. This is much longer than an election, and shorter
+/// than a proxy's timeout. The limit is raised to three election timeouts if that is longer, as it is for distant nodes.
 const LEADERLESS: Duration = Duration::from_secs(5);
 /// Timeout of one attempt to become a voter. The node copies all data first.
 const VOTE: Duration = Duration::from_secs(30);
@@ -35,7 +34,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 
 /// Waits until this node is active and has all acknowledged writes. A single node is active immediately.
 ///
-/// A standby node reports ready, so `serving` is dropped while it waits. The caller then gets a new guard.
+/// A standby node must report that it is ready, so the readiness guard `serving` is dropped during the wait. The function returns a new
+/// guard.
 ///
 /// # Errors
 /// Fails if the store has stopped, or the program was asked to stop.
@@ -118,7 +118,7 @@ async fn vote(store: &Store) {
     }
 }
 
-/// Starts a task that ends the current run when another node becomes active.
+/// Starts a task that stops this node's active phase when another node becomes active.
 pub fn keep(host: &Host) {
     let store = host.plane.store.clone();
     if store.peers().is_none() {
@@ -152,7 +152,8 @@ pub fn keep(host: &Host) {
     });
 }
 
-/// Whether the run ended because another node became active, with no task left running. This node can then restart as a standby.
+/// Whether the tasks stopped because another node became active, and none of them is still running. This node can then restart as a
+/// standby.
 pub fn stands_by(status: &ExitStatus) -> bool {
     matches!(&status.reason, StopReason::Ended { task } if task == ACTIVE) && status.still_running.is_empty() && !status.forced
 }

@@ -90,7 +90,7 @@ fn service(cluster: &str, mesh: &str) -> Option<Callee> {
     })
 }
 
-/// Returns the range of revisions between the given zone and global revisions and the snapshot
+/// Returns the range of revisions that a configuration change covers: from the given zone and global revisions up to those of the snapshot
 /// `new`. If the global revision is unchanged, the change was made in this zone.
 pub fn revision(zone: &str, (zone_revision, global): (u64, Option<GlobalRevision>), new: &ProxySnapshot) -> Revision {
     match (global, new.global) {
@@ -203,7 +203,8 @@ impl Traffic {
         Some(ledger.reporters())
     }
 
-    /// Records that a change caused these resources of `served` to be sent to a proxy.
+    /// Records that a configuration change caused resources to be sent to a proxy. `sent` names those resources, which belong to the
+    /// snapshot `served`.
     pub fn touched<'a>(
         &self,
         proxy: &ProxyId,
@@ -267,8 +268,8 @@ impl Traffic {
         Ok(Window { zone, ..window })
     }
 
-    /// Answers from memory. The window is cut at the start of this process, because earlier time
-    /// would look like a period without calls.
+    /// Answers a query from memory. The time window is shortened so that it does not begin before this process started, because the earlier
+    /// time would look like a period without calls.
     fn recent(&self, query: &Query) -> Window {
         let (now, ledger, wanted) = (seconds(), self.ledger.lock(), |edge: &Edge| query.wants(edge));
         let mut window = match query.ago {

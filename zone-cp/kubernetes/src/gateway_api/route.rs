@@ -23,7 +23,8 @@ pub(crate) struct RouteSpec {
     pub(crate) rules: List<Rule>,
 }
 
-/// One of a route's `spec.rules`. Its matches and actions are parsed separately, so that a rule with invalid actions still matches its requests and fails them.
+/// One of a route's `spec.rules`. Its matches and actions are parsed separately. If only the actions are invalid, the rule still matches
+/// requests, and those requests get an error.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Rule {
@@ -32,7 +33,7 @@ pub(crate) struct Rule {
     pub(crate) actions: Part<Actions>,
 }
 
-/// Conditions that a request must all meet.
+/// A set of conditions. A request matches if it meets all of them.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Match {

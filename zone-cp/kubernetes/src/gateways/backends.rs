@@ -69,8 +69,9 @@ impl<'a> Slices<'a> {
     }
 }
 
-/// Returns the name of the Dataplane that an endpoint's Pod has if it has a sidecar. Only Pods in the Service's namespace count. Otherwise anyone who
-/// may write an EndpointSlice could use the gateway's identity in other namespaces, without a ReferenceGrant (CVE-2021-25740).
+/// Returns the Dataplane name for the Pod that an endpoint refers to. Returns `None` unless the Pod is in the Service's namespace. Without
+/// that check, anyone who may write an EndpointSlice could use the gateway's identity in other namespaces, without a ReferenceGrant
+/// (CVE-2021-25740).
 fn dataplane_of(target: &Value, namespace: &str) -> Option<String> {
     let is_own_pod = target["kind"] == "Pod" && target["namespace"].as_str().is_none_or(|other| other == namespace);
     let name = format!("{}.{namespace}", target["name"].as_str().filter(|_| is_own_pod)?);

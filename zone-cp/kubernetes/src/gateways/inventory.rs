@@ -87,7 +87,7 @@ type Objects = BTreeMap<(String, String), DynamicObject>;
 pub(super) struct Inventory {
     /// The type and the objects of each watch. The objects are `None` until the first list arrives.
     watches: Vec<(Type, Option<Objects>)>,
-    /// The types that the cluster does not serve.
+    /// The object types that the API server does not provide.
     missing: BTreeSet<Type>,
 }
 
@@ -162,7 +162,7 @@ impl Inventory {
         self.missing.contains(&kind)
     }
 
-    /// Whether all types were listed. Before that, objects would look deleted.
+    /// Whether every watch has received its first list. Until then, objects that are not loaded yet would look deleted.
     pub(super) fn is_complete(&self) -> bool {
         self.watches.iter().all(|(_, objects)| objects.is_some())
     }

@@ -38,7 +38,8 @@ pub(super) fn record(owner: &str, listeners: &List<ListenerSpec>, place: &Instal
 
 /// Returns the `spec.listeners` with which a Gateway was last accepted. `stored` is its MeshGateway.
 ///
-/// Earlier versions wrote no record. Without one, this returns the present listeners that the MeshGateway already serves.
+/// Earlier releases did not store that list in a Config. If the Config is missing, this returns those of the Gateway's current listeners
+/// that are also in the MeshGateway.
 pub(super) fn listeners(gateway: &DynamicObject, stored: &Resource, view: &View) -> List<ListenerSpec> {
     let recorded = || {
         let record = view.get(&key(stored.label(OWNER)?)?)?;

@@ -48,7 +48,7 @@ pub(super) struct Listener {
     pub(super) attached_routes: usize,
 }
 
-/// Reads `specs`, the present or the last accepted listeners of a Gateway.
+/// Validates the listeners of a Gateway. `specs` is either its current `spec.listeners` or the last accepted version of that list.
 pub(super) fn of(gateway: &DynamicObject, specs: &List<ListenerSpec>, context: &Context<'_>) -> Vec<Listener> {
     let specs = specs.readable().cloned();
     let mut all: Vec<Listener> = specs.map(|spec| Listener::new(spec, gateway, context)).collect();
@@ -204,7 +204,8 @@ fn certificate(
         Some((copy.clone(), stored.spec.to_value()))
     };
     let Some(secret) = context.inventory.get(Type::Secret, namespace, name) else {
-        // Keep the last copy if the chart no longer lists the Gateway's namespace. The Secret is then unreadable, but was not deleted.
+        // Keep the mesh's last copy of the Secret if the Helm chart no longer lists the Gateway's namespace. The control plane then cannot
+        // read the Secret, but the Secret was not deleted.
         if namespace == own
             && !context.zone.runs_gateways_in(namespace)
             && let Some(last) = last_copy()

@@ -114,7 +114,8 @@ impl Draft<'_> {
         }
         let made = self.policy(gateway, &sections, &rules.rules);
         let accepted = made.as_ref().map_err(Clone::clone).and_then(|_| rules.accepted());
-        // A route whose rules are all invalid is not accepted. Store it anyway, so that no other route serves its requests.
+        // A route whose rules are all invalid is not accepted. Store it anyway, so that the requests that it matches fail instead of going
+        // to another route.
         if let (Ok((key, spec)), false) = (made, sections.is_empty()) {
             let marks = [(OWNER, gateway.owner.as_str()), (ROUTE_ORDER, &self.order())];
             gateway.routes.push(put(key, spec, &marks, &context.zone.place));
@@ -192,7 +193,7 @@ impl Draft<'_> {
             }
             json!({"targetRef": target, "hostnames": hostnames, "rules": rules})
         };
-        // A route without a listener is validated too, for its status.
+        // Validate the route even if no listener accepts it, because its status must report the errors.
         let to: Vec<Value> = match sections.is_empty() || sections.len() == gateway.listeners.len() {
             true => vec![item(None)],
             false => sections.iter().map(|section| item(Some(section))).collect(),

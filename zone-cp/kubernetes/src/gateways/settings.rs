@@ -39,8 +39,8 @@ fn invalid<T>(why: String) -> Result<T, ConditionFailure> {
 }
 
 impl Settings {
-    /// Returns the settings that a stored MeshGateway was made with. The settings of the workload are defaults, because the workload of a
-    /// Gateway that is not accepted is never written.
+    /// Recovers a Gateway's last accepted settings from its stored MeshGateway. The settings for the Deployment and Service get default
+    /// values: they are not used, because those objects are never written while the Gateway is not accepted.
     pub(super) fn last_accepted(stored: &Resource) -> Self {
         let spec = stored.spec::<MeshGateway>().ok();
         Self {
@@ -64,7 +64,8 @@ impl Settings {
         zone: &Zone,
     ) -> Result<Self, ConditionFailure> {
         let namespace = gateway.namespace().unwrap_or_default();
-        // Reject a Gateway in the control plane's namespace, because every Pod there gets a token that lets it act as an egress.
+        // Reject a Gateway in the control plane's namespace, because every Pod in that namespace gets a token that lets the Pod act as an
+        // egress.
         if namespace == zone.place.namespace {
             return invalid(format!(
                 "namespace {namespace} is the control plane's: make the Gateway in another one"

@@ -1,4 +1,5 @@
-//! Translates the cluster's Gateways and routes into zone resources, workloads and the facts for their status. This module does no I/O.
+//! Translates the cluster's Gateways and routes into zone resources, workloads, and the data needed to write their statuses. This module
+//! does no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -69,7 +70,7 @@ pub(super) struct Gateway<'a> {
     pub(super) owner: String,
     /// The Gateway's settings, or why it is not accepted.
     pub(super) settings: Result<Settings, ConditionFailure>,
-    /// The mesh in which the backends of its routes must be.
+    /// The Gateway's mesh. The backends of the Gateway's routes must be in this mesh.
     pub(super) mesh: String,
     /// The part of the spec that `listeners` were read from.
     listener_specs: List<ListenerSpec>,
@@ -86,7 +87,7 @@ pub(super) struct Translated<'a> {
     pub(super) ops: Vec<Op>,
     pub(super) gateways: Vec<Gateway<'a>>,
     pub(super) routes: Vec<Route<'a>>,
-    /// Workloads of Gateways that now have the class of another controller.
+    /// The workloads that this controller created for Gateways whose class now belongs to another controller.
     pub(super) abandoned: Vec<(Type, &'a DynamicObject)>,
 }
 
@@ -144,7 +145,7 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
         }
     }
     attach_routes(&mut frozen, inventory, &context);
-    // A Gateway that is still invalid serves nothing.
+    // If a Gateway is invalid even with its last accepted settings, it gets no resources and serves nothing.
     wanted.extend(
         frozen
             .iter_mut()
@@ -191,7 +192,8 @@ fn made_of<'a>(gateway: &DynamicObject, inventory: &'a Inventory, kind: Type) ->
 }
 
 impl<'a> Gateway<'a> {
-    /// Reads a Gateway's listeners. `stored` is its MeshGateway, if it was accepted before.
+    /// Creates the Gateway and validates its listeners. `stored` is the Gateway's MeshGateway, which exists if the Gateway was accepted
+    /// before.
     fn new(
         object: &'a DynamicObject,
         settings: Result<Settings, ConditionFailure>,

@@ -22,7 +22,8 @@ const STOP_DELAY: u64 = 10;
 /// Termination grace period in seconds: the stop delay plus Envoy's drain.
 const GRACE: u64 = 60;
 
-/// The name of a Gateway's objects. It is a DNS label that begins with a letter, as that of a Service must be.
+/// Returns the name of the Kubernetes objects that run a Gateway. The name is a DNS label that begins with a letter, because Kubernetes
+/// requires that of a Service name.
 pub(super) fn name(gateway: &str) -> String {
     let plain = format!("{gateway}-ursa");
     if plain.len() <= MAX_NAME && !plain.contains('.') && plain.starts_with(|c: char| c.is_ascii_lowercase()) {

@@ -121,7 +121,7 @@ impl<'a> GlobalConnection<'a> {
         }
     }
 
-    /// Carries out an action that was planned against `global`.
+    /// Sends the request for an action. `global` is the state of the global control plane on which the action is based.
     pub(super) async fn perform(&mut self, action: &Action, global: &Owned) -> Result<(), Failure> {
         let (path, body) = match action {
             Action::Abort { mesh, name } => (format!("/meshes/{}/rollouts/{}/_abort", part(mesh), part(name)), None),

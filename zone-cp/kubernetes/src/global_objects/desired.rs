@@ -125,8 +125,8 @@ impl Desired {
         })
     }
 
-    /// Hashes the object's content and the global control plane's `history`. The zone submits the object again when the hash changes, so also after
-    /// the global control plane is restored.
+    /// Hashes the object's content together with the global control plane's `history` ID. The zone submits the object again whenever this
+    /// hash changes. That includes a restore of the global control plane, which changes the ID.
     pub(super) fn hash(&self, history: &str) -> String {
         let content = json!([self.labels, self.spec, self.rollout]).to_string();
         hashed(history, "", &[&content]).trim_start_matches('-').to_owned()
@@ -140,7 +140,8 @@ impl Desired {
         *spec == self.spec && labels == self.labels
     }
 
-    /// Whether replacing a resource with this object can affect calls. Labels of other tools cannot.
+    /// Whether replacing a resource with this object can affect traffic. Only the spec and the `kuma.io/` and `ursa.io/` labels count,
+    /// except `ursa.io/set`.
     pub(super) fn changes_calls(&self, labels: &Labels, spec: &Value) -> bool {
         let of_mesh = |labels: &Labels| {
             let mut labels = chosen(labels);

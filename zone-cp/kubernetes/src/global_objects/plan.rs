@@ -1,9 +1,11 @@
 //! Compares the cluster's global objects with the global control plane, and decides the next write and the status of each object.
 //!
 //! Invariants:
-//! - A resource is deleted only if its object is missing from the same namespace and CRD that once held it.
+//! - A resource is deleted only if its object is missing, and neither the namespace nor the CRD has been recreated since the object
+//!   existed.
 //! - Content that was rolled back or overridden is not submitted again until an object changes.
-//! - If a changed object asks for a rollout, all changes of its mesh that a rollout can carry go into that one, deletions too.
+//! - If a changed object asks for a rollout, that rollout also includes all other changes in the same mesh that can be rolled out,
+//!   including deletions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -78,13 +80,14 @@ struct Planner<'a> {
     global: &'a Owned,
     stored: BTreeMap<&'a ResourceKey, &'a OwnedResource>,
     plan: Plan,
-    /// Writes that need no rollout, because a rollout cannot carry them or they affect no call.
+    /// Writes that are applied without a rollout, because they cannot be rolled out or do not affect traffic.
     direct: Batch<'a>,
-    /// Resources that lose their [`CLUSTER_ID`], so that they are not deleted later.
+    /// Resources whose [`CLUSTER_ID`] label is to be removed, so that a later pass does not delete them.
     spared: Vec<&'a OwnedResource>,
-    /// The writes that a rollout can carry, by mesh.
+    /// The writes that can be part of a rollout, by mesh.
     meshes: BTreeMap<&'a str, Batch<'a>>,
-    /// Ended rollouts of which one object has changed since. All their changes are retried together with that object.
+    /// Names of the finished rollouts to retry. A rollout is retried, with all of its changes, when one of its objects has changed since it
+    /// finished.
     retried: BTreeSet<&'a str>,
 }
 
@@ -261,7 +264,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Whether the objects still describe every change of a rollout.
+    /// Whether every change in a rollout still matches the cluster's current objects.
     fn is_still_wanted(&self, rollout: &OwnedRollout) -> bool {
         rollout.changes.iter().all(|change| {
             let key = change.key(&rollout.mesh);

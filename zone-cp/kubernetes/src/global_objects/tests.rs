@@ -205,7 +205,7 @@ fn nothing_of_a_commit_that_was_rolled_back_is_applied_until_it_is_corrected() {
     model.commit(&[("new", 1, Some(WAVES)), ("other", 2, None)]);
     model.end(Phase::TakenBack);
     model.settle();
-    // Ended rollouts are not kept for ever.
+    // Simulate that the global control plane deletes its finished rollouts after some time.
     model.global.rollouts.clear();
     assert_eq!(
         (model.settle(), model.stored(), model.reason("other")),

@@ -43,10 +43,12 @@ pub(super) fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut 
             continue;
         }
         let mut headers = Vec::new();
-        // A sidecar of an earlier release performs the probe in `path`. A newer one performs the `exact` probe instead, if there is one.
+        // There are two probe paths, for compatibility. A sidecar of an earlier release uses `path`. A newer sidecar uses `exact` if it is
+        // set.
         let (path, exact) = if let Some(asked) = probe.get("httpGet") {
             let (host, has_tls) = (asked["host"].as_str().filter(|host| !host.is_empty()), asked["scheme"] == "HTTPS");
-            // Leave a hook unchanged if it has a host or uses TLS. The first calls another server, and an earlier sidecar would skip the second.
+            // Leave a hook unchanged if it has a host, because it then calls another server. Also leave it unchanged if it uses TLS,
+            // because a sidecar of an earlier release would not send the request.
             let Some(port) = port_of(asked).filter(|_| !is_hook || host.is_none() && !has_tls) else {
                 continue;
             };

@@ -63,8 +63,8 @@ fn mirror(given: &Mirror, refer: &mut impl FnMut(&Reference) -> Value) -> Value 
     mirror
 }
 
-/// Translates an external authorization filter. With HTTP, the backend always gets `authorization`, and an empty list of response headers means all.
-/// Source: Gateway API, `HTTPAuthConfig`.
+/// Translates an external authorization filter. If the protocol is HTTP, the `authorization` header is always sent to the backend, and an
+/// empty `allowedResponseHeaders` allows all headers. Source: Gateway API, `HTTPAuthConfig`.
 fn external_auth(given: &ExternalAuth, refer: &mut impl FnMut(&Reference) -> Value) -> Value {
     let mut auth =
         json!({"backendRef": refer(&given.backend_ref), "protocol": given.protocol, "requestHeaders": given.grpc.allowed_headers});

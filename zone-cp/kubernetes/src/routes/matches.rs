@@ -1,5 +1,5 @@
-//! Translates the matches of an HTTPRoute or GRPCRoute into those of a MeshHTTPRoute.
-//! Invariant: the replacement of an invalid match covers every request that the match could mean.
+//! Translates the matches of an HTTPRoute or GRPCRoute into those of a MeshHTTPRoute. Invariant: an invalid match is replaced by a broader
+//! valid one, which matches every request that the user could have meant.
 
 use serde_json::{Value, json};
 use ursa_model::Kind;
@@ -68,7 +68,7 @@ fn path(given: &PathMatch) -> Value {
     json!({"type": given.kind, "value": short.unwrap_or(&given.value)})
 }
 
-/// Translates conditions on headers or query parameters. `spell` returns a name as a MeshHTTPRoute writes it.
+/// Translates conditions on headers or query parameters. `spell` converts a name into the form that a MeshHTTPRoute requires.
 fn conditions(given: &List<ValueMatch>, spell: fn(&str) -> String) -> Value {
     let all = given.0.iter().map(|one| match &one.read {
         Ok(one) => json!({"type": one.kind.as_deref().unwrap_or("Exact"), "name": spell(&one.name), "value": one.value}),
@@ -96,7 +96,7 @@ fn is_valid(matching: &Value) -> bool {
     Kind::MeshHTTPRoute.written(&json!({"to": [to]})).is_ok()
 }
 
-/// Returns valid matches that cover a translated match. A valid match stays as it is.
+/// Replaces an invalid match with valid, broader matches that select at least the same requests. A valid match is returned unchanged.
 ///
 /// An invalid condition on a header or query parameter becomes "is present", so the match keeps its precedence.
 pub(super) fn widen(matching: &Value) -> Vec<Value> {

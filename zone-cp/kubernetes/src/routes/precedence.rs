@@ -21,13 +21,14 @@ fn is_unmatched(rule: &Value) -> bool {
     labels.is_some_and(|labels| labels[UNRESOLVED] == NO_MATCHING_RULE)
 }
 
-/// Gives each match to the oldest route that has it. Routes of equal age are ordered by name.
+/// Resolves conflicts between routes: if several routes have the same match, only the oldest route keeps it. Routes of equal age are
+/// ordered by namespace and name.
 pub(crate) fn settle(made: &mut [(&DynamicObject, TranslatedRoute)]) {
     made.sort_by_key(|(route, _)| {
         let age = route.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (age, route.namespace(), route.name_any())
     });
-    // The route that owns each match, by callers and service.
+    // For each pair of callers and service: the index of the route that owns each match.
     let mut taken: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
     // The rule for unmatched requests comes after all other rules.
     for is_last in [false, true] {

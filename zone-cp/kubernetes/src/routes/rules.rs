@@ -16,7 +16,8 @@ pub(crate) const GRPC_ROUTE: &str = "GRPCRoute";
 const TLS_ROUTE: &str = "TLSRoute";
 /// The reason of a condition for a value that Ursa does not support.
 pub(crate) const UNSUPPORTED: &str = "UnsupportedValue";
-/// Maximum number of characters about one rule in a condition's message. A route has at most 16 rules, and a message at most 32,768 characters.
+/// Maximum length, in characters, of the error text for one rule in a condition's message. A route has at most 16 rules, and the whole
+/// message is limited to 32,768 characters.
 const MAX_PROBLEM: usize = 500;
 
 /// The kind of parent that a route is attached to.
@@ -26,7 +27,7 @@ pub(crate) enum ParentKind {
     Gateway,
 }
 
-/// The translated rules of a route, and the facts for its status.
+/// The translated rules of a route, and the data needed to write the route's status.
 pub(crate) struct Rules {
     /// Valid rules for the mesh's route.
     pub(crate) rules: Vec<Value>,
@@ -122,8 +123,8 @@ impl Rules {
         let mut refer = |named: &Reference, gets_calls: bool| {
             backend(named).unwrap_or_else(|why| {
                 let to = nowhere(why.0, &named.name);
-                // In the mesh, a missing backend with weight 0 is only a note. Flagger keeps a canary without Pods at weight 0, and a Service joins
-                // the mesh only once it has had a Pod.
+                // On a route attached to a Service, a missing backend with weight 0 causes only a note, not an error. Flagger keeps a
+                // canary Service without Pods at weight 0, and such a Service is not in the mesh until it has had its first Pod.
                 if gets_calls || self.parent == ParentKind::Gateway || why.0 != "BackendNotFound" {
                     missing.get_or_insert(why);
                 } else if !self.notes.contains(&why.1) {
@@ -184,7 +185,8 @@ fn fail(rule: &mut Value) {
     rule["default"] = json!({"backendRefs": [nowhere(UNSUPPORTED, "500")]});
 }
 
-/// Returns the shorter of a rule's two timeouts. The route has no retries, so both limit the same time. Zero means no limit.
+/// Returns the shorter of a rule's `request` and `backendRequest` timeouts. The route has no retries, so both timeouts cover the same
+/// period. Zero means no limit.
 fn request_timeout(timeouts: &Timeouts) -> Option<GoDuration> {
     let given = timeouts.request.into_iter().chain(timeouts.backend_request);
     given.min_by_key(|timeout| (timeout.0.is_zero(), timeout.0))

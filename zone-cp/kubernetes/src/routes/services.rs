@@ -48,8 +48,8 @@ impl<'a> Services<'a> {
         }
     }
 
-    /// Resolves a MeshMultiZoneService. If `mesh` is given, only that mesh is searched. It needs no ReferenceGrant: it belongs to the whole mesh, and
-    /// every sidecar can call it.
+    /// Resolves a reference to a MeshMultiZoneService. If `mesh` is given, only that mesh is searched. The reference needs no
+    /// ReferenceGrant, because such a service belongs to the whole mesh and every sidecar can call it.
     pub(crate) fn multi_zone(&self, named: &Reference, mesh: Option<&str>) -> Result<Value, ConditionFailure> {
         let kind = Kind::MeshMultiZoneService;
         let all = self

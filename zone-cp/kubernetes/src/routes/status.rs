@@ -8,7 +8,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use super::rules::UNSUPPORTED;
 use crate::gateway_api::{List, Reference};
 
-/// Why a condition is false: a reason of the Gateway API, and a sentence.
+/// Why a condition is false: a `reason` value that the Gateway API defines, and a message for the user.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ConditionFailure(pub(crate) &'static str, pub(crate) String);
 
@@ -25,7 +25,7 @@ pub(crate) struct Parent {
 }
 
 impl Parent {
-    /// Returns a refusal for each of a route's `parentRefs` that cannot be read.
+    /// Returns a rejected parent entry for each of a route's `parentRefs` that cannot be parsed.
     pub(crate) fn unreadable(references: &List<Reference>) -> Vec<Self> {
         let refused = |(written, why): (&Value, String)| Self {
             // The schema of the status requires a reference with a name.
@@ -68,7 +68,7 @@ impl Conditions<'_> {
         json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation, "lastTransitionTime": since})
     }
 
-    /// Builds a condition. A true condition has its type as its reason.
+    /// Builds a condition. If the condition is true, its `reason` field repeats its `type`.
     pub(crate) fn of(&self, kind: &str, result: Result<&str, &ConditionFailure>) -> Value {
         match result {
             Ok(message) => self.stated(kind, true, kind, message),
@@ -99,6 +99,7 @@ pub(crate) fn parents(route: &DynamicObject, controller: &str, parents: &[Parent
         json!({"parentRef": parent.reference, "controllerName": controller, "conditions": all})
     };
     let wanted: Vec<Value> = parents.iter().map(entry).collect();
-    // Ignore the order of entries. Otherwise each controller would keep moving its own to the end.
+    // Compare only this controller's entries, not their position in the list. Otherwise each controller would keep moving its entries to
+    // the end.
     (wanted != ours).then(|| others.into_iter().chain(wanted).collect())
 }

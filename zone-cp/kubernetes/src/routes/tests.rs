@@ -203,7 +203,7 @@ fn what_cannot_be_followed_is_said_and_others_words_stay() {
     assert_eq!(made.status(&other, "2027-01-01T00:00:00Z"), None, "it is said already");
 }
 
-/// Paths of the rules that a route has in the mesh, and where they lead.
+/// Returns each path that the translated route matches, together with its backend.
 fn paths(made: &TranslatedRoute) -> Vec<(String, String)> {
     let rules = made
         .policies
@@ -262,7 +262,7 @@ fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() 
         settled(&[old.clone(), all]),
         [vec![leads("/v1", "web"), rest], vec![leads("/", "next")]]
     );
-    // A route that has lost all of its matches says so in its status.
+    // If older routes win all matches of a route, the route's status reports that.
     let same = made_at("c", "2026-01-03T00:00:00Z", &["/v1"], "next");
     let services = Services::of(state.view(), &place());
     let mut made = [&same, &old].map(|route| (route, of_route("HTTPRoute", route, &services, &Grants::default(), &place())));

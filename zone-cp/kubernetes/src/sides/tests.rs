@@ -274,7 +274,8 @@ fn an_object_that_cannot_be_used_is_not_gone() {
     assert_eq!(both.sides.news(all(Vec::new()), both.state.view()), [Op::delete(b.key)]);
 }
 
-/// The list was read before one object was written, and after another was deleted. Their versions do not tell which is which.
+/// Two objects are missing from a list response: one was created after the list was read, and one was deleted before. Their versions do not
+/// show which of them was deleted.
 #[test]
 fn an_object_that_a_list_lacks_is_deleted_only_if_the_cluster_confirms_it() {
     let mut both = Both::new();

@@ -1,4 +1,4 @@
-//! Runs the keeper of the mutating webhooks against an API server in memory, on a paused clock.
+//! Tests the reconciler of the mutating webhooks against an in-memory API server, with a paused clock.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -64,7 +64,8 @@ async fn answer(server: &watch::Sender<Server>, request: Request<Body>) -> (u16,
             let change = if next.webhooks.is_some() { "MODIFIED" } else { "DELETED" };
             (200, json!({"type": change, "object": next.object()}))
         }
-        // This server would create a missing object, as for an account with more rights than the chart gives.
+        // The mock server creates the object if it is missing. A real server would do so for an account with more permissions than the Helm
+        // chart grants.
         _ => {
             let written: Value = serde_json::from_slice(&request.into_body().collect_bytes().await.unwrap()).unwrap();
             server.send_modify(|server| {
@@ -85,7 +86,8 @@ struct Zone {
 }
 
 impl Zone {
-    /// Starts a control plane beside the chart's empty object. Its account lacks the `forbidden` verbs.
+    /// Starts the reconciler against a mock API server that has the empty webhook configuration from the Helm chart. The server rejects the
+    /// `forbidden` verbs.
     fn start(forbidden: &[&'static str]) -> Self {
         let server = Arc::new(watch::Sender::new(Server {
             webhooks: Some(Value::Null),

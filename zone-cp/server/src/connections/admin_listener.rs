@@ -230,7 +230,7 @@ impl AdminListener {
             let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await.map_err(text)?;
             Ok::<_, String>((status, body.to_bytes()))
         };
-        // Keep waiting after the connection ends. `answer` then completes with the response or an error.
+        // This future never completes, even after the connection ends. The `answer` future then completes with the response or an error.
         let driver = async {
             let _ended = connection.await;
             std::future::pending::<()>().await;

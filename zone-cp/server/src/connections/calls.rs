@@ -1,4 +1,4 @@
-//! Collects what workloads call, until the reconciler stores it ([`crate::derive::called`]).
+//! Collects the services that each workload calls, until the reconciler stores them ([`crate::derive::called`]).
 
 use std::{collections::BTreeSet, mem};
 
@@ -13,7 +13,8 @@ use ursa_zone_world::{
 use super::Connections;
 
 impl Connections {
-    /// Queues a workload's calls for storing. A call that is already stored with the same day is skipped.
+    /// Queues the services that a workload has called, so that the reconciler stores them. A service that is already stored with the same
+    /// date is skipped.
     pub(crate) fn note_calls(&self, world: &World, mut calls: Called) {
         if let Some(stored) = world.memory.get(&calls.workload.config_name()) {
             calls.services.retain(|kri, day| stored.services.get(kri) != Some(day));
@@ -25,8 +26,8 @@ impl Connections {
         }
     }
 
-    /// Queues the calls in a proxy's traffic report for storing. A proxy does not request a service
-    /// twice, so only its reports show that the service is still in use.
+    /// Queues the services that appear in a proxy's traffic report as called today. A proxy requests an on-demand service only once, so
+    /// only its traffic reports show that the service is still in use.
     pub(crate) fn note_report(&self, world: &World, dataplane: &Resource, chosen: &Chosen, report: &Report) {
         let used = report
             .clusters
@@ -44,13 +45,13 @@ impl Connections {
         self.note_calls(world, calls);
     }
 
-    /// Returns and clears the noted calls.
+    /// Returns and clears the queued records of called services.
     pub(crate) fn take_calls(&self) -> Vec<Called> {
         let calls = mem::take(&mut *self.0.calls.lock());
         calls.into_iter().map(|(workload, calls)| Called { workload, ..calls }).collect()
     }
 
-    /// Puts back calls that could not be stored. The reconciler tries again after its backoff.
+    /// Queues records of called services again after storing them failed. The reconciler retries after its backoff.
     pub(crate) fn return_calls(&self, calls: Vec<Called>) {
         let mut noted = self.0.calls.lock();
         for calls in calls {

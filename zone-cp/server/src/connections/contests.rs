@@ -12,7 +12,7 @@ use ursa_zone_world::proxy::{ProxyId, ProxyProcess};
 /// Maximum number of times within [`SWAP_WINDOW`] that a proxy may take the name of a connected
 /// proxy. After that, the connected proxy keeps the name.
 pub const MAX_SWAPS: usize = 3;
-/// The period in which [`MAX_SWAPS`] counts. Zones that claim the same name have the same limit.
+/// The time window for [`MAX_SWAPS`]. The same limit applies when two zones claim the same zone name.
 pub const SWAP_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of names whose swaps are remembered. Names without recent swaps are forgotten first.
 const MAX_CONTESTED: usize = 4_096;
@@ -63,7 +63,8 @@ impl Contests {
         Ok(())
     }
 
-    /// Returns the swaps of a name that may change hands, or `None` if both proxies are the same process.
+    /// Checks whether the newcomer may take a proxy's name, and returns the recent swaps of that name. Returns `None` if the incumbent and
+    /// the newcomer are the same process.
     fn contest(
         &mut self,
         proxy: &ProxyId,

@@ -1,6 +1,6 @@
-//! Indexes streams by the topics that their configurations depend on, so that a change wakes only
-//! the affected ones. Invariant: a stream is woken by every change of a topic that it read, even if
-//! the change happened during its build.
+//! Indexes streams by the topics (parts of the mesh) that their configurations depend on, so that a change wakes only the affected streams.
+//! Invariant: a stream is woken by every change of a topic that it read, even if the change happened while its configuration was being
+//! built.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -10,22 +10,22 @@ use ursa_zone_world::changes::{Changes, Topic};
 
 use super::{Stale, StreamState};
 
-/// Number of recent worlds whose changes are kept for builds in progress. A build that falls
-/// further behind is always repeated.
+/// Number of recent `World` snapshots whose changes are kept for configuration builds in progress. A build that used an older snapshot is
+/// always repeated.
 const REMEMBERED: usize = 256;
 
 /// Streams by their number.
 pub(super) type Streams = BTreeMap<u64, Arc<StreamState>>;
 
-/// Streams by their number, each with the part that it must rebuild.
+/// Streams by their number, each with the part of its configuration that must be rebuilt.
 pub(super) type Concerned = BTreeMap<u64, (Arc<StreamState>, Stale)>;
 
 /// An index from topics to the streams whose configurations depend on them.
 #[derive(Debug, Default)]
 pub(super) struct Interests {
     meshes: HashMap<Arc<str>, OfMesh>,
-    /// Number of the newest world that all affected streams were notified of. The revision cannot
-    /// be used here, because some inputs change without a new revision.
+    /// Number of the last published `World` snapshot. All streams that it affects have been notified. The store revision cannot be used
+    /// instead, because some inputs change without a new revision.
     published: u64,
 }
 
@@ -33,15 +33,15 @@ pub(super) struct Interests {
 struct OfMesh {
     by_topic: HashMap<Topic, BTreeSet<u64>>,
     read: HashMap<u64, (Arc<StreamState>, BTreeSet<Topic>)>,
-    /// The newest changes, each with the number of its world.
+    /// The most recently changed topics, each set with the number of the `World` snapshot in which it changed.
     recent: VecDeque<(u64, Arc<BTreeSet<Topic>>)>,
-    /// `recent` has all changes after the world with this number.
+    /// `recent` has all changes that came after the `World` snapshot with this number.
     complete_since: u64,
 }
 
 impl Interests {
-    /// Records the topics that a stream read from world number `built`. Returns the part of its
-    /// configuration that newer worlds have already made stale.
+    /// Records the topics that a stream's configuration was built from. `built` is the number of the `World` snapshot that the build used.
+    /// Returns the part of the configuration that newer snapshots have already made stale.
     pub(super) fn note(&mut self, mesh: &Arc<str>, stream: (u64, &Arc<StreamState>), read: BTreeSet<Topic>, built: u64) -> Stale {
         let (stream, state) = stream;
         let published = self.published;
@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(numbers(interests.publish(5, &changes(&[workload("a")]))), [1]);
         assert_eq!(numbers(interests.publish(6, &changes(&[Topic::Everything]))), [1, 2]);
         assert!(interests.publish(7, &changes(&[workload("c")])).is_empty());
-        // The stream was built from world 6, and reads another topic from now on.
+        // The stream's configuration is built from snapshot 6, and now depends on a different topic.
         assert!(!note(&mut interests, 1, &[workload("b")], 6));
         assert!(note(&mut interests, 1, &[workload("c")], 6));
         assert!(!note(&mut interests, 1, &[workload("c")], 7));

@@ -1,4 +1,5 @@
-//! The hostnames and settings for a proxy's sidecar process. They belong to the proxy's stream, because Envoy must have the listeners first.
+//! The hostnames and settings for a proxy's sidecar process. They are tracked with the proxy's xDS stream, because the sidecar may get them
+//! only after Envoy has the matching listeners.
 
 use std::sync::Arc;
 
@@ -9,8 +10,8 @@ use ursa_zone_xds::snapshot::{ProxySnapshot, Settings};
 use super::{Connection, Registration};
 
 impl Connection {
-    /// Waits until Envoy has listeners for hostnames with a version other than `known`, and returns
-    /// them. Returns `None` if the stream ends first.
+    /// Waits until the version of the proxy's hostnames differs from `known`, and returns the hostnames. Only names that Envoy has
+    /// listeners for count. Returns `None` if the stream ends first.
     pub async fn names_other_than(&self, known: Option<&str>) -> Option<Arc<Records>> {
         let mut names = self.state.names.subscribe();
         let differ = |names: &Option<Arc<Records>>| names.as_ref().is_some_and(|names| Some(names.version.as_ref()) != known);

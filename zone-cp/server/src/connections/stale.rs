@@ -18,7 +18,8 @@ pub(crate) enum Stale {
 }
 
 impl Stale {
-    /// Returns what the readers of a topic must rebuild when it changes in the world with this number.
+    /// Returns the part of a configuration that must be rebuilt when `topic` changes. `world` is the number of the `World` snapshot with
+    /// the change.
     pub(super) fn by(topic: &Topic, world: u64) -> Self {
         match topic {
             _ if topic.is_of_endpoints() => Self::Endpoints { world },

@@ -1,4 +1,4 @@
-//! Stores what each workload has called, and forgets old calls ([`ursa_zone_world::called`]). Pure.
+//! Stores the services that each workload has called, and removes old entries ([`ursa_zone_world::called`]). This module does no I/O.
 
 use std::collections::BTreeMap;
 

@@ -50,8 +50,8 @@ impl Default for Reader {
 }
 
 impl Reader {
-    /// Returns the contents that the identities of a view name. A new source is read at once, so that a starting control plane does not consider its
-    /// CA missing.
+    /// Returns the contents of the files and environment variables that the MeshIdentities in `view` refer to. A new source is read
+    /// immediately, so that a starting control plane does not treat its CA as missing.
     pub async fn of(&mut self, view: &View) -> Arc<ExternalData> {
         let wanted = places(view);
         if wanted.iter().eq(self.known.keys()) {
@@ -75,7 +75,7 @@ impl Reader {
         self.known.clone()
     }
 
-    /// Completes when some content has changed. It never completes if no identity names a source. Cancel-safe.
+    /// Completes when the content of a source has changed. It never completes if no MeshIdentity refers to a file or variable. Cancel-safe.
     pub async fn changed(&mut self) {
         if self.known.is_empty() {
             return future::pending().await;

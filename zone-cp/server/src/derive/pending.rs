@@ -27,14 +27,14 @@ type Service = (Arc<str>, Arc<str>);
 /// The services, workloads and proxies whose derived resources may be out of date.
 #[derive(Default)]
 pub(crate) struct Pending {
-    /// Services that may not match their proxies. A service that needed an op stays here until a
-    /// later pass finds it up to date.
+    /// Services whose MeshService may be out of date with their Dataplanes. A service that needed a write stays here until a later pass
+    /// finds it up to date.
     services: BTreeSet<Service>,
     /// Workloads that may have changed since the last pass. A workload has the same name as its service.
     workloads: BTreeSet<Service>,
     /// Meshes whose services are all pending already. It is cleared at the end of [`Pending::note`].
     whole: BTreeSet<Arc<str>>,
-    /// Workloads that have had a connected proxy since the start. Other workloads are not shown.
+    /// Workloads that have had a connected proxy since this process started. Only these get a Workload resource.
     met: BTreeSet<Service>,
     problems: BTreeMap<Service, Vec<String>>,
     /// Proxies whose Dataplane is not in the phase Serving.
@@ -46,7 +46,7 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
-    /// Records a world's changes. `touched` has the proxies whose Dataplane, stream or identity changed.
+    /// Records the changes in a new `World` snapshot. `touched` lists the proxies whose Dataplane, stream or identity changed.
     pub(crate) fn note(&mut self, world: &World, touched: &BTreeSet<ProxyId>) {
         for (name, changes) in &world.changes {
             match world.mesh(name) {
@@ -92,7 +92,7 @@ impl Pending {
         }
     }
 
-    /// Returns the observations for the pending workloads.
+    /// Returns the updates and deletions of Workload resources for the pending workloads.
     pub(crate) fn observations(&mut self, world: &World, connected: &Connected) -> Vec<Observation> {
         let mut observations = Vec::new();
         for workload in std::mem::take(&mut self.workloads) {

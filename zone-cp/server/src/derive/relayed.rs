@@ -1,4 +1,5 @@
-//! Derives the MeshZoneAddresses of a hidden zone: a copy of each address of its relay. Pure.
+//! Derives the MeshZoneAddresses of a hidden zone, which other zones reach only through a relay zone. Each is a copy of one of the relay's
+//! addresses. This module does no I/O.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -48,7 +49,8 @@ pub(super) fn wanted(mesh: &MeshWorld, view: &View, derived: &Labels) -> Vec<Op>
                 expect: Expect::Any,
             }
         });
-        // The zone's callers pass the relay's ingresses, so they must also leave one of those that drains.
+        // Copy the draining label too. Requests to this zone pass through the relay's ingresses, so callers must stop using a relay ingress
+        // that is draining.
         copy.labels.extend(
             address
                 .resource

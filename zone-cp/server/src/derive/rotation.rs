@@ -3,7 +3,7 @@
 //! of one step.
 //!
 //! Invariants:
-//! - A CA issues only if the global control plane names its fingerprint.
+//! - A new CA starts to issue certificates only after the global control plane has approved it by its fingerprint.
 //! - A root is removed only if a rotation created or replaced it.
 //! - All state is in Secrets, so a restart loses nothing.
 
@@ -75,7 +75,7 @@ pub(crate) struct Secrets {
     old_roots: Slot,
 }
 
-/// A CA that does not issue yet.
+/// The next CA of a rotation, which does not issue certificates yet.
 pub(crate) struct Next<'a> {
     pub(crate) ca: CertificateAuthority,
     pub(crate) rotation: &'a str,

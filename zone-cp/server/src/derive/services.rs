@@ -128,14 +128,14 @@ fn other_port(inbound: &Inbound, workload: &str, ports: &[Port]) -> String {
     )
 }
 
-/// Whether the inbound has the name and protocol of this service port, whatever its number.
+/// Whether the inbound has the same name and protocol as this service port. The port numbers are not compared.
 fn has_name(inbound: &Inbound, port: &Port) -> bool {
     !inbound.name.is_empty() && inbound.name == port.name && inbound.protocol() == port.app_protocol
 }
 
-/// Chooses a port's `targetPort`. It is the port's name if proxies use different port numbers, as
-/// they must on one machine. It stays the number if the name would miss an inbound that has this
-/// number under another name.
+/// Chooses the `targetPort` of a service port. It is the port's name if the proxies use different port numbers, as they must when they
+/// share a machine. It stays the port number if some inbound has that number but a different name, because selecting by name would miss
+/// that inbound.
 fn target(port: &Port, dataplanes: &[&Arc<Parsed<Dataplane>>]) -> TargetPort {
     let inbounds = || dataplanes.iter().flat_map(|d| &d.spec.networking.inbound);
     let is_elsewhere = inbounds().any(|i| i.port != port.port && has_name(i, port));
@@ -321,7 +321,7 @@ fn of_cluster(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, ins
     let mut spec = stored.spec.clone();
     let mut next = old.clone();
     spec.state = state(dataplanes.iter().copied());
-    // Without proxies, keep the identities and the state of TLS: the next proxies most likely have the same.
+    // If the service has no proxies, keep its identities and TLS status. Its next proxies will most likely have the same ones.
     if dataplanes.is_empty() {
         (next.dataplane_proxies.healthy, next.dataplane_proxies.total) = (Some(0), Some(0));
     } else {

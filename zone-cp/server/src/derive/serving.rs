@@ -22,9 +22,8 @@ pub(crate) fn advertised<'a>(
     serving.map(|(proxy, _, advertised)| (proxy.clone(), advertised)).collect()
 }
 
-/// Whether all serving ingresses of a mesh are connected and listening. Only then do they get the
-/// per-instance filter chains (lanes) immediately, so only then may instances be published to other
-/// zones.
+/// Whether all serving ingresses of a mesh are connected and listening. Individual instances of a service may be published to other zones
+/// only then, because only then do all ingresses get the per-instance filter chains (lanes) immediately.
 pub(crate) fn routes_lanes(mesh: &MeshWorld, connected: &Connected) -> bool {
     let mut in_use = ingresses(mesh, connected, Phase::Serving).peekable();
     in_use.peek().is_some() && in_use.all(|connection| connection.is_some_and(Connection::is_serving))
@@ -47,12 +46,11 @@ fn phase_of(world: &World, proxy: &ProxyId) -> Option<Phase> {
     Some(Phase::of(&dataplane.resource))
 }
 
-/// Returns the ops that put Dataplanes into the phase Serving. This applies to a starting proxy
-/// that has accepted its listeners.
+/// Returns the ops that move Dataplanes into the phase Serving. A starting proxy moves there once its Envoy has accepted its listeners.
 ///
-/// It also applies to a draining proxy if another run requested the drain, which happens when a
-/// late drain request arrives while the new run reconnects. A run that requested its own drain
-/// stays draining. For a stock proxy, Envoy's health check decides.
+/// A draining proxy moves there too if the drain was requested by an earlier sidecar process. That happens when the old process' drain
+/// request arrives late, while the restarted sidecar connects. A sidecar process that requested the drain itself stays draining. For a
+/// stock `kuma-dp`, Envoy's health check decides.
 pub(crate) fn served<'a>(world: &World, connected: impl Iterator<Item = (&'a ProxyId, &'a Connection)>) -> Vec<Op> {
     let mut ops = Vec::new();
     for (proxy, connection) in connected.filter(|(_, c)| c.is_serving()) {

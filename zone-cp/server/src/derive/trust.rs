@@ -46,8 +46,8 @@ pub fn wanted(
         Authority::NotNeeded | Authority::Spire => Ok(None),
         Authority::Missing(domain) => generate(world, mesh, identity, domain, now, &mut ops).map(Some),
         Authority::Untrusted(ca) | Authority::Ready(ca) => {
-            // Publish the CA even if it is not valid now. The identity is then in force, so its
-            // proxies do not continue in plaintext.
+            // Publish the CA even if it is expired or not yet valid. That keeps the MeshIdentity in effect, so that its proxies do not fall
+            // back to plaintext.
             ops.extend(publish(world, mesh, identity, ca));
             ca.check_time(now)
                 .map(|()| Some(ca.clone()))
@@ -75,15 +75,16 @@ pub fn wanted(
             identity.resource.key
         ));
     }
-    // Do not overwrite the status of a dormant identity. That status keeps the identity dormant after a restart.
+    // Do not overwrite the status of a dormant identity, whose provider an earlier release did not support. That status keeps the identity
+    // inactive after a restart.
     if !mesh.authority(identity).is_dormant() {
         ops.extend(status(identity, &outcome, unsigned));
     }
     ops
 }
 
-/// Generates a CA, and adds the ops that store it. The CA is stored even if a global MeshTrust has
-/// taken the name of this zone's MeshTrust, because the operator needs the certificate to fix that.
+/// Generates a CA, and adds the ops that store it. The CA is stored even if a global MeshTrust already uses the name that this zone's
+/// MeshTrust needs. The operator needs the CA's certificate to resolve that conflict.
 fn generate(
     world: &World,
     mesh: &MeshWorld,

@@ -1,7 +1,6 @@
-//! Workloads of this zone: one for each value of the label `kuma.io/workload` of a mesh's
-//! Dataplanes. Pure. Workloads are kept in the observed tier instead of the store, because their
-//! connection counts change with every stream. Source: Kuma,
-//! `pkg/core/resources/apis/workload/{generate/generator.go,status/updater.go}`.
+//! Derives this zone's Workloads: one for each value of the label `kuma.io/workload` on a mesh's Dataplanes. This module does no I/O.
+//! Workloads are kept in memory (the observed tier) instead of in the store, because their connection counts change with every stream.
+//! Source: Kuma, `pkg/core/resources/apis/workload/{generate/generator.go,status/updater.go}`.
 
 use std::sync::Arc;
 

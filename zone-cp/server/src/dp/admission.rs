@@ -16,7 +16,7 @@ use super::{
     registrar::Registered,
 };
 
-/// Checks a proxy's token against the Dataplane that it sends, and against the one that is stored under its name.
+/// Checks a proxy's token against two Dataplanes: the one that the proxy sends, and the one that is stored under the proxy's name.
 ///
 /// # Errors
 /// Returns the reason why the proxy is refused.

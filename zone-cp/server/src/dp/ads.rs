@@ -1,5 +1,5 @@
-//! Delta ADS server: authenticates a proxy, registers its Dataplane, and runs a [`stream`] for it.
-//! In: Envoy's requests, new worlds. Out: responses; reports to insights, metrics and the stage ring. No timers.
+//! Delta ADS server: authenticates a proxy, registers its Dataplane, and runs a [`stream`] for it. Its inputs are Envoy's requests and new
+//! `World` snapshots. It sends responses, and reports to insights, metrics and the stage ring. It has no timers.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -43,7 +43,7 @@ mod stream;
 use on_demand::OnDemand;
 use stream::StreamTask;
 
-/// Maximum number of queued responses to one client: one per type, plus what one step adds.
+/// Maximum number of queued responses to one client: one per xDS type, plus the responses from one step of the xDS state machine.
 const OUTBOUND: usize = 16;
 
 /// Maximum length of a node ID in a log line, in characters.
@@ -254,7 +254,7 @@ impl AdsServer {
         let before = stored.map(Phase::of);
         if new.given.is_some() {
             let phase = match before {
-                // A running Envoy keeps its phase across streams.
+                // An Envoy that reconnects without a restart keeps its phase.
                 Some(before) if new.warm => before,
                 None if new.warm => Phase::Serving,
                 _ => Phase::Starting,

@@ -63,8 +63,8 @@ impl Tokens {
         }
     }
 
-    /// Checks a proxy's token against its identity and its Dataplane. Called once per stream. Later changes are checked against the token's
-    /// workload when a certificate is issued.
+    /// Checks a proxy's token against the proxy's identity and Dataplane. This runs once per stream. If the Dataplane or identity changes
+    /// later, it is checked against the token's workload when the next certificate is issued.
     pub fn authenticate(
         &self,
         mesh: Option<&MeshWorld>,
@@ -89,8 +89,8 @@ impl Tokens {
         check_bounds(&self.claims(proxy, token, now)?, proxy, stored)
     }
 
-    /// Checks that a token is also valid for the Dataplane that a proxy is about to replace. Otherwise a token without a name could take another
-    /// proxy's place. The requirements of identities are checked only for the new Dataplane.
+    /// Checks that a token is also valid for the stored Dataplane that a proxy is about to replace. Otherwise a token that is not bound to
+    /// a proxy name could replace another proxy's Dataplane. The requirements of MeshIdentities are checked only for the new Dataplane.
     /// Source: Kuma, `validateUpsert` in `pkg/xds/server/callbacks/dataplane_lifecycle.go`.
     pub fn may_replace(&self, proxy: &ProxyId, stored: &Resource, token: Option<&str>, now: OffsetDateTime) -> Result<(), Denied> {
         check_bounds(&self.claims(proxy, token, now)?, proxy, stored).map_err(|denied| Denied::Taken(Box::new(denied)))
@@ -119,9 +119,8 @@ impl Tokens {
         }
     }
 
-    /// Returns two verifiers: for the mesh's current keys, and for the keys that this zone used
-    /// before it joined a global control plane. The old tokens stay valid, and the two key sets use
-    /// the same serial numbers.
+    /// Returns two verifiers: one for the mesh's current keys, and one for the keys that this zone used before it joined a global control
+    /// plane. Tokens signed with the old keys stay valid. The verifiers are separate because both key sets use the same serial numbers.
     ///
     /// Revocations are read from a Secret of the mesh and from a GlobalSecret of the same name.
     /// Each revocation list applies to all keys.
@@ -175,7 +174,8 @@ pub fn may_be_egress(claims: &DataplaneClaims) -> bool {
     has_tag(claims, labels::LISTENER_ZONE_EGRESS)
 }
 
-/// Whether a token lets its proxy open and accept tunnels: that of an ingress does. In a cluster, an ingress' token has only the tag of an egress.
+/// Whether a token lets its proxy open and accept tunnels. Only an ingress' token does. In Kubernetes, an ingress' token carries only the
+/// egress tag, so that tag is accepted there.
 pub fn may_carry_tunnels(claims: &DataplaneClaims, in_pods: bool) -> bool {
     may_advertise(claims) || (in_pods && may_be_egress(claims))
 }

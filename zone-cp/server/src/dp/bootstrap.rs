@@ -1,7 +1,8 @@
 //! `POST /bootstrap` returns the static configuration that a proxy's Envoy starts with. Source:
 //! Kuma, `pkg/xds/bootstrap`.
 //!
-//! It also reports any reason to refuse the proxy, because only Envoy would see a refused stream.
+//! The endpoint also runs the admission checks and reports why a proxy would be rejected. A rejection of the xDS stream would be visible
+//! only to Envoy, not to the operator.
 //!
 //! The response has two Ursa extensions, which kuma-dp ignores. `warnings` lists settings that will
 //! not work, and `isSidecar` says that two worker threads are enough.
@@ -83,7 +84,7 @@ struct Request {
     dynamic_metadata: BTreeMap<String, String>,
     dns_port: u32,
     readiness_port: u32,
-    /// Whether the probe proxy is on. The field's name says the opposite.
+    /// Despite the field's name, `true` means that the probe proxy is enabled.
     app_probe_proxy_disabled: bool,
     features: Vec<String>,
     resources: Resources,
@@ -296,7 +297,8 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
     }
     let mesh = &registered.proxy.mesh;
     if !bootstrap.registrar.mesh_exists(mesh) {
-        // The mesh may still arrive from the global. An empty 404 would be read as an unknown Dataplane.
+        // Return 503, because the mesh may still arrive from the global control plane. The client would read an empty 404 as "unknown
+        // Dataplane".
         let text = format!("mesh {mesh} does not exist in this zone, or not yet");
         return Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }

@@ -1,8 +1,9 @@
-//! `POST /drain`: a proxy that is about to stop asks for no new traffic. This is an Ursa extension; a stock control plane answers 404.
-//! In: the proxy's name and dataplane token. Out: an answer after a timeout, or once all of this is true:
+//! `POST /drain`: a proxy that is about to shut down asks to get no new traffic. This is an Ursa extension, for which Kuma's control plane
+//! returns status 404. The request has the proxy's name and dataplane token. The response comes after a timeout, or once all of this is
+//! true:
 //!
-//! - Its endpoints are withdrawn, and so is the zone's address if it is an ingress.
-//! - Every proxy of this zone runs without them, or has rejected what it was sent.
+//! - The proxy's endpoints are withdrawn. If the proxy is an ingress, its zone address is withdrawn too.
+//! - Every proxy of this zone has applied that change, or has rejected it.
 //! - For an ingress, the other zones have the change.
 //!
 //! Invariant: the request is idempotent. A draining proxy still serves what it receives.
@@ -22,7 +23,7 @@
 //!
 //! - 401: the token is not valid for the proxy.
 //! - 404: the Dataplane does not exist.
-//! - 409: another run of this proxy is connected, and the caller must not drain it.
+//! - 409: another sidecar process is connected under this proxy's name, and the caller must not drain it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -64,7 +65,7 @@ const MAX_WAIT: Duration = Duration::from_secs(5);
 /// How long the last proxy of a workload waits for a replacement that is starting. An Envoy accepts
 /// its listeners within tens of milliseconds.
 const MAX_SUCCESSION: Duration = Duration::from_secs(2);
-/// The query string of a proxy that understands `last` in the answer. Older proxies send none.
+/// The query string that a proxy sends if it understands the field `last` in the response. Older proxies send no query string.
 const KEEP_LAST: &str = "keep_last=true";
 /// Maximum number of proxies named in an answer.
 const MAX_NAMED: usize = 10;
@@ -85,7 +86,7 @@ struct Request {
     name: String,
     #[serde(default)]
     dataplane_token: Option<String>,
-    /// ID of the run that stops, as in its node's metadata.
+    /// Instance ID of the sidecar process that is shutting down. Its Envoy has the same ID in its node metadata.
     #[serde(default)]
     instance: Option<String>,
 }
@@ -99,7 +100,7 @@ struct Answer {
     applied: bool,
     /// Number of proxies that have applied `revision`.
     proxies: usize,
-    /// Some of the proxies that have not answered.
+    /// Names of proxies that have not acknowledged the revision yet. The list is truncated if it is long.
     behind: Vec<String>,
     /// Some of the proxies that rejected part of the revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -172,7 +173,7 @@ impl Drain {
         };
         self.check_run(&proxy, &asking)?;
         self.let_a_successor_begin(&proxy, stored).await;
-        // Check again, because a new run of the proxy may have connected during the wait.
+        // Check again, because the sidecar may have restarted and reconnected during the wait.
         self.check_run(&proxy, &asking)?;
         let view = self.registrar.view();
         if keeps_last && !has_other(&view, &self.connections.now(), &proxy, stored) {
@@ -223,8 +224,8 @@ impl Drain {
         Ok(answer)
     }
 
-    /// Waits until the other zones have stored the withdrawal. Without a confirmation it waits the whole time, because the change may still be in
-    /// transit.
+    /// Waits until the other zones have stored the removal of the ingress' address. If that is not confirmed, it waits for the full
+    /// timeout, because the change may still be on its way.
     async fn applied_in_other_zones(&self, others: &dyn OtherZones, revision: u64) -> Others {
         let time = Deadline::after(MAX_WAIT);
         let own = GlobalRevision {
@@ -238,7 +239,7 @@ impl Drain {
         known
     }
 
-    /// Refuses the request if another run of the proxy is connected.
+    /// Rejects the request if a different sidecar process is connected under the proxy's name.
     fn check_run(&self, proxy: &ProxyId, asking: &ProxyProcess) -> Result<(), Refused> {
         match self.connections.now().get(proxy).filter(|c| !c.new.peer.is_same(asking)) {
             Some(connection) => {
@@ -249,9 +250,9 @@ impl Drain {
         }
     }
 
-    /// Waits for a replacement proxy that is about to serve. A rolling restart stops a proxy as
-    /// soon as the previous replacement reports ready, which can be before the zone knows that it
-    /// serves. Draining at that moment would briefly leave no endpoint.
+    /// Waits until a starting replacement proxy is serving. A rolling restart stops the next proxy as soon as the replacement reports
+    /// ready, and the zone may not know yet that the replacement is serving. Draining at that moment would briefly leave the service
+    /// without an endpoint.
     async fn let_a_successor_begin(&self, proxy: &ProxyId, stored: &Resource) {
         let connected = self.connections.now();
         let others = || connected.iter().filter(|(p, _)| p.mesh == proxy.mesh && p.name != proxy.name);

@@ -1,6 +1,5 @@
-//! Records the DataplaneInsights of this zone's proxies in the observed tier. Connects,
-//! disconnects, refusals and certificates are written at once. Counters change with every response,
-//! so they are written for at most [`FLUSHED`] proxies per second.
+//! Records the DataplaneInsights of this zone's proxies in memory (the observed tier). Connects, disconnects, rejections and certificates
+//! are written immediately. Counters change with every xDS response, so they are written for at most [`FLUSHED`] proxies per second.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet, VecDeque},
@@ -46,7 +45,7 @@ struct Counts {
 struct Entry {
     /// The insight without its metadata.
     insight: DataplaneInsight,
-    /// The metadata of the proxy's node as JSON text, which takes a third of the memory.
+    /// Envoy's node metadata. It is kept as JSON text, which takes a third of the memory of parsed JSON.
     metadata: Option<Box<RawValue>>,
     /// The last known display name and labels of the insight's Dataplane.
     named: Option<(String, Labels)>,
@@ -231,8 +230,9 @@ impl Insights {
         }
         let key = ResourceKey::new(Kind::DataplaneInsight, &proxy.mesh, &proxy.name).ok()?;
         let owner = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).ok();
-        // The global builds a resource's name from its display name and namespace (`shared/sync/src/mapping`), and finds an insight by its
-        // Dataplane's name. So both need the same display name: `web-1` for the Pod `web-1.shop`.
+        // The insight needs the same display name as its Dataplane, for example `web-1` for the Pod `web-1.shop`. The global control plane
+        // builds a resource's name from its display name and namespace (`shared/sync/src/mapping`), and looks up an insight by the name of
+        // its Dataplane.
         if let Some(dataplane) = owner.as_ref().and_then(|owner| self.views.borrow().get(owner).cloned()) {
             let labels = [K8S_NAMESPACE, ENV].into_iter();
             let labels = labels.filter_map(|label| Some((label.to_owned(), dataplane.label(label)?.to_owned())));

@@ -17,13 +17,13 @@ use super::{
     traffic::Reports,
 };
 
-/// Largest message, in bytes. Each has the node with its metadata, and the names of all clusters.
+/// Maximum size of a load report, in bytes. Each report contains Envoy's node metadata and the names of all clusters.
 const MAX_MESSAGE: usize = 4 * 1024 * 1024;
-/// How many times longer Envoy's report interval is than that of Ursa's sidecars. It is longer
-/// because Envoy's messages have 60 KB or more.
+/// Envoy's report interval, as a multiple of the interval of Ursa's sidecars. Envoy reports less often because each of its messages has 60
+/// KB or more.
 const SLOWER: u64 = 5;
-/// Minimum and maximum report interval, in seconds. It must stay below 30 s, after which a proxy's
-/// connections no longer count as open.
+/// Minimum and maximum report interval, in seconds. The maximum must stay below 30 s: after 30 s without a report, a proxy's connections no
+/// longer count as open.
 const PAUSE: (u64, u64) = (10, 25);
 
 /// Serves the streams of load reports.

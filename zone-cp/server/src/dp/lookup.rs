@@ -4,7 +4,8 @@
 //! {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "hostname": "backend.svc.mesh.local", "missed": []}
 //! 200 {"version": "9f..", "ttl": 30, "records": [{"name": "backend.svc.mesh.local", "ips": ["241.7.9.4"]}]}      no record: no such name
 //! ```
-//! `missed` has the hostnames that the sidecar could not resolve while the zone was unreachable. A lookup gives the proxy no service.
+//! `missed` lists the hostnames that the sidecar could not resolve while the zone was unreachable. A lookup does not add the service to the
+//! proxy's configuration.
 
 use std::sync::Arc;
 
@@ -90,7 +91,8 @@ async fn answer(State(lookup): State<Lookup>, body: Bytes) -> Response {
     Json(Records::new(record.into_iter(), false).json()).into_response()
 }
 
-/// Builds the event for first calls that the zone did not serve in time. Returns `None` if `services` is empty.
+/// Builds the event which reports that a proxy's first calls to on-demand services failed, because the zone did not configure those
+/// services in time. Returns `None` if `services` is empty.
 pub(super) fn missed_calls(proxy: &ProxyId, services: impl Iterator<Item = String>, cause: &str) -> Option<Report> {
     let services = Some(listed(services)).filter(|services| !services.is_empty())?;
     let message = format!(

@@ -13,7 +13,7 @@ const MAX_DATAPLANE: usize = 256 * 1024;
 const MAX_KEPT: usize = 256 * 1024;
 /// Key that marks truncated metadata.
 const CUT: &str = "ursa.io/cut";
-/// Key in the dynamic metadata: the ID of one run of Ursa's sidecar or ingress.
+/// Key in the dynamic metadata for the instance ID, which identifies one process of Ursa's sidecar or ingress and changes on every restart.
 pub(super) const INSTANCE: &str = "ursa.io/instance";
 /// Key in the dynamic metadata: the address at which other zones reach this ingress.
 pub(super) const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
@@ -28,7 +28,7 @@ pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
 /// Node metadata key that marks an Envoy in on-demand mode. The mode is fixed when Envoy starts,
 /// because switching a running Envoy would remove listeners.
 pub(super) const ON_DEMAND: &str = "ursa.onDemand";
-/// Longest id of a run, in bytes.
+/// Maximum length of an instance ID, in bytes.
 const MAX_INSTANCE: usize = 128;
 
 /// Longest path of a file, in bytes.
@@ -41,7 +41,7 @@ pub struct NodeMetadata {
     pub dataplane: Option<String>,
     pub proxy_type: Option<String>,
     pub advertised: Option<Advertised>,
-    /// ID of this run of the sidecar. Stock proxies send none.
+    /// Instance ID of the sidecar process. It changes on every restart. A stock `kuma-dp` sends none.
     pub instance: Option<Arc<str>>,
     /// Path of the system CA bundle on the proxy's machine.
     pub system_ca: Option<Arc<str>>,
@@ -53,7 +53,7 @@ pub struct NodeMetadata {
     pub binds_outbounds: bool,
     /// Whether the proxy's bootstrap has [`SOCKET_OPTIONS`].
     pub has_socket_options: bool,
-    /// Whether the sidecar reads the counters of outcomes, and its Envoy supports them.
+    /// Whether the sidecar reads Envoy's counters of call outcomes, and its Envoy version supports these counters.
     pub counts_outcomes: bool,
     /// Whether the proxy's bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,

@@ -95,7 +95,7 @@ async fn handle(
         Err(answer) => return answer,
     };
     let answer = tokio::select! {
-        // The control plane is stopping. The client retries and reaches the next one.
+        // The control plane is shutting down. The client retries, and reaches the control plane that takes over.
         () = ending.cancelled() => return StatusCode::NOT_MODIFIED.into_response(),
         answer = within(HOLD, names.changed(topic, &request)) => answer,
     };

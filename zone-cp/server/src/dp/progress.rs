@@ -41,12 +41,12 @@ pub(super) fn in_words(kind: XdsType, names: &[String], message: &str) -> String
     format!("its Envoy refused {what} ({named}): {message}")
 }
 
-/// What one stream's Envoy has accepted, rejected and not yet answered.
+/// Tracks which xDS responses one stream's Envoy has accepted, has rejected, or has not replied to yet.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// Types with an unanswered response.
+    /// The xDS types for which Envoy has not acknowledged or rejected the last response yet.
     pub(super) unanswered: BTreeSet<XdsType>,
-    /// The types of which Envoy has accepted a response, on this stream or an earlier one.
+    /// The xDS types for which Envoy has accepted at least one response, on this stream or an earlier one.
     pub(super) accepted: BTreeSet<XdsType>,
     pub(super) asked_for_secrets: bool,
     /// The newest zone revision that this stream has processed, including revisions that did not affect it.
@@ -74,8 +74,8 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Whether Envoy listens: it has accepted its listeners and everything that they wait for. Envoy answers a response only after applying it, so
-    /// its listeners then accept connections.
+    /// Whether Envoy is ready for connections: it has accepted its listeners, and the routes and secrets that they need. Envoy acknowledges
+    /// an xDS response only after applying it, so the listeners are open by then.
     pub(super) fn listens(&self, snapshot: &ProxySnapshot, inbounds: &[String]) -> bool {
         let has = |kind| snapshot.of(kind).is_empty() || self.accepted.contains(&kind);
         has(XdsType::Listener)

@@ -1,7 +1,7 @@
-//! `POST /questions` and `POST /answers/ID`: pass admin requests to a proxy's Envoy through its sidecar. Both are Ursa extensions; a stock control
-//! plane answers 404.
-//! In: long polls of sidecars with their dataplane tokens, and questions. Out: Envoy's answers.
-//! Invariant: a question goes only to the sidecar run whose Envoy is connected here, and only its recipient can answer it.
+//! `POST /questions` and `POST /answers/ID` pass admin requests ("questions") to a proxy's Envoy through its sidecar. Both are Ursa
+//! extensions; Kuma's control plane answers 404. A sidecar long-polls for a question with its dataplane token, and posts Envoy's response
+//! as the answer. Invariant: a question goes only to the sidecar process whose Envoy is connected here, and only that process can answer
+//! it.
 //!
 //! ```text
 //! POST /questions {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "instance": "5d.."}
@@ -40,7 +40,7 @@ use super::{
 };
 use crate::connections::Connections;
 
-/// Largest request for a question, in bytes: two names, an id and a token.
+/// Maximum size of a `POST /questions` request, in bytes. It contains two names, an ID and a token.
 const MAX_BODY: usize = 64 * 1024;
 
 /// The status and body from Envoy, or from its sidecar on Envoy's behalf.
@@ -189,7 +189,7 @@ struct Request {
     name: String,
     #[serde(default)]
     dataplane_token: Option<String>,
-    /// ID of this run of the sidecar. Its Envoy has the same ID in its metadata.
+    /// Instance ID of the sidecar process. Its Envoy has the same ID in its node metadata.
     instance: String,
 }
 
@@ -225,7 +225,7 @@ async fn question(
         Err(answer) => return answer,
     };
     let next = tokio::select! {
-        // The control plane is stopping. The client retries and reaches the next one.
+        // The control plane is shutting down. The client retries, and reaches the control plane that takes over.
         () = ending.cancelled() => return StatusCode::NOT_MODIFIED.into_response(),
         next = within(HOLD, questions.next(&request)) => next,
     };

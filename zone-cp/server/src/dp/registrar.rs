@@ -1,6 +1,6 @@
-//! Validates the Dataplanes that proxies send, and stores them in their proxies' phase.
-//! In: JSON or YAML from a node's metadata. Out: a stored Dataplane, or a typed refusal.
-//! Invariant: only the stored version that was checked is replaced. A concurrent change is a conflict.
+//! Validates the Dataplanes that proxies send, and stores each with its proxy's phase (starting, serving or draining). The input is JSON or
+//! YAML from Envoy's node metadata. The result is a stored Dataplane, or a typed error. Invariant: a write replaces only the stored version
+//! that was checked. A concurrent change is a conflict.
 
 use std::sync::Arc;
 
@@ -63,7 +63,8 @@ impl Registered {
         }
     }
 
-    /// Labels the Dataplane with the fleet's machine that its token names, which then counts as present. `is_sent`: the proxy sent the Dataplane.
+    /// Labels the Dataplane with the name of the fleet machine from the proxy's token. The fleet then counts that machine as present.
+    /// `is_sent` says whether the proxy sent its own Dataplane, which a fleet machine must do.
     pub(super) fn name_machine(&mut self, machine: Option<String>, is_sent: bool) -> Result<(), Status> {
         match machine {
             Some(_) if !is_sent => return Err(Status::failed_precondition("a machine of a fleet must send its own Dataplane")),
@@ -88,7 +89,7 @@ impl Registered {
         .collect()
     }
 
-    /// Returns the Dataplane as JSON, in the form that the proxy sends back in its node's metadata.
+    /// Returns the Dataplane as JSON, in the form that the proxy sends back in Envoy's node metadata.
     pub fn json(&self) -> String {
         let mut out = self.canonical.as_ref().clone();
         if let serde_json::Value::Object(fields) = &mut out {
@@ -249,8 +250,8 @@ impl Registrar {
         })
     }
 
-    /// Replaces `stored` with the Dataplane in this phase, unless nothing would change. A draining
-    /// Dataplane keeps the ID of the run that requested the drain.
+    /// Stores the Dataplane with the given phase in place of `stored`, unless nothing would change. A draining Dataplane keeps the instance
+    /// ID of the sidecar process that requested the drain.
     pub(super) async fn register(&self, registered: &Registered, stored: Option<&Resource>, phase: Phase) -> Result<(), Status> {
         let spec = phase.apply(&registered.canonical, false);
         let mut labels = phase.label(registered.labels.clone(), None);
@@ -279,8 +280,8 @@ impl Registrar {
         }
     }
 
-    /// Marks a stored Dataplane as draining at the request of `run`, and withdraws the zone address that was derived from it. Returns the zone
-    /// revision of that change, or `None` if there is no such Dataplane.
+    /// Marks a stored Dataplane as draining, and withdraws the zone address that was derived from it. `run` is the instance ID of the
+    /// sidecar process that asks. Returns the zone revision of the change, or `None` if there is no such Dataplane.
     pub(super) async fn drain(&self, key: &ResourceKey, run: Option<&str>) -> Result<Option<u64>, Status> {
         let mut last = None;
         for _ in 0..MARK_TRIES {

@@ -17,7 +17,7 @@ use ursa_zone_world::proxy::ProxyId;
 
 use super::registrar::Registrar;
 
-/// Timeout for a client's first message, and for its Dataplane, which the ADS stream registers.
+/// How long to wait for a client's first message, and how long to wait for its ADS stream to register its Dataplane.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The stream of responses that the server sends on an HDS or LRS call.
@@ -58,7 +58,7 @@ pub(super) async fn first<T>(messages: &mut Streaming<T>) -> Result<Option<T>, S
     first.map_err(|_| Status::deadline_exceeded(format!("no request within {OPEN_TIMEOUT:?}")))?
 }
 
-/// Waits for the node's Dataplane to be stored, and checks that the token is valid for it.
+/// Waits until the Dataplane of the Envoy with this node ID is stored, and checks that the token is valid for that Dataplane.
 pub(super) async fn authenticate(registrar: &Registrar, node_id: &str, token: Option<&str>) -> Result<(ProxyId, ResourceKey), Status> {
     let proxy = ProxyId::parse(node_id).ok_or_else(|| Status::invalid_argument(format!("node id {node_id:?} is not <mesh>.<name>")))?;
     let key = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name).map_err(|e| Status::invalid_argument(e.to_string()))?;

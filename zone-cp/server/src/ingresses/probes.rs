@@ -23,7 +23,7 @@ pub(super) const AT_ONCE: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ingress {
     pub zone: Arc<str>,
-    /// The ingress' address in the other IP family.
+    /// The second address of a dual-stack ingress: IPv6 if the main address is IPv4, and the other way round.
     pub other: Option<IpAddr>,
     /// The ingress' own address and port, if this zone reaches it through an HTTP proxy.
     pub behind_proxy: Option<(String, u32)>,

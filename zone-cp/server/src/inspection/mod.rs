@@ -191,7 +191,7 @@ impl Respondent for Inspection {
     }
 
     fn traffic(&self, query: Query) -> question::Traffic {
-        // Clone the world first. Holding the channel's borrow in the expression below would block the next world.
+        // Clone the snapshot first. Holding the channel's borrow in the expression below would block the publishing of the next snapshot.
         let world = self.worlds.borrow().clone();
         let traffic = self.traffic.clone();
         Box::pin(async move { vec![traffic.answer(&world, &query).await] })

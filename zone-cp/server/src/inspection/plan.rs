@@ -111,7 +111,8 @@ fn hash(value: &impl serde::Serialize) -> Hash {
     Sha256::digest(serde_json::to_vec(value).unwrap_or_default()).into()
 }
 
-/// Groups the Dataplanes of a mesh. Within a group they differ only in their addresses, and in names that no policy selects.
+/// Groups the Dataplanes of a mesh that policies treat alike. The Dataplanes of a group differ only in their addresses and names. A
+/// Dataplane that a policy selects by name is not grouped with others.
 fn classes(before: &World, after: &World, mesh: &str) -> Vec<Vec<Arc<Resource>>> {
     let policies = || {
         [before, after]
@@ -146,7 +147,8 @@ fn classes(before: &World, after: &World, mesh: &str) -> Vec<Vec<Arc<Resource>>>
 struct Comparer(HashMap<[Option<Arc<str>>; 2], Compared>);
 
 impl Comparer {
-    /// Returns the differences between two configurations, or `None` if they are equal. The caller adds the proxies.
+    /// Returns the differences between two configurations as a `ProxyGroup`, or `None` if they are equal. The caller fills in the group's
+    /// list of proxies.
     fn group(&mut self, mesh: &str, before: Option<&ProxySnapshot>, after: Option<&ProxySnapshot>) -> Option<(ProxyGroup, Hash)> {
         let mut all: Vec<Compared> = Vec::new();
         for kind in [XdsType::Listener, XdsType::Route, XdsType::Cluster] {

@@ -2,13 +2,12 @@
 //! plane in advance, and each request spends one unit. The module does no I/O. Times are in
 //! milliseconds since the start.
 //!
-//! **The amount reserved in advance** covers a fifth of a second at the last second's request rate.
-//! The amount for the next window is reserved shortly before that window begins. For a small quota
-//! with a long window, at most a twentieth is reserved, because other zones cannot use reserved
-//! requests.
+//! **The amount reserved in advance** lasts for a fifth of a second at the request rate of the last second. The amount for the next window
+//! is reserved shortly before that window begins. For a small quota with a long window, at most a twentieth of the quota is reserved,
+//! because other zones cannot use what this zone has reserved.
 //!
-//! **Without the global**, a zone allows its share of what all zones recently used. A zone that
-//! never reached the global uses the whole quota.
+//! **While the global control plane is unreachable**, a zone may use a fixed share of the quota, equal to its share of the recent usage of
+//! all zones. A zone that has never reached the global control plane may use the whole quota.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -45,10 +44,10 @@ pub struct Full;
 #[derive(Debug)]
 pub struct Allowances {
     all: HashMap<String, Allowance>,
-    /// The quotas that may need more from the global.
+    /// The quotas for which the zone may have to reserve more from the global control plane.
     short: BTreeSet<String>,
-    /// Whether the zone has a global control plane. If the global did not answer, `away` is the
-    /// time of the next attempt.
+    /// Whether the zone has a global control plane, and so shares its quotas with other zones. The field `away` is the time of the next
+    /// attempt after the global control plane failed to respond.
     shared: bool,
     away: Option<u64>,
     sweep_at: usize,
@@ -61,14 +60,14 @@ struct Allowance {
     /// The number of the current window, as the global's leader counts it. It is 0 until known.
     window: u64,
     ends: u64,
-    /// Requests left in this window. `got` is the number that the global granted, and `used` is the
-    /// number that were allowed.
+    /// Number of requests that may still pass in this window. `got` is how many the global control plane granted, and `used` is how many
+    /// have passed.
     left: u32,
     got: u32,
     used: u32,
     /// The amount granted for the next window, once it was requested.
     next: Option<u32>,
-    /// The global has nothing more to grant before this time.
+    /// The time before which asking the global control plane is pointless, because it has no quota left to grant.
     again: u64,
     /// This zone's share while the global is unreachable, in thousandths of the quota.
     share: u32,
@@ -76,7 +75,7 @@ struct Allowance {
     demand: Demand,
 }
 
-/// Requests in the present second, and in the one before.
+/// Counts the requests in the current second and in the previous second.
 #[derive(Debug, Default)]
 struct Demand {
     second: u64,
@@ -105,7 +104,7 @@ fn part(of: u32, numerator: u64, denominator: u64) -> u32 {
 }
 
 impl Allowance {
-    /// Advances to the current window, and applies the current terms.
+    /// Advances to the current window, and applies the policy's current limit and window length.
     fn turn(&mut self, now: u64, terms: &Terms) {
         self.demand.turn(now);
         if self.window_ms != terms.window_ms {
@@ -233,7 +232,7 @@ impl Allowances {
         !self.short.is_empty()
     }
 
-    /// Returns the requests to send to the global now, and the quota of each.
+    /// Returns the reservation requests to send to the global control plane now, and the quota name for each.
     pub fn asks(&mut self, now: u64, most: usize) -> (Vec<String>, Vec<QuotaAsk>) {
         let (mut names, mut asks) = (Vec::new(), Vec::new());
         let is_away = self.away.is_some();

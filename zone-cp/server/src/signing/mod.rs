@@ -56,7 +56,7 @@ const PAUSE: Duration = Duration::from_secs(10);
 /// clock, which may be ahead.
 const MAX_SKEW: Duration = Duration::from_secs(60);
 
-/// Timeout for one query whether the other zones have the new root.
+/// Timeout of one query that asks whether the other zones have the new root certificate.
 const ASK_ZONES: Duration = Duration::from_secs(10);
 /// The zone replaces the old CA when one eighth of its lifetime is left, even if other zones lack the new root.
 const LAST_PART: i32 = 8;
@@ -130,7 +130,7 @@ pub struct Signing {
     jobs: BTreeMap<ResourceKey, Job>,
     /// When the next request or renewal is due.
     wake: Option<Deadline>,
-    /// Whether the set of failures changed in the last pass, and no world has that change yet.
+    /// Whether the set of failures changed in the last pass, and no `World` snapshot includes that change yet.
     has_news: bool,
 }
 
@@ -250,7 +250,7 @@ impl Job {
         let start = || State::Running(Box::pin(request(sign.clone(), need.config.clone(), need.domain.clone())));
         match &self.state {
             State::Waiting(due) if due.has_passed() => self.state = start(),
-            // The CA expired while it waited for its MeshTrust.
+            // The signed CA expired while the zone waited for a MeshTrust with its root. Request a new one.
             State::Signed(signed) if signed.ca.not_after() <= now => self.state = start(),
             State::Waiting(_) | State::Running(_) => {}
             State::Signed(signed) => {

@@ -40,7 +40,8 @@ fn worse(alarm: &Alarm, zone: &str, subject: Subject) -> Report {
     let why = match &alarm.cause {
         Some(cause) => because(cause),
         None if alarm.service.zone == zone => "no configuration change matches".to_owned(),
-        // A change that affected only the called proxies is known only in their zone.
+        // The called service is in another zone. If a change affected only that service's proxies, this zone does not know about the
+        // change.
         None => "`ursactl traffic` at the global control plane names the cause".to_owned(),
     };
     let symptoms = alarm.symptoms().map(|symptoms| symptoms + "; ").unwrap_or_default();

@@ -48,8 +48,8 @@ impl Rows {
         self.sizes.range((tier, 0)..=(tier, u64::MAX)).next().map(|((_, begin), _)| *begin)
     }
 
-    /// Returns the time from which a tier has data. The oldest hour may be incomplete, so its first
-    /// minute is used while that minute is still stored.
+    /// Returns the time from which a tier (minutes or hours) has data. The oldest hour may be incomplete. So if its first minute with data
+    /// is still stored, that minute's time is returned.
     fn since(&self, tier: Tier) -> Option<u64> {
         let oldest = self.oldest(tier)?;
         let minute = self.oldest(Tier::Minutes).filter(|minute| tier.begin(*minute) == oldest);

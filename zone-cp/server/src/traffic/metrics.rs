@@ -44,7 +44,7 @@ pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
     let mut buckets: Vec<(f64, u64)> = BUCKETS.into_iter().chain([f64::INFINITY]).map(|end| (end, 0)).collect();
     let mut sum = 0.0;
     for (milliseconds, calls) in latency.iter() {
-        // Each limit lies on the border between two of Envoy's buckets, so a bucket's midpoint places it correctly.
+        // No Envoy bucket spans a boundary of `BUCKETS`, so its midpoint assigns all of its calls to the right bucket.
         let seconds = milliseconds.start.midpoint(milliseconds.end) / 1000.0;
         #[expect(clippy::cast_precision_loss, reason = "for a graph")]
         let calls_there = calls as f64;
@@ -56,7 +56,7 @@ pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
     (sum, latency.calls(), buckets)
 }
 
-/// A counter of an edge, split by one attribute.
+/// A counter metric for the calls from one workload to one service (an edge), split by one attribute.
 pub(super) struct Counter {
     /// The OpenTelemetry name, its unit, and the Prometheus name.
     pub name: &'static str,

@@ -1,4 +1,4 @@
-//! Routes for Services with rules that Ursa cannot follow, and GRPCRoutes.
+//! Tests of GRPCRoutes, and of routes for Services whose rules are invalid or unsupported.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! Tracks the services that an Envoy requests on demand, and decides when its waiting connections
-//! may continue. The result is the [`Demand`] from which its configuration is built, and the list
-//! of its workload's calls.
+//! Tracks the services that an Envoy requests on demand, and decides when the connections that wait for them may continue. The results are
+//! the [`Demand`] from which the Envoy's configuration is built, and the list of services that its workload has called.
 //!
-//! Invariant: an address is released only after Envoy has answered a configuration that was built with that address.
+//! Invariant: the connections to an address may continue (the address is "released") only after Envoy has acknowledged or rejected a
+//! configuration that includes that address.
 
 use std::{collections::BTreeMap, mem, net::Ipv4Addr};
 
@@ -15,19 +15,18 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{names::WANTED, snapshot::XdsType};
 
-/// Maximum number of addresses without a service that one Envoy gets an answer for. Each such
-/// address adds a cluster to that Envoy.
+/// Maximum number of on-demand requests that are served, per Envoy, for addresses that belong to no service. Each such address adds a
+/// cluster to that Envoy.
 pub(super) const MAX_VACANT: usize = 256;
-/// Maximum number of addresses that are remembered for one Envoy. It is larger than [`MAX_VACANT`],
-/// because a network scan can request more before it is stopped, and a service may later appear at
-/// any of those addresses.
+/// Maximum number of requested addresses that are remembered for one Envoy. It is larger than [`MAX_VACANT`] because a network scan can
+/// request more addresses before it is stopped, and a service may later get any of those addresses.
 const MAX_ASKED: usize = 50_000;
 
 /// The on-demand state of one stream.
 #[derive(Debug, Default)]
 pub(super) struct OnDemand {
     demand: Demand,
-    /// The addresses that are not released yet, each with the time at which its first connection times out.
+    /// The addresses whose connections still wait for configuration, each with the time at which its first connection times out.
     waiting: BTreeMap<Ipv4Addr, Deadline>,
     /// The number of addresses that had no service when Envoy asked for them.
     vacant: usize,
@@ -65,7 +64,8 @@ impl OnDemand {
         let mut news = News::default();
         match XdsType::by_type_url(&request.type_url) {
             Some(XdsType::Cluster) => self.hear_of_clusters(request, directory, &mut news),
-            // A reconnecting Envoy keeps its services, even if the zone has not stored the calls to them.
+            // A reconnecting Envoy keeps the services that it already has listeners for, even if the zone has not recorded that the
+            // workload calls them.
             Some(XdsType::Listener) => {
                 let listeners = request.initial_resource_versions.keys().filter_map(|name| name.parse::<Kri>().ok());
                 for service in listeners.map(|port| port.with_section("")) {
@@ -118,7 +118,7 @@ impl OnDemand {
         released.retain(|address| asked.contains(address) || chosen.pods.contains(address));
     }
 
-    /// Whether [`Self::release`] has anything to release. Pass the chosen services of the newest configuration.
+    /// Whether [`Self::release`] has any address to release. `chosen` lists the services in the newest configuration.
     pub(super) fn is_waiting(&self, chosen: Option<&Chosen>) -> bool {
         let has_new_pods = chosen.is_some_and(|chosen| !chosen.pods.is_subset(&self.demand.released));
         !self.is_stale && (!self.waiting.is_empty() || has_new_pods)

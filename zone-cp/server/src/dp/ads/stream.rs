@@ -1,5 +1,5 @@
-//! Serves the stream of an authenticated proxy. It rebuilds the configuration when a new world
-//! affects the proxy, and drives the xDS [`Machine`].
+//! Serves the stream of an authenticated proxy. It rebuilds the configuration when a new `World` snapshot affects the proxy, and drives the
+//! xDS [`Machine`].
 
 use std::sync::Arc;
 
@@ -45,8 +45,8 @@ pub(super) struct StreamTask<'a> {
     proxy: &'a ProxyId,
     responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
     registration: &'a Registration,
-    /// The socket directory and files of a stock `kuma-dp`. It polls its Envoy there for hostnames
-    /// and metrics settings, and Envoy's admin socket is there too.
+    /// The socket directory and files of a stock `kuma-dp`. Through a socket in that directory, `kuma-dp` polls its Envoy for hostnames and
+    /// metrics settings. Envoy's admin socket is in the same directory.
     told_at: Option<Arc<Files>>,
     /// The on-demand state. If it is `None`, the proxy gets every service that it may call.
     on_demand: Option<OnDemand>,
@@ -127,7 +127,8 @@ impl<'a> StreamTask<'a> {
                         info!("proxy left");
                         return Ok(Left::Orderly("the proxy left"));
                     }
-                    // A stopping Envoy closes the connection, not the stream. An earlier drain shows that the stop was intended.
+                    // An Envoy that shuts down closes the connection without ending the stream, which looks like an error. If the proxy
+                    // drained or announced its stop before, the shutdown was intended.
                     Err(_) if self.drained() || self.registration.has_announced_stop() => {
                         info!("proxy left");
                         return Ok(Left::Orderly("the proxy left after its drain"));
@@ -142,8 +143,8 @@ impl<'a> StreamTask<'a> {
     }
 
     async fn request(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), Status> {
-        // Rebuild before the machine sees the request. Otherwise it would remove listeners that
-        // Envoy has and the old configuration lacks.
+        // Rebuild the configuration before the xDS state machine sees the request. Otherwise the state machine would remove listeners that
+        // Envoy has but that are missing from the old configuration.
         if self.hear(&mut request) {
             self.registration.needs_services();
             self.news().await?;
@@ -151,9 +152,9 @@ impl<'a> StreamTask<'a> {
         self.handle(Event::Request(request)).await
     }
 
-    /// Updates the proxy to the newest world, if any change affects it.
+    /// Updates the proxy's configuration to the newest `World` snapshot, if any change affects the proxy.
     async fn news(&mut self) -> Result<(), Status> {
-        // Read the revision first: every change up to it has then already marked this stream.
+        // Read the revision before the stale flag. Every change up to that revision has then already set the flag.
         let (revision, global) = self.server.connections.published();
         let stale = self.registration.take_stale();
         if stale == Stale::Nothing
@@ -180,8 +181,8 @@ impl<'a> StreamTask<'a> {
         }
         // If the mesh is deleted, the proxy keeps its current configuration.
         let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
-        // The world may be newer than the stale mark, and may have changed more than endpoints. In
-        // that case, do a full build.
+        // The snapshot may be newer than the one that set the stale flag, so more than the endpoints may have changed. In that case, do a
+        // full build.
         let is_marked = (world.zone_revision, world.global) == (revision, global);
         let only_endpoints = match stale {
             Stale::Endpoints { world: marked } => marked == world.number || is_marked,
@@ -200,7 +201,8 @@ impl<'a> StreamTask<'a> {
         self.stage("built", snapshot.global);
         let snapshot = Arc::new(snapshot);
         let change = self.built.as_ref().and_then(|old| match only_endpoints {
-            // Keep the earlier change as the cause, because Envoy may not have received all of it yet.
+            // Only endpoints changed. Keep the earlier change as the cause of this build, because Envoy may not have received all of that
+            // change yet.
             true => old.change.clone(),
             false if stale == Stale::Destinations && is_marked => old.change.clone().filter(|_| !self.machine.has_listeners()),
             false => {
@@ -290,14 +292,14 @@ impl<'a> StreamTask<'a> {
         if !self.progress.unanswered.is_empty() {
             return;
         }
-        // Envoy may have answered everything and still have rejected a part, or not have requested all resources yet.
+        // Envoy has replied to every response. But it may have rejected some of them, or may not have requested all resources yet.
         if self.machine.runs_all() {
             self.registration.answered(self.progress.revision, None);
         } else if self.machine.refuses() {
             self.registration.answered(self.progress.revision, Some(self.progress.refusal()));
         }
-        // Publish the names even after a rejection. A rejection affects only some listeners, and a
-        // call to a missing listener fails immediately.
+        // Publish the hostnames even if Envoy rejected something. A rejection affects only some listeners, and a call to a missing listener
+        // fails immediately.
         if self.machine.runs_all() || self.machine.refuses() {
             self.registration.has_names(built.snapshot.names.as_ref());
             self.registration.has_settings(&built.snapshot);
@@ -315,7 +317,8 @@ impl<'a> StreamTask<'a> {
         dataplane.is_some_and(|d| Phase::of(&d.resource) == Phase::Draining)
     }
 
-    /// Records which of this proxy's calls a change affects, so that an alarm can name its cause.
+    /// Records which of this proxy's destinations a configuration change affects, so that a traffic alarm can name that change as its
+    /// cause.
     fn touched(&self, kind: XdsType, sent: &Sent) {
         let Some(Built {
             snapshot,
@@ -325,7 +328,7 @@ impl<'a> StreamTask<'a> {
         else {
             return;
         };
-        // Clone the `Arc` and release the channel's lock, so that waiting here does not block the next world.
+        // Clone the `Arc` and release the channel's lock, so that waiting here does not block the publishing of the next snapshot.
         let world = self.server.worlds.borrow().clone();
         let dataplane = world.mesh(&self.proxy.mesh).and_then(|mesh| mesh.dataplanes.get(&self.proxy.name));
         if let Some(dataplane) = dataplane {

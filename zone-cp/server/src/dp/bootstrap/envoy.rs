@@ -14,7 +14,7 @@ use crate::dp::{ads::Registered, metadata};
 /// Feature of a sidecar that keeps Envoy's token in a file, and updates it there.
 const TOKEN_SECRET: &str = "feature-token-secret";
 
-/// Returns the proxy's own values for its access logs.
+/// Returns the values that identify this proxy in its access logs.
 fn about(registered: &Registered) -> Value {
     let label = |name: &str| registered.labels.get(name).map(String::as_str).unwrap_or_default();
     let kri = |kind: Kind, name: &str| Kri {
@@ -38,8 +38,8 @@ fn about(registered: &Registered) -> Value {
 /// Name of the Envoy secret with the token.
 const TOKEN: &str = "dataplane_token";
 
-/// Builds the filters that add the token to each request to the control plane, including requests from other filters. `from` is the work directory in
-/// which the sidecar keeps the newest token. Without it, Envoy uses the token that it started with.
+/// Builds the filters that add the token to each request to the control plane, including requests from other filters. `from` is the work
+/// directory in which the sidecar keeps the newest token. If `from` is `None`, Envoy keeps using the token that it started with.
 fn token_filters(from: Option<&str>) -> Value {
     let mut secret = json!({"name": TOKEN});
     if let Some(workdir) = from {

@@ -37,14 +37,15 @@ pub(super) fn all() -> Value {
 mod tests {
     use super::*;
 
-    /// Returns the first part of the names on which Envoy tries a pattern. `None` means that it tries all names.
+    /// Returns the literal prefix `word` of a pattern that begins with `^word\.`. Envoy tries such a pattern only on metric names with that
+    /// prefix. `None` means that Envoy tries the pattern on all names.
     fn first_part(regex: &str) -> Option<&str> {
         let rest = regex.strip_prefix('^')?;
         let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_')?;
         (end > 0 && rest[end..].starts_with(r"\.")).then(|| &rest[..end])
     }
 
-    /// Whether a pattern is fast: it is anchored at the start, and either applies to few names or cannot run through a whole name.
+    /// Whether a pattern is fast. It must be anchored at the start, and must either have a literal prefix or contain no `.*` or `.+`.
     fn is_quick(regex: &str) -> bool {
         let runs_on = regex.contains(".*") || regex.contains(".+");
         regex.starts_with('^') && (first_part(regex).is_some() || !runs_on)
