@@ -71,7 +71,8 @@ pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Resul
     Ok(())
 }
 
-/// Starts the mesh, and returns as soon as its services answer. The shop runs until the caller drops the returned value.
+/// Starts the mesh, and returns as soon as its services respond. The returned value keeps the sample shop application running until it is
+/// dropped.
 ///
 /// # Errors
 /// If a wait times out.

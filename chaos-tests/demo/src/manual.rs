@@ -3,9 +3,9 @@
 //! The `sh` blocks of a page run from top to bottom in one shell, which exits at the first command that fails. Their changes are
 //! rolled back before the next page. `ursactl apply --dry-run` must accept each resource in a `yaml` block.
 //!
-//! A line of the form `COMMAND # expect: TEXT` runs in a subshell, and fails unless the command prints the text. If that command
-//! is a `curl`, a write before it must have `--wait`. That flag waits only for the zones, so on a busy machine a proxy can get
-//! the change after the call. Therefore a `curl` is retried until it prints the text. Other commands are not retried.
+//! A line of the form `COMMAND # expect: TEXT` runs in a subshell, and fails unless the command prints the text. If the command is a
+//! `curl`, an earlier write must use `--wait`. That flag waits only for the zones, so on a busy machine a proxy may get the change after
+//! the `curl` has run. Therefore a `curl` is retried until it prints the text. Other commands are not retried.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -51,7 +51,7 @@ const EXPECT_FUNCTION: &str = r#"expect() {
 /// The command by which the manual loads the demo's environment.
 const ENV: &str = "source target/demo/env";
 
-/// Starts the demo as a user sees it, and runs the commands of all pages in the folder. Returns whether all of them work.
+/// Starts the demo in interactive mode, and runs the commands of all manual pages in `folder`. Returns whether all commands succeed.
 ///
 /// # Errors
 /// If the demo cannot start, or the report cannot be written.
@@ -204,7 +204,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    /// Runs the commands. Returns the last lines that they print if one of them fails.
+    /// Runs the commands. If one fails, returns the last lines of their output.
     async fn types(&self, name: &str, commands: &str) -> anyhow::Result<Option<String>> {
         let source = format!("source '{}'", self.env.display());
         let script = format!("{STRICT}\n{EXPECT_FUNCTION}\n{source}\n{}", commands.replace(ENV, &source));

@@ -1,4 +1,4 @@
-//! Calls by name: an application calls `http://backend.svc.mesh.local` and knows nothing of the mesh.
+//! Demo of calls by DNS name: an application calls `http://backend.svc.mesh.local` without knowing about the mesh.
 //!
 //! This needs a transparent proxy, so this part of the demo runs in a separate network namespace ([`in_own_network`]), with its own control planes.
 //! The machine's network does not change. Root is not needed if users may create namespaces.
@@ -34,8 +34,8 @@ const NAMES: [(&str, &str); 4] = [
 ];
 /// Requests per second while endpoints fail.
 const RATE: u32 = 200;
-/// The user whose connections are not redirected. No program runs as this user: all run as root, including the proxies. That
-/// causes no loop, because only calls to virtual IPs are redirected, and no proxy makes such calls.
+/// The user ID whose connections the transparent proxy does not redirect. No program runs as this user: all run as root, including the
+/// proxies. There is still no redirect loop, because only calls to virtual IPs are redirected, and no proxy calls a virtual IP.
 const SIDECAR_USER: &str = "5678";
 /// The address of the simulated machine, from the range for benchmarks (RFC 2544).
 const ADDRESS: &str = "198.18.0.1/32";
@@ -241,7 +241,7 @@ async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
 /// Prints the commands that a user can try while the demo runs.
 pub fn print_examples(demo: &Demo) {
     let maps = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-    // In a user namespace, which does not map all user IDs, `nsenter` must enter that namespace too.
+    // If this process is in a user namespace, `nsenter` must enter that namespace too. A user namespace does not map all user IDs.
     let user = if maps.trim().ends_with("4294967295") {
         ""
     } else {

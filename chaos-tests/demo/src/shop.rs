@@ -1,4 +1,4 @@
-//! A small shop in both zones, under a light load, so that the map and the alarms have something to show.
+//! A small sample shop application in both zones, under light load. It gives the traffic map and the alarms some data to show.
 //!
 //! ```text
 //! web ─┬─ HTTP ─▶ cart ────── TCP ─▶ db
@@ -62,7 +62,7 @@ const WORKLOADS: [Workload; 6] = [
     workload(("catalog", "west"), [127, 0, 2, 60], Some((Protocol::Http1, 15)), &[]),
     workload(("pay", "west"), [127, 0, 2, 61], Some((Protocol::Grpc, 40)), &[]),
 ];
-/// The workload that the staged outage breaks.
+/// The workload that fails during the simulated outage.
 const BROKEN: &str = "pay";
 /// The intervals at which `web` calls cart, catalog and checkout.
 const PERIODS: [Duration; 3] = [Duration::from_millis(400), Duration::from_millis(250), Duration::from_millis(600)];

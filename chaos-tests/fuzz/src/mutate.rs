@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 /// Maximum length of an input. The parsers' own limits are larger.
 pub const MAX_BYTES: usize = 64 << 10;
-/// Total length of the repeated part in the shorter input of a timing comparison.
+/// Total length of the repeated bytes in the shorter of the two inputs whose parse times are compared.
 const SHORT: usize = 8 << 10;
 
 /// Boundary values and overflowing numbers.
@@ -26,7 +26,7 @@ pub fn changed(rng: &mut StdRng, from: &[u8], others: &[Vec<u8>], words: &str) -
             change_value(rng, &mut value, words);
         }
         input = value.to_string().into_bytes();
-        // Most inputs stay valid JSON, so that the parser gets past the first byte.
+        // Usually skip the byte mutations, so that the input stays valid JSON and the parser does not reject it at the first byte.
         if rng.random_bool(0.8) {
             changes = 0;
         }

@@ -20,13 +20,13 @@ use crate::{Answer, Checked, Parser, trial};
 
 /// Maximum number of inputs of each kind that are kept for further mutation.
 const MAX_KEPT: usize = 2_000;
-/// One in this many inputs gets the test of time growth, which is much slower than the other tests.
+/// One in this many inputs is also tested for superlinear parse time. That test is much slower than the others.
 const GROWTH_TEST_EVERY: u32 = 500;
 /// Memory limit of a process. No input is longer than 100 KiB, so a parser that needs more memory is a finding.
 const MEMORY: u64 = 1 << 30;
 /// Time limit for shrinking a finding.
 const SHORTENING: Duration = Duration::from_secs(5);
-/// Extra CPU time that a process gets beyond its duration before it is killed.
+/// CPU time that a fuzzing process may use beyond its planned duration before it is killed.
 const GRACE: Duration = Duration::from_secs(15);
 /// Bytes of an input that are printed.
 const PRINTED: usize = 400;
@@ -74,8 +74,8 @@ pub fn many(parser: &Parser, seed: u64, lasts: Duration, last: &Path) -> anyhow:
         anyhow::ensure!(answer == Answer::Accepted, "a seed is refused: {answer:?}");
     }
     let mut rng = StdRng::seed_from_u64(seed);
-    // Three pools feed the mutations: seeds, accepted inputs, and the first input refused for each reason. Each pool supplies a third, so that rare
-    // inputs are not drowned out.
+    // Inputs to mutate come from three pools: seeds, accepted inputs, and the first input that was rejected for each reason. Each pool is
+    // chosen equally often, so that rare inputs are still picked.
     let mut sources = [parser.seeds.clone(), parser.seeds.clone(), parser.seeds.clone()];
     let (mut reasons, mut tried) = (BTreeSet::new(), 0);
     let start = Instant::now();

@@ -6,11 +6,12 @@ use parking_lot::Mutex;
 
 use crate::{Checked, Parser};
 
-/// Maximum slowdown for an input that is ten times as long. Caches and the allocator explain some of it. Quadratic growth gives a factor of 100.
+/// Maximum factor by which the parse time may grow when the input is ten times as long. It is above 10 to allow for caches and the
+/// allocator. Quadratic growth would give 100.
 const SLOWER: u32 = 30;
-/// Shorter times are too noisy to show growth, and are ignored.
+/// Minimum parse time for the growth test. Shorter times are too noisy, and are ignored.
 const MEASURABLE: Duration = Duration::from_millis(5);
-/// Number of runs of both inputs before the parser counts as slow. The best time of each counts.
+/// Number of times that the short and the long input are run before the parser counts as slow. The best time of each input is used.
 const RUNS: usize = 4;
 
 /// The location and message of the last panic.

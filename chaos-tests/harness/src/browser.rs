@@ -33,7 +33,7 @@ pub fn driver() -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
-/// Starts `ursactl gui` for a control plane, as process `name`. Returns the address that it prints, with the key.
+/// Starts `ursactl gui` for a control plane, as process `name`. Returns the URL that it prints, which includes the access key.
 ///
 /// # Errors
 /// If `ursactl gui` prints no address.

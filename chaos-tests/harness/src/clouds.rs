@@ -1,6 +1,7 @@
 //! Control planes with default settings on hosts of a [`Network`], whose links can have the delay, loss and rate of links between clouds.
 //!
-//! Each node of the global has a host, and so has each of the zones `east`, `west` and `hub`. [`proxies`] adds Envoys and applications to the zones.
+//! Each node of the global control plane has its own host, and so does each of the zones `east`, `west` and `hub`. [`proxies`] adds Envoys
+//! and applications to the zones.
 pub mod balancer;
 pub mod proxies;
 
@@ -92,7 +93,7 @@ pub struct Clouds {
     pub nodes: Vec<Host>,
     pub east: Host,
     pub west: Host,
-    /// The host of a third zone, which tests of hidden zones start as their relay.
+    /// The host of a third zone. Tests start this zone as the relay for a zone that is behind a NAT.
     pub hub: Host,
     pub paths: Paths,
     /// The environment variables of the proxies that start from now on.
@@ -120,7 +121,7 @@ impl Clouds {
         }
     }
 
-    /// Sets every link between two nodes of the global control plane.
+    /// Applies the settings `link` to all links between the nodes of the global control plane.
     pub fn link_nodes(&self, link: Link) {
         for (index, a) in self.nodes.iter().enumerate() {
             self.nodes[..index].iter().for_each(|b| self.network.set_link(a, b, link));

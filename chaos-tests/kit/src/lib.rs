@@ -5,7 +5,7 @@
 //! - [`patience`]: the deadlines, which the environment variable `SLACK` scales.
 //! - [`envoy`] and [`programs`]: find Envoy and Ursa's own programs, or [`skip`] the test.
 //! - [`links`]: network links with delay, loss and NAT.
-//! - [`redirected`]: calls by name through a sidecar, without a user of its own.
+//! - [`redirected`]: redirects calls by DNS name to a sidecar, without needing a separate user ID for the sidecar.
 //! - [`workloads`]: servers and clients for HTTP, gRPC and TCP.
 //!
 //! The functions panic when they fail, because a panic fails the test.

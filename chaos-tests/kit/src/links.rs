@@ -72,7 +72,7 @@ impl Network {
         self.router.lock().change(a.address(), b.address(), |path| path.link = link);
     }
 
-    /// Cuts the link between two hosts. It silently drops new packets until [`Network::restore`]. Those on their way still arrive.
+    /// Cuts the link between two hosts. The link silently drops new packets until [`Network::restore`]. Packets in flight still arrive.
     pub fn cut(&self, a: &Host, b: &Host) {
         self.router.lock().change(a.address(), b.address(), |path| path.is_cut = true);
     }

@@ -191,7 +191,7 @@ fn set_loopback_up() -> std::io::Result<()> {
 
 /// Moves the workers and the idle blocking threads of `runtime` into the calling thread's namespace.
 ///
-/// Each job moves the thread that runs it and then blocks that thread. This forces the next job onto another thread.
+/// Each job moves the thread that runs it into the namespace, and then blocks that thread. So the next job must run on another thread.
 fn move_threads(runtime: &Handle) {
     let namespace = Arc::new(File::open(THREAD_NAMESPACE).expect("the namespace of this thread"));
     let gate = Arc::new(RwLock::new(()));

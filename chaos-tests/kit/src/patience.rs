@@ -1,6 +1,6 @@
 //! Deadlines for tests. The environment variable `SLACK` (a number, default 1) scales all of them.
 //!
-//! A deadline only ends a test that has failed. It does not check speed, so it is far longer than the step needs.
+//! A deadline exists only to end a test that would otherwise hang. It does not check speed, so it is far longer than the step needs.
 use std::ffi::OsStr;
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Redirects a network namespace's connections to a sidecar, and queries the sidecar's DNS resolver.
 //!
-//! `dataplane transparent-proxy` tells the sidecar from the application by user id, but a test has only one user. So this module
+//! `dataplane transparent-proxy` distinguishes the sidecar from the application by user ID, but a test has only one user. So this module
 //! redirects only virtual IPs, which the sidecar itself never calls.
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::patience;
 
-/// The pause between two checks doubles from the first value to the second. Short waits end soon, and long ones use little CPU.
+/// The pause between two checks starts at this value, and doubles up to a maximum. So short waits end soon, and long waits use little CPU.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 

@@ -1,5 +1,5 @@
-//! Clients that read and write registers at the nodes, one operation at a time each. They record every operation for the oracles. An answer
-//! from a node whose process has ended in the meantime is dropped, as it would be in reality.
+//! Clients that read and write registers at the nodes. Each client runs one operation at a time, and records it for the oracles. A response
+//! is dropped if the node's process has ended in the meantime, as it would be in reality.
 mod succession;
 
 use rand::rngs::StdRng;
@@ -44,7 +44,7 @@ pub struct Client {
     sent: u64,
 }
 
-/// A leader's local view on which a write is decided.
+/// A leader's local state, read without a read barrier. The client bases a write on it.
 struct LeaderView {
     /// Newest revision that any client had seen before this view was requested.
     newest: Revision,
@@ -98,7 +98,7 @@ impl Client {
         }
     }
 
-    /// Writes a register. Every other write is decided on the leader's local view, without a read barrier.
+    /// Writes a register. Every second write is based on the leader's local state, which is read without a read barrier.
     async fn decide_and_write(&mut self, running: Running, name: &str, delete: bool) {
         let early = self.sent.is_multiple_of(2);
         let leader_view = if early { self.leader_view(&running, name).await } else { None };
@@ -161,7 +161,8 @@ impl Client {
         self.recorder.read(view.revision());
     }
 
-    /// Reports a failure if `told` is older than `newest`, the newest revision that any client had seen before the request was sent.
+    /// Reports a linearizability failure if `told`, the revision in a response, is older than `newest`. `newest` is the newest revision
+    /// that any client had seen before the request was sent.
     fn not_before(&self, newest: Revision, told: Revision, what: &str, node: u64) {
         if told < newest {
             let text = format!("{what} at node {node} shows revision {told}, {newest} had been shown before it was asked for");
@@ -169,8 +170,8 @@ impl Client {
         }
     }
 
-    /// Chooses a precondition for a write, based on what the client has seen. Three in four writes that are decided on a leader's local
-    /// view get a precondition, and one in four other writes.
+    /// Chooses a precondition for a write, based on `view`. A write gets a precondition with probability 3/4 if it is based on the leader's
+    /// local state (`early`), and 1/4 otherwise.
     fn condition(&mut self, view: &View, key: &ResourceKey, early: bool) -> Expect {
         let depends = self.rng.random_range(0..4_u8) < if early { 3 } else { 1 };
         let exactly = self.rng.random_range(0..4_u8) > 0;
@@ -191,7 +192,8 @@ impl Client {
         Some(LeaderView { newest, nth, term, view })
     }
 
-    /// Sends a write that was decided on a leader's local view. If the write is committed, the read from that view counts as linearizable.
+    /// Sends a write that is based on a leader's local state. If the write is committed, the earlier read of that state is checked as a
+    /// linearizable read.
     async fn write_early(
         &mut self,
         running: &Running,
@@ -226,7 +228,7 @@ impl Client {
         answer
     }
 
-    /// Sends a write, decided on `leader_view` if there is one.
+    /// Sends a write. If `leader_view` is set, the write is based on that local state of the leader.
     async fn write(&mut self, mut running: Running, name: &str, delete: bool, mut leader_view: Option<LeaderView>) {
         let Some(key) = key_of(name) else { return };
         self.sent += 1;

@@ -37,7 +37,7 @@ pub struct Effects {
     pub lost: u64,
     pub doubled: u64,
     pub late: u64,
-    /// Calls whose caller was still waiting when it became certain that no answer would come.
+    /// Number of calls that failed because their response could no longer arrive, while the caller was still waiting.
     pub broken_calls: u64,
     /// Messages, calls and syncs that were delayed by a paused process.
     pub held_up: u64,

@@ -14,7 +14,8 @@
 //! pauses, torn writes, failing and full disks, lost data folders and membership changes.
 //!
 //! - [`entropy`]: the source of randomness. [`network`]: carries the calls between the stores. [`disk`]: what the stores write to.
-//! - [`world`]: the nodes and their processes. [`clients`], [`watchers`]: users of the stores. [`recorder`]: what they were answered.
+//! - [`world`]: the nodes and their processes. [`clients`], [`watchers`]: users of the stores. [`recorder`]: the responses that clients
+//!   got.
 //! - [`faults`]: the injected faults. [`effects`]: what they really did. [`oracles`]: the rules. [`run`]: one seed.
 //! - [`children`]: many seeds. [`process_pause`]: paused processes.
 //!

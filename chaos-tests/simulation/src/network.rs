@@ -31,7 +31,7 @@ use crate::pause;
 use crate::process_pause::ProcessPause;
 use crate::trace::Trace;
 
-/// A connection without any sign of the other side is closed after this time, as by the store's HTTP/2 keep-alive. Calls on it fail.
+/// A connection is closed if nothing arrives from the peer for this long, and its calls fail. This simulates the store's HTTP/2 keep-alive.
 const KEEPALIVE: Duration = Duration::from_millis(2500);
 
 /// One process of a node, from its start to its end.
@@ -159,7 +159,7 @@ impl Network {
         }
     }
 
-    /// Whether no fault affects either direction and neither process is paused.
+    /// Whether the link between `a` and `b` is healthy: it has no fault in either direction, and neither process is paused.
     pub fn is_usual(&self, a: u64, b: u64) -> bool {
         let state = self.state.lock();
         let still = |id: u64| state.ports.get(&id).is_some_and(|port| port.process.process_pause.is_on());
@@ -171,12 +171,13 @@ impl Network {
         self.state.lock().restored.contains(&node)
     }
 
-    /// Delivery times of the copies of a message. Empty if it is lost.
+    /// Decides what happens to a message. Returns one delay for each copy that is delivered: none if it is lost, two if it is duplicated.
     fn fate(&self, from: u64, to: u64) -> Vec<Duration> {
         let mut state = self.state.lock();
         let (link, usual) = (state.links.now(from, to), state.links.usual_delay());
         let State { rng, .. } = &mut *state;
-        // Always draw the same number of random values, so that the fate of one message affects later messages as little as possible.
+        // Always draw the same number of random values, so that losing or duplicating one message affects later messages as little as
+        // possible.
         let (lost, twice) = (rng.random::<f64>() < link.loss, rng.random::<f64>() < link.twice);
         let (first, second) = (rng.random_range(link.delay.clone()), rng.random_range(link.delay.clone()) * 3);
         let arrives = !link.cut && !lost;

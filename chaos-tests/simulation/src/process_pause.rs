@@ -1,9 +1,9 @@
 //! Pauses of a process, as by SIGSTOP or a debugger. Calls to and from the process, its clients and the syncs of its log wait until the
 //! pause ends. If pauses overlap, the one that ends last counts.
 //!
-//! This is not a complete stop. All nodes share one runtime and one clock, so the tasks and timers of the paused store keep running, and it
-//! notices that it gets no messages. A really stopped process would continue as if no time had passed. The simulation shows what the other
-//! nodes would see: silence, and then all delayed messages at once. The scenarios of `chaos-tests` stop real processes.
+//! This is not a complete stop. All nodes share one runtime and one clock, so the tasks and timers of the paused store keep running, and
+//! the store notices that it gets no messages. A process that was really stopped would continue as if no time had passed. The other nodes
+//! see the same as in a real pause: no messages, and then all delayed messages at once. The scenarios of `chaos-tests` stop real processes.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ impl ProcessPause {
         }
     }
 
-    /// Duration of an operation that starts now and would otherwise take `time`.
+    /// Returns how long an operation takes if it starts now: `time`, or longer if the pause delays it.
     pub fn at_least(&self, time: Duration) -> Duration {
         let left = self.until.lock().remaining();
         if left > time {

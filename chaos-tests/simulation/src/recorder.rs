@@ -42,13 +42,13 @@ pub struct RunCounters {
     pub acknowledged: u64,
     pub reads: u64,
     pub unknown: u64,
-    /// Number of committed writes that were decided on the leader's local view, without a read barrier. `overtaken` counts such writes that
+    /// Number of committed writes that were based on the leader's local state, without a read barrier. `overtaken` counts such writes that
     /// failed because the node lost leadership.
     pub early: u64,
     pub overtaken: u64,
     /// Writes that were sent as soon as a node became the leader.
     pub first: u64,
-    /// Writes that were decided on the view of a deposed leader, and sent when that node led again.
+    /// Number of writes that were based on a deposed leader's stale state, and were sent when that node became the leader again.
     pub returned: u64,
     /// Number of acknowledged writes with a precondition. `rejected` counts the writes whose precondition failed.
     pub conditional: u64,
@@ -154,7 +154,7 @@ impl Recorder {
         recorded.writes.insert(id.to_owned(), told);
     }
 
-    /// Counts a write that was decided on the leader's local view, and whether it was committed.
+    /// Counts a write that was based on the leader's local state, and whether it was committed.
     pub(crate) fn decided_early(&self, committed: bool) {
         let mut recorded = self.0.lock();
         match committed {
@@ -168,7 +168,7 @@ impl Recorder {
         self.0.lock().first += 1;
     }
 
-    /// Counts a write that was decided on the view of a deposed leader.
+    /// Counts a write that was based on a deposed leader's stale state.
     pub(crate) fn came_back(&self) {
         self.0.lock().returned += 1;
     }

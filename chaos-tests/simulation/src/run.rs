@@ -188,7 +188,8 @@ fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (Settings, Link, 
     (settings, link, behaviour, rng.random_range(2..7))
 }
 
-/// Returns the extra round trip between the nodes. In seeds that end in 7, the nodes are in different regions.
+/// Returns the extra round-trip time between the nodes. Seeds whose last digit is 7 simulate nodes in different regions; other seeds add
+/// none.
 fn round_trip(seed: u64) -> Duration {
     match seed % 30 {
         7 => ms(300),
@@ -311,7 +312,7 @@ async fn run_phases(
     note!(world.trace, "nothing disturbs any more");
     all_are_well(world, agreement, HealthCheck::Work).await;
     busy.shutdown(ms(1)).await;
-    // Delayed messages still arrive. After that all nodes must have the same state.
+    // Wait for delayed messages to arrive. After that, all nodes must have the same state.
     pause(ms(3000)).await;
     let agreed = all_are_well(world, agreement, HealthCheck::Same).await;
     note!(world.trace, "the end: {agreed} nodes agree");

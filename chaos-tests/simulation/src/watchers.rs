@@ -1,9 +1,9 @@
-//! Consumers that follow the changes at a node and keep their position over restarts. Some are so slow that compaction overtakes them. They
-//! check the stream of changes:
+//! Consumers that follow the changes at a node and keep their position across restarts. Some are so slow that changes are compacted before
+//! they read them. They check the stream of changes:
 //! - No revision is repeated, skipped or out of order.
-//! - The changes add up to exactly the state that the node shows.
+//! - Applying the changes gives exactly the node's state.
 //! - A consumer may be told to start again only if the revisions that it lacks were compacted.
-//! - A recovered node never shows less than it showed before.
+//! - After recovery, a node never has an older revision than it had published before.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Mirror {
             }
             Err(compacted) => return Err(format!("at {}, not below the floor {}: {compacted}", self.at, view.floor())),
         }
-        // The newest revisions may have been compacted themselves.
+        // Advance to the view's revision, because even the newest changes may have been compacted.
         self.at = self.at.max(view.revision());
         if !view.iter().eq(self.resources.values()) {
             return Err(format!("what was told up to revision {} is not what the view shows", self.at));
@@ -119,7 +119,7 @@ impl Watcher {
 
     /// Follows one process until it ends.
     async fn run_processes(&mut self, running: Running) {
-        // Before it has recovered, the node may show an older state than the process before.
+        // Wait for recovery first. Until then, the node may have an older state than its previous process had.
         let far = Deadline::after(Duration::from_secs(3600));
         if running.store.wait_recovered(far).await.is_err() {
             return;

@@ -1,8 +1,8 @@
 //! The nodes of a run. Each node has a disk, and runs the real store on it in a series of processes.
 //!
-//! A node whose process ended is restarted after a while, on the disk as it was left. It is a finding if a store fails to open although
-//! only unsynced data was lost, or if it stops without a reason. A node that left the group or lost its data folder is expected to be
-//! refused and to stop. [`processes`] runs one process, and [`end`] ends it.
+//! A node whose process ended is restarted after a while, on the disk as it was left. The run fails if a store cannot open although only
+//! unsynced data was lost, or if a store stops without a reason. A node that left the group or lost its data folder is expected to be
+//! rejected and to stop. [`processes`] runs one process, and [`end`] ends it.
 mod end;
 mod processes;
 
@@ -193,7 +193,8 @@ impl World {
         nodes.iter().filter(|(_, node)| wanted(node.state)).map(|(id, _)| *id).collect()
     }
 
-    /// Starts every node. `apart` delays the first start of each. `follow` is called for each node, including those that join later.
+    /// Starts every node. `apart` returns the delay before a node's first start. `follow` is called for each node, including those that
+    /// join later.
     pub fn start(&self, apart: impl Fn(u64) -> Duration, follow: impl Fn(&Self, u64) + Send + Sync + 'static) {
         let _ = self.follow.set(Arc::new(follow));
         for id in self.ids() {

@@ -254,7 +254,7 @@ async fn main() -> ExitCode {
     }
 }
 
-/// Runs `work` until it finishes, or until Ctrl-C or SIGTERM. A signal also stops the programs that it started.
+/// Runs `work` until it finishes, or until Ctrl-C or SIGTERM. A signal also stops the programs that `work` started.
 async fn until_signal(work: impl Future<Output = anyhow::Result<bool>>) -> anyhow::Result<bool> {
     let (mut interrupted, mut terminated) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {

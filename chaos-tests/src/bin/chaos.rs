@@ -154,7 +154,7 @@ async fn main() -> ExitCode {
 }
 
 async fn check(arguments: Check) -> anyhow::Result<bool> {
-    // Ctrl-C ends the writing; the results are still judged, and everything is removed.
+    // Ctrl-C stops the writes. The results are still checked, and the temporary mesh is removed.
     let (mut interrupted, mut terminated) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let stop = async {
         tokio::select! {

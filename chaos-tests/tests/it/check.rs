@@ -26,7 +26,7 @@ use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
 use ursa_test_kit::{network, patience};
 
 const API: u16 = 5682;
-/// Duration of a check. False answers are frequent, so every oracle sees one within this time.
+/// Duration of one check. The proxy falsifies responses often enough that every oracle sees a false one within this time.
 const SHORT: Duration = Duration::from_secs(4);
 
 /// A global control plane of three nodes.
@@ -261,7 +261,7 @@ impl Liar {
                     first["spec"]["targetRef"]["kind"] = json!("Mesh");
                 }
             }
-            // Stop lying in time, because the check waits at the end until all nodes agree.
+            // Falsify only the first six responses, because the check waits at the end until all nodes agree.
             Lie::TwoLeaders if path == "/cluster" && self.looks.fetch_add(1, Ordering::Relaxed) < 6 => {
                 body["role"] = json!("leader");
                 body["leader"] = body["nodeId"].clone();
@@ -328,7 +328,7 @@ async fn a_node_that_lies_is_caught_by_the_judge_whose_business_it_is() {
     let it = Installation::start().await;
     let (before, mut servers) = (it.stored().await, JoinSet::new());
     let (liar, address) = Liar::start(it.api(2), &mut servers).await;
-    // The real leader must answer truthfully, so that one of the two nodes that claim to lead really does.
+    // The node behind the lying proxy must not be the real leader, so that two different nodes claim to lead.
     let leader = it.cluster.leader().await.unwrap();
     if leader.id == it.cluster.members[2].id {
         let done = it
@@ -341,7 +341,7 @@ async fn a_node_that_lies_is_caught_by_the_judge_whose_business_it_is() {
     let lies: [(Lie, &[&str]); 7] = [
         (Lie::None, &[]),
         (Lie::Stale, &[oracles::REGISTERS]),
-        // A read finds the loss only if it comes before the next write. The history always shows it.
+        // A read detects a lost write only if it happens before the next write. The change history always reveals the loss.
         (Lie::Loses, &[oracles::REGISTERS, oracles::STREAMS]),
         (Lie::Gap, &[oracles::STREAMS]),
         (Lie::OtherView, &[oracles::REPLICAS]),

@@ -14,7 +14,7 @@ use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait::{self, Wait};
 use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Server, SteadyCalls};
 
-/// The shortest steps. A busy machine must not decide, so the gate for slow calls is off.
+/// Options that make each drain step as short as possible. The latency gate is off, so that a busy machine cannot affect the result.
 const QUICKLY: [&str; 4] = ["--bake", "5s", "--ignore", "slow"];
 /// The address of the gateway in each zone.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(127, 0, 4, 1);
@@ -121,7 +121,7 @@ impl Mesh {
         }
     }
 
-    /// Runs `ursactl zone` with the shortest steps. Returns whether it succeeded, and its output.
+    /// Runs `ursactl zone` with the options in `QUICKLY`. Returns whether it succeeded, and its output.
     async fn zone(&self, arguments: &[&str]) -> (bool, String) {
         let result = self.clouds.ursactl(&[&["zone"], arguments, &QUICKLY].concat()).await.unwrap();
         println!("$ ursactl zone {}\n{}", arguments.join(" "), result.1);
@@ -135,7 +135,7 @@ impl Mesh {
         answer.await.unwrap().status.as_u16()
     }
 
-    /// Waits until the drain of zone west is as wanted, and returns it. A drain that has paused is continued, as a person would.
+    /// Waits until `is_wanted` accepts the drain status of zone west, and returns the status. Resumes a paused drain, as an operator would.
     async fn drain_of_west(&self, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         let read = async || {
             let api = self.clouds.node(self.clouds.leader().await.ok()?).ok()?;

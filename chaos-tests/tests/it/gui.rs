@@ -61,7 +61,7 @@ struct Plane {
     api: SocketAddr,
     ca: PathBuf,
     token: PathBuf,
-    /// The GUI's address as `ursactl gui` prints it, with the key.
+    /// The GUI's URL as `ursactl gui` prints it, including the access key.
     address: String,
 }
 
@@ -165,7 +165,7 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     tab.shows("The call does not work").await?;
     tab.shows("There is no proxy, workload or service").await?;
 
-    // The zone has never connected, so both directions need the warning to be accepted.
+    // The zone has never connected, so the user must accept a warning both to drain it and to undrain it.
     other
         .put("/zones/north", &json!({"type": "Zone", "name": "north"}))
         .await?
@@ -183,7 +183,7 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
         tab.shows(result).await?;
     }
 
-    // The control plane hangs while nobody touches the page.
+    // If the control plane hangs, the page must report that without any user action.
     tab.visit(&format!("{base}#/")).await?;
     tab.shows("Control plane").await?;
     fleet.signal("global-cp", Signal::SIGSTOP)?;
@@ -191,7 +191,7 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
     fleet.signal("global-cp", Signal::SIGCONT)?;
     told?;
 
-    // Another page of the browser has no key.
+    // A request without the access key, as from another website in the browser, must be rejected.
     let stranger = Api::new(Target::Tcp(base.trim_start_matches("http://").trim_end_matches("/gui/").parse()?));
     let refused = stranger.get("/config").await?;
     anyhow::ensure!(refused.status == 403, "{refused:?}");
@@ -253,7 +253,8 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     map::stays_bounded(&tab, base, &pictures).await?;
     roll_out(&tab, base, &pictures).await?;
 
-    // Check keyboard navigation: one key skips the menu, one skips the alarms, and the table of edges is reachable despite 300 services.
+    // Check keyboard navigation: the user can skip the menu and the alarms with one key each, and can reach the table of edges despite 300
+    // services.
     tab.visit(&format!("{base}#/traffic")).await?;
     tab.run("location.reload()").await?;
     tab.shows("svc-1 in").await?;
@@ -293,7 +294,7 @@ async fn roll_out(tab: &Tab, base: &str, pictures: &Path) -> anyhow::Result<()> 
         tab.shows(text).await?;
     }
     tab.check_layout(pictures, "rollouts").await?;
-    // The name leads to the rollout's own page, which has the same buttons and the whole difference.
+    // The rollout's name links to its own page, which has the same buttons and the full diff.
     tab.click("//h3/a").await?;
     for text in ["Rollout a-shorter-timeout", "requestTimeout: 7s", "Promote…"] {
         tab.shows(text).await?;

@@ -71,7 +71,7 @@ impl Bootstrap {
         Node::decode(&*self.node)
     }
 
-    /// Returns the pause after this many consecutive failures. `random` is in 0..1.
+    /// Returns the reconnect delay after `failures` consecutive failures. `random` is the jitter, between 0 and 1.
     #[must_use]
     pub fn pause(&self, failures: u32, random: f64) -> Duration {
         let (first, longest) = self.back_off;

@@ -18,7 +18,7 @@ use ursa_harness::times::Times;
 
 use self::path::{CallPath, ENVOYS};
 
-/// Numbers of callers. Each has one connection and makes one call at a time.
+/// The numbers of concurrent callers to measure. Each caller has one connection and makes one call at a time.
 const CALLERS: [usize; 2] = [1, 32];
 /// Duration of one round of calls to one address.
 const ROUND: Duration = Duration::from_secs(1);
@@ -30,13 +30,13 @@ const MAX_POLICIES: u8 = 20;
 pub struct Options {
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// Files with one policy each, of the mesh `default`.
+    /// The policies to compare, one in each file. They must belong to the mesh `default`.
     pub policies: Vec<PathBuf>,
     /// Number of measurements of each mesh.
     pub rounds: usize,
 }
 
-/// The calls to one address in all rounds.
+/// The measurements of the calls to one address, summed over all rounds.
 #[derive(Debug, Default)]
 struct Measured {
     times: Times,

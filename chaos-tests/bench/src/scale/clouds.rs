@@ -1,8 +1,8 @@
-//! Measures the cost of distance for writes, the propagation of a change to a zone, failover, and calls between zones. Each
-//! result is relative to the bare link in the same run.
+//! Measures how network latency affects writes, the propagation of a change to a zone, failover, and calls between zones. Each result is
+//! relative to a baseline from the same run: the network link without Ursa.
 //!
-//! The global's three nodes and the two zones are all equally far from each other. All settings are defaults. [`hidden`] then repeats the calls
-//! through a relay.
+//! The three nodes of the global control plane and the two zones all have the same round-trip time to each other. All settings are
+//! defaults. [`hidden`] then repeats the calls through a relay.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -23,19 +23,19 @@ use super::on_own_thread;
 
 mod hidden;
 
-/// Number of writes, changes and warm calls at each distance.
+/// Number of writes, changes and calls on an open connection that are timed for each round-trip time.
 const SAMPLES: u32 = 20;
-/// Number of times that the leader is killed at each distance.
+/// Number of times that the leader is killed for each round-trip time.
 const KILLS: u32 = 3;
-/// Number of times that the downloads are repeated at each distance.
+/// Number of times that the downloads are repeated for each round-trip time.
 const DOWNLOADS: u32 = 3;
-/// Interval of the small calls beside downloads.
+/// Interval between the small calls that are timed while downloads fill the link.
 const SMALL_CALLS: Duration = Duration::from_millis(100);
-/// Time for the nodes' timeouts to adapt to a new distance. Longer timeouts are kept for 10 s after they were last needed.
+/// Time for the nodes to adapt their timeouts to a new round-trip time. A node keeps a longer timeout for 10 s after it last needed it.
 const SETTLE: Duration = Duration::from_secs(12);
 /// Rate in Mbit/s and size in bytes of the download that is timed.
 const DOWNLOAD: (u32, usize) = (100, 60_000_000);
-/// Rate in Mbit/s and size in bytes of each of the two downloads that fill the link beside small calls.
+/// Rate limit of the link in Mbit/s, and size of a download in bytes, while small calls are timed. Two such downloads fill the link.
 const LOAD: (u32, usize) = (20, 15_000_000);
 
 /// The settings of `bench scale clouds`.
@@ -43,7 +43,7 @@ const LOAD: (u32, usize) = (20, 15_000_000);
 pub struct Options {
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// The round trips, measured one after another.
+    /// The round-trip times to simulate, one after another.
     pub round_trips: Vec<Duration>,
 }
 
@@ -118,14 +118,14 @@ async fn measure(paths: Paths, round_trips: &[Duration], report: &mut Report) ->
     Box::pin(hidden::measure(&mut clouds, &direct, report)).await
 }
 
-/// Adds the results for one distance to a report.
+/// Adds the results for one round-trip time to a report.
 struct Results<'a> {
     report: &'a mut Report,
     round_trip: Duration,
 }
 
 impl Results<'_> {
-    /// Reports a time with its ratio to the bare link's, and checks the ratio if it has a limit.
+    /// Reports `time` and its ratio to the baseline `bare`. If there is a `limit`, checks that the ratio does not exceed it.
     fn add(&mut self, name: &str, time: Duration, bare: Duration, limit: Option<f64>) {
         let ratio = time.as_secs_f64() / bare.as_secs_f64();
         let detail = format!("{ratio:.2}: {} against {}", milliseconds(time), milliseconds(bare));
@@ -166,7 +166,8 @@ async fn download(caller: &Caller) -> anyhow::Result<Duration> {
     succeeded(&caller.call(Call::default().download(Body::bytes(DOWNLOAD.1))).await)
 }
 
-/// Times downloads, and small calls beside them, in turn without and with the mesh. Returns both medians with the mesh.
+/// Times a single download, and small calls during downloads, alternately without and with the mesh. Returns the median time of the
+/// download and of the small calls, both through the mesh.
 async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: &mut Results<'_>) -> anyhow::Result<[Duration; 2]> {
     let [mut alone, mut beside] = <[[Times; 2]; 2]>::default();
     for _ in 0..DOWNLOADS {

@@ -124,8 +124,8 @@ impl Envoy {
         requests
     }
 
-    /// Processes a response. Returns its ACK and any subscription changes that the response causes. The ACK comes last, unless
-    /// the first request for listeners follows it.
+    /// Processes a response, and returns the requests to send. Their order is: any subscription changes, the ACK, and then the first
+    /// request for listeners if it is due.
     ///
     /// # Errors
     /// If a cluster or listener cannot be decoded.
@@ -203,7 +203,8 @@ impl Envoy {
         Ok(differs)
     }
 
-    /// Updates the subscription to the names that are referred to. Returns `None` if they have not changed.
+    /// Subscribes to the resources of this type that clusters and listeners refer to. Returns the request to send, or `None` if the names
+    /// have not changed.
     fn subscribe(&mut self, kind: &'static str) -> Option<DeltaDiscoveryRequest> {
         let wanted = self.wanted(kind);
         let held = self.held.get_mut(kind)?;

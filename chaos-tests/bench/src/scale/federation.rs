@@ -62,7 +62,7 @@ impl Federation {
         self.zones.start(name, more).await
     }
 
-    /// Splits into the process of the global control plane and the starter of its zones.
+    /// Splits the federation into the global control plane's process and a `Zones` value, which starts zones.
     #[must_use]
     pub fn into_parts(self) -> (Fleet, Zones) {
         (self.global.fleet().clone(), self.zones)

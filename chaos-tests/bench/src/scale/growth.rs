@@ -23,7 +23,8 @@ const SMALL: usize = 40;
 pub const LARGE: usize = 400;
 /// Number of proxies that call the service whose endpoints change.
 const CALLERS: usize = 10;
-/// Repetitions of each change. The lowest count is used, because other work of the control plane can only add to it.
+/// Repetitions of each change. The repetition with the lowest counts is used, because unrelated work in the control plane can only raise
+/// them.
 const ROUNDS: usize = 2;
 /// Time limit for all proxies to get their configuration, and for a change to settle.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -118,7 +119,8 @@ async fn measure(
         };
         policies.push(sidecars.effect(zone_cp, idle, LIMIT, policy).await?);
     }
-    // Use the best round. Sometimes a stream sees a newer state than the one that woke it, and then builds its whole configuration.
+    // Use the best round. Sometimes the state changes again after an xDS stream is woken, and the stream then builds the whole
+    // configuration instead of only the endpoints.
     let alone = endpoints.iter().map(|effect| effect.only_endpoints).max().unwrap_or_default();
     let of_policies = policies.iter().map(|effect| effect.only_endpoints).min().unwrap_or_default();
     report.check(

@@ -153,7 +153,7 @@ pub async fn run(part: &Part, places: &Paths) -> anyhow::Result<bool> {
     Ok(failed == 0)
 }
 
-/// Runs `measure` on a new thread with its own runtime. Unlike the main thread, that thread may leave the machine's network namespace.
+/// Runs `measure` on a new thread with its own runtime. Unlike the main thread, the new thread may switch to another network namespace.
 async fn on_own_thread(
     report: &mut Report,
     measure: impl AsyncFnOnce(&mut Report) -> anyhow::Result<()> + Send + 'static,

@@ -167,7 +167,7 @@ impl ControlPlane {
         ))
     }
 
-    /// Makes `count` numbered calls, several at a time. Returns their results in order.
+    /// Runs `call` once for each number in `0..count`, several calls at a time. Returns the results in order.
     ///
     /// # Errors
     /// If a call fails.

@@ -39,7 +39,7 @@ const REASONS: usize = 5;
 pub struct Options {
     /// The numbers of proxies to measure. Each gets a new control plane.
     pub proxies: Vec<usize>,
-    /// Numbers of services, each measured with each number of proxies and compared with the first.
+    /// The numbers of services to measure. Each is combined with every entry of `proxies`, and compared with the first number of services.
     pub services: Vec<usize>,
     /// Number of changes of each kind.
     pub rounds: usize,
@@ -111,7 +111,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
     Ok(())
 }
 
-/// The measurements of one size.
+/// A benchmark run for one zone size.
 struct Run<'a> {
     zone_cp: ControlPlane,
     sidecars: Sidecars,

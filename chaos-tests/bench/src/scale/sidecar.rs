@@ -44,7 +44,8 @@ pub struct Shared {
     /// The CA certificate (PEM) that a sidecar sends to the control plane. If `None`, the control plane uses its own CA.
     ca: Option<String>,
     known: Arc<ReferenceCache>,
-    /// Number of control plane starts. Each start issues new certificates, so a sidecar can tell which start served it.
+    /// Number of times that the control plane has started. It issues new certificates after each start, so a sidecar can tell whether the
+    /// current process has served it.
     starts: AtomicU32,
     /// Why streams ended, and how often.
     problems: Mutex<BTreeMap<String, usize>>,
@@ -109,9 +110,10 @@ pub struct Reports {
 /// The configuration progress of a sidecar.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Which start of the control plane issued the sidecar's certificate, counted from 1. It is 0 until there is a certificate.
+    /// The control plane's start count (1 for its first process) when it issued the sidecar's certificate. 0 if there is no certificate
+    /// yet.
     certified: u32,
-    /// Which start of the control plane gave the sidecar its whole configuration, and when it was first complete.
+    /// The control plane's start count when the sidecar received its whole configuration, and the time at which that first happened.
     pub complete: Option<(u32, Instant)>,
     /// When the sidecar last accepted a response.
     pub accepted: Option<Instant>,
@@ -156,7 +158,7 @@ impl Sidecar {
         }
     }
 
-    /// Lets the sidecar get its destinations on demand. Its configuration is complete only when it has these services.
+    /// Makes the sidecar load the services in `called` on demand. Its configuration counts as complete only when it has all of them.
     #[must_use]
     pub fn calling(self, called: Vec<usize>) -> Self {
         Self { called, ..self }
@@ -280,8 +282,7 @@ impl Sidecar {
         let channel = grpc::connect(&endpoint, shared.address, &shared.trust)
             .await
             .context("connecting")?;
-        // Read the start counter only after connecting. The process that accepted the connection is then the one that the counter
-        // refers to.
+        // Read the start count only after connecting, so that it belongs to the control plane process that accepted this connection.
         let start = shared.starts.load(Ordering::Relaxed);
         let mut client = AggregatedDiscoveryServiceClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, outbound) = mpsc::channel(REQUESTS);

@@ -31,7 +31,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Poll interval.
 const STEP: Duration = Duration::from_millis(50);
 const RESOLVER: u16 = 15053;
-/// Number of measured starts of a sidecar whose workload has already made its calls. The best result counts.
+/// Number of sidecar starts that are measured after the workload's first instance has made its calls. The best result counts.
 const STARTS: usize = 5;
 
 /// Options of the sidecar start benchmark.

@@ -1,7 +1,8 @@
 //! The services and sidecars of the simulated zone, and which services each sidecar calls.
 //!
-//! Every sidecar belongs to one service and calls five, or ten by name. Service 0 is the one whose endpoints change. Its instances are not connected, and it has a
-//! fixed number of callers in a zone of any size. The other services and the calls are spread evenly over the sidecars.
+//! Every sidecar belongs to one service. It calls either five services as listed outbounds, or ten services by DNS name. The benchmarks
+//! change the endpoints of service 0. The instances of service 0 never connect to the control plane, and it has a fixed number of callers
+//! in a zone of any size. The other services and the calls are spread evenly over the sidecars.
 use std::net::Ipv4Addr;
 
 use serde_json::{Value, json};

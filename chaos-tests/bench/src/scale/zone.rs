@@ -1,8 +1,8 @@
 //! One simulated zone. It talks to the global control plane as a zone control plane does, accepts everything, and stores nothing.
 //!
-//! The zone records when it has received each revision completely. It requests progress markers, and resumes from the last marker
-//! if resuming is enabled. It opens its streams towards the global control plane, but sends nothing on them. Source:
-//! [`ursa_sync::peer`] (features and headers), [`ursa_sync::client`] (streams).
+//! The zone records the time at which it has completely received each revision. It requests progress markers, and resumes from the last
+//! marker if resuming is enabled. It also opens the streams that carry data from a zone to the global control plane, but leaves them empty.
+//! Source: [`ursa_sync::peer`] (features and headers), [`ursa_sync::client`] (streams).
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -102,13 +102,13 @@ impl Shared {
     }
 }
 
-/// A simulated zone control plane. [`Zone::run`] keeps it connected, and [`Zone::complete_at`] shows when it had a revision.
+/// A simulated zone control plane. [`Zone::run`] keeps it connected, and [`Zone::complete_at`] returns when it received a revision.
 #[derive(Debug)]
 pub struct Zone {
     shared: Arc<Shared>,
     name: String,
     token: String,
-    /// The revisions that the zone had completely, with their times, since the last [`Zone::forget`].
+    /// The revisions that the zone has completely received since the last [`Zone::forget`], each with its arrival time.
     complete: Mutex<Vec<(u64, Instant)>>,
     held: Mutex<Option<SyncPosition>>,
 }
@@ -152,7 +152,7 @@ impl Zone {
         }
     }
 
-    /// When the zone first had everything up to this revision.
+    /// Returns the time at which the zone had first received all changes up to `revision`.
     #[must_use]
     pub fn complete_at(&self, revision: u64) -> Option<Instant> {
         let complete = self.complete.lock();

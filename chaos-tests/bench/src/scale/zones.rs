@@ -64,7 +64,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
     Ok(())
 }
 
-/// The measurements of one number of zones.
+/// A benchmark run for one number of zones.
 struct Run<'a> {
     global_cp: ControlPlane,
     shared: Arc<Shared>,

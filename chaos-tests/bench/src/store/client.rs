@@ -1,4 +1,4 @@
-//! A client of one member, with the same two calls for each system: store a value, read a value.
+//! A client of one cluster member. It offers the same two calls for Ursa and for etcd: store a value, and read a value.
 //!
 //! Each client has its own connection and makes one call at a time. Nothing is retried.
 use std::net::SocketAddr;

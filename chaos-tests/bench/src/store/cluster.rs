@@ -34,7 +34,8 @@ pub const MEMORY: &str = "/dev/shm";
 pub enum System {
     /// Ursa's `global-cp`, with its REST API.
     Ursa,
-    /// global-cp with its data in memory, where a sync is free. It shows the limit that the CPU sets.
+    /// `global-cp` with its data on an in-memory file system, where fsync costs nothing. It shows the rate at which the CPU becomes the
+    /// limit.
     Memory,
     /// The store of global-cp without its REST API. The load is generated inside the leader's process.
     Inside,
@@ -109,8 +110,8 @@ impl Drop for InMemory {
 }
 
 impl Cluster {
-    /// Starts three members in `data/NAME` and waits until they accept writes. With `traced`, each runs under strace, which notes
-    /// every sync in `NAME.syncs` there.
+    /// Starts three members in `data/NAME` and waits until they accept writes. If `traced` is set, each member runs under strace, which
+    /// records every disk sync in a `.syncs` file in that folder.
     ///
     /// # Errors
     /// If a program is missing, an address is in use, or a member does not start.
@@ -253,7 +254,7 @@ impl Cluster {
             .ready_at((member.ip, port::DIAGNOSTICS).into(), "/ready"))
     }
 
-    /// Returns how to start this program as `bench member`.
+    /// Builds the process specification that runs this executable as `bench member`.
     fn store(&self, member: &Member) -> anyhow::Result<Spec> {
         let control = SocketAddr::from((member.ip, port::DIAGNOSTICS));
         let config = member::Config {
@@ -354,7 +355,8 @@ impl Cluster {
         })
     }
 
-    /// Makes a [`System::Inside`] member generate load in its own process. Returns the outcome, and each member's usage when counting began.
+    /// Makes a [`System::Inside`] member generate load in its own process. Returns the outcome, and each member's resource usage at the
+    /// start of the measured period.
     ///
     /// # Errors
     /// If the member cannot run the load.

@@ -1,7 +1,7 @@
 //! Measures for how long no write is accepted after the leader is killed, with clients at the two other members.
 //!
-//! The clients are the same for both systems. Each gives a call 100 ms, then drops it and makes another, so that a call that hangs at the old leader
-//! does not hide the new one.
+//! Ursa and etcd get the same clients. A client cancels a call after 100 ms and makes a new one. Otherwise a call that hangs at the old
+//! leader would delay the detection of the new leader.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -139,7 +139,7 @@ mod tests {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let gap = |accepted: &[u64], killed| longest_gap(accepted.iter().map(|ms| at(*ms)).collect(), at(killed));
-        // A pause before the kill is not caused by it; the pause that contains the kill counts from the kill.
+        // A gap that ends before the kill is ignored. A gap that contains the kill is measured from the kill.
         assert_eq!(gap(&[0, 500, 510, 520, 900, 910], 515), Duration::from_millis(380));
         assert_eq!(gap(&[0, 500], 400), Duration::from_millis(100));
         assert_eq!(gap(&[0, 10], 20), Duration::ZERO);

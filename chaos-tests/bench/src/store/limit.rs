@@ -1,6 +1,7 @@
-//! Fills a store to its limit (`store.max_bytes`, 2 GiB unless configured otherwise) and measures its answers, its memory and its restart there.
+//! Fills a store to its size limit (`store.max_bytes`, 2 GiB by default). Then checks the full store's responses, and measures its memory
+//! and restart time.
 //!
-//! Everything that was accepted must be there afterwards. A delete must still be accepted at the limit, and a write after it.
+//! Every accepted write must still be stored afterwards. The full store must accept a delete, and must then accept a write again.
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::try_join_all;
@@ -17,7 +18,7 @@ use super::cluster::{Cluster, Member, Paths, System};
 use super::load::{ratio, text};
 use super::restart::GRACE;
 
-/// Length of a value. The largest secret that is allowed is a third longer.
+/// Size of each stored value, in bytes. The maximum size of a secret is a third larger.
 const LARGE: usize = 1 << 20;
 /// Maximum bytes of memory for each stored byte.
 const MEMORY: f64 = 3.0;
@@ -57,7 +58,7 @@ pub async fn run(places: &Paths, report: &mut Report) -> anyhow::Result<()> {
     let told = refusals.into_iter().next().unwrap_or_default();
     report.check("the answer names the limit and the way out", told.contains("store.max_bytes"), told);
     memory(&cluster, "the largest member needs", stored, report)?;
-    // Delete one value more than there are writers, because each concurrent writer may have exceeded the limit by one value.
+    // Delete `CLIENTS + 1` values to get below the limit, because each concurrent writer may have exceeded it by one value.
     let mut gone = Vec::new();
     for key in 0..=CLIENTS as u64 {
         gone.push(api.delete(&path(key)).await?.status);

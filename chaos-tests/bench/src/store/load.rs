@@ -1,6 +1,6 @@
-//! A closed loop: each client has one call in progress and makes the next one when it is answered.
+//! Generates closed-loop load: each client has one call in flight, and makes the next call when the response arrives.
 //!
-//! Connecting and warming up are not counted. A failed call counts as a failure, never as a time.
+//! Connection setup and warm-up are not measured. A failed call is counted as a failure, and its latency is not recorded.
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -100,7 +100,7 @@ pub async fn connect(endpoints: &[Endpoint], count: usize) -> anyhow::Result<Vec
     Ok(clients)
 }
 
-/// Runs the load. `counted` is called when counting begins, and its result is given back with the outcome.
+/// Runs the load. Calls `counted` when the warm-up ends, and returns its result together with the outcome.
 ///
 /// # Errors
 /// If a client panicked, or `counted` failed.

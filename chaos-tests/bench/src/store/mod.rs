@@ -25,7 +25,7 @@ use probe::Probe;
 use ursa_harness::mesh::programs::fresh_folder;
 use ursa_harness::report::Report;
 
-/// A row of the report is valid only if the disk probe's median latency varies by at most this factor between slices.
+/// A row of the report is valid only if the bare disk's median latency varies by at most this factor between the time slices of that row.
 pub const RATIO_OF_VALID: f64 = 2.0;
 
 /// The options of the store benchmark.
@@ -39,7 +39,7 @@ pub struct Options {
     pub clients: Vec<usize>,
     /// How long one system is measured before the next one takes its turn.
     pub slice: Duration,
-    /// Number of slices per system for each row of the report.
+    /// Number of time slices in which each system is measured, for each row of the report.
     pub rounds: u32,
     /// Number of times that the leader is killed.
     pub kills: u32,

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use ursa_harness::times::Times;
 
-/// The file starts over at this length, so that a long run does not fill the disk.
+/// Maximum size of the probe's file. At this size the file starts over, so that a long run does not fill the disk.
 const LONGEST: u64 = 256 << 20;
 
 /// A file to append to.

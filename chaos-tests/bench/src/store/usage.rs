@@ -3,7 +3,7 @@
 use anyhow::Context as _;
 use serde::Serialize;
 
-/// Clock ticks per second in `/proc/PID/stat`: fixed at 100 in what the kernel shows to programs.
+/// Clock ticks per second in `/proc/PID/stat`. The kernel always uses 100 in its interface to user space.
 const TICKS: f64 = 100.0;
 
 /// The CPU time, disk writes and memory of one process.

@@ -1,7 +1,7 @@
 //! Measures durable writes through the API, inside the store, to etcd and to the bare disk. The systems take turns of a few
 //! seconds, so that changes in the machine's speed affect all of them alike.
 //!
-//! A row is valid only if the probe's median changed by at most a factor of 2 between its slices.
+//! A row of the report is valid only if the bare disk's median latency varied by at most a factor of 2 while the row was measured.
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::syncs;
 use super::usage::Usage;
 use super::{Options, RATIO_OF_VALID};
 
-/// From this number of clients on, the write rate must reach a share of what disk and CPU allow.
+/// With at least this many clients, the benchmark checks that the write rate reaches a minimum share of the rate that disk and CPU allow.
 pub const MANY: usize = 256;
 /// How long the bare disk is measured before and after each slice.
 const PROBE: Duration = Duration::from_millis(500);
@@ -120,7 +120,7 @@ fn log_bytes(cluster: &Cluster, member: &super::cluster::Member) -> u64 {
     older + used as u64
 }
 
-/// The results of one system, over all its slices of one row. The first entry of `used` is the leader's usage.
+/// The results of one system for one row of the report, summed over all time slices. The first entry of `used` is the leader's usage.
 #[derive(Debug, Default)]
 struct Part {
     outcome: Outcome,

@@ -35,7 +35,7 @@ pub async fn all(nodes: &[Api]) -> anyhow::Result<Vec<NodeStatus>> {
     Ok(seen)
 }
 
-/// Drops the reports of nodes that have no quorum, as if they had not answered. If no node has a quorum, all reports are kept.
+/// Drops the status of each node that has no quorum, as if the node had not responded. If no node has a quorum, nothing is dropped.
 fn counting(mut seen: Vec<NodeStatus>) -> Vec<NodeStatus> {
     if seen.iter().any(|one| one.quorum) {
         seen.retain(|one| one.quorum);
@@ -43,7 +43,7 @@ fn counting(mut seen: Vec<NodeStatus>) -> Vec<NodeStatus> {
     seen
 }
 
-/// Returns the last status of each reachable address, once they agree or the time limit has passed.
+/// Polls the nodes until their statuses agree or the time limit passes. Returns the last status of each reachable address.
 pub async fn settled(nodes: &[Api]) -> Vec<NodeStatus> {
     let clients: Vec<Api> = nodes.iter().map(|api| api.fork().with_deadline(REQUEST_TIMEOUT)).collect();
     let mut last = Vec::new();
@@ -52,7 +52,7 @@ pub async fn settled(nodes: &[Api]) -> Vec<NodeStatus> {
         let disagreement = cluster_status::disagreement(&last);
         Ok(Poll::when(disagreement.is_none(), (), || disagreement.unwrap_or_default()))
     });
-    // Ignore a timeout: the caller checks the reports whether they agree or not.
+    // Ignore a timeout: the caller checks the statuses in either case.
     let _agreed = agreed.await;
     last
 }

@@ -76,7 +76,7 @@ impl Options {
     }
 }
 
-/// The clients that write and read.
+/// The groups of clients that write and read.
 const CLIENTS: [(&str, Retry, u32); 2] = [("again", Retry::SameId, 2), ("once", Retry::Never, 1)];
 
 /// Runs the check, for the configured time or until `stop`. Returns whether everything passed.
@@ -254,7 +254,7 @@ fn judge_pauses(report: &mut Report, history: &History, limit: Option<Duration>,
 }
 
 fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Acknowledged], history: &History, away: BTreeSet<String>) {
-    // Allow followers to start over, because the installation may keep only a short history.
+    // Allow the clients that follow the change history to start over, because the installation may keep only a short history.
     let excused = Excused { anew: true, away };
     let found = told.wrong(acknowledged, &excused);
     let revisions: usize = told.stories.iter().map(FollowerRecord::told).sum();
@@ -270,7 +270,7 @@ fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Ac
             ),
         },
     );
-    // Report the followers that skipped changes or did not reach the end, because they make the check weaker.
+    // Report the history clients that skipped changes or did not receive the last change, because they make the check weaker.
     let away: Vec<&str> = excused.away.iter().map(String::as_str).collect();
     report.fact("addresses that did not answer at the end", away.join(", "));
     let anew: Vec<&str> = told

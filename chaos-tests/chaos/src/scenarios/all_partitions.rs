@@ -81,7 +81,7 @@ pub async fn any(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the partition. If it causes an unjustified election, runs it once more with the original leader.
+/// Applies the partition and checks the outcome. If an unexpected election occurs, restores the original leader and tries once more.
 async fn tried(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> anyhow::Result<(Expected, Observation, Option<Wrong>)> {
     let mut tries = Tries::default();
     loop {

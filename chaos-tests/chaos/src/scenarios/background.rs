@@ -109,13 +109,13 @@ pub struct Background {
     pairs: Pairs,
     /// The clients' registers, in the order of [`CLIENTS`]. Empty if the scenario writes nothing.
     registers: Vec<Registers>,
-    /// The clients that follow the changes. `None` if the scenario writes nothing.
+    /// The clients that follow the change history (not Raft followers). `None` if the scenario writes nothing.
     followers: Option<Followers>,
     /// The recorder of the nodes' cluster status. `None` if the scenario writes nothing.
     sightings: Option<Sightings>,
     /// The comparison of the nodes' content at equal revisions. `None` if the scenario writes nothing.
     views: Option<Views>,
-    /// The writers that wait for zones. `None` if the scenario writes nothing.
+    /// The clients that write with `?wait`, and so wait for the zones to store each write. `None` if the scenario writes nothing.
     waits: Option<Waits>,
     nodes: Vec<Api>,
 }
@@ -147,7 +147,7 @@ impl Background {
                 retry: clients.retry,
             })
         };
-        // Start the followers before the writers, because they must receive every write.
+        // Start the clients that follow the change history before the writers, because those clients must receive every write.
         let followers = match registers {
             Some(_) => Some(Followers::begin(&nodes, MESH).await?),
             None => None,
@@ -168,7 +168,7 @@ impl Background {
         })
     }
 
-    /// Passes the history so far of the clients that retry writes to `look`.
+    /// Calls `look` with the operations recorded so far by the client group that retries its writes.
     ///
     /// # Errors
     /// If the scenario writes nothing.
@@ -190,7 +190,7 @@ impl Background {
         WriteProbe::at_once(&self.nodes)
     }
 
-    /// Starts a write probe at every node, whose writes may each take `attempt`.
+    /// Starts a write probe at every node. Each write of the probe has the timeout `attempt`.
     #[must_use]
     pub fn slow_probe(&self, attempt: Duration) -> WriteProbe {
         WriteProbe::with_attempt_deadline(&self.nodes, attempt)
@@ -232,7 +232,7 @@ impl Background {
             );
             rows.push(row(during, &name, outcome.times));
         }
-        // Stop the `?wait` writer first, so that it writes nothing after the followers' last read.
+        // Stop the `?wait` writer first, so that it writes nothing after the last read of the clients that follow the change history.
         let waited = match self.waits {
             Some(waits) => Some(waits.stop().await),
             None => None,
@@ -308,8 +308,8 @@ fn judge(demo: &mut Demo, during: &str, clients: &Clients, history: &History, co
     );
 }
 
-/// Checks what the followers received against the history of writes. No gap is excused: all nodes are up by now, and no scenario
-/// lasts longer than history is kept.
+/// Checks that the clients that follow the change history received every acknowledged write. No gap is allowed: all nodes are up by now,
+/// and every scenario is shorter than the history's retention time.
 async fn told(demo: &mut Demo, during: &str, followers: Followers, history: &History) {
     let acknowledged: Vec<Acknowledged> = history.with_revisions().collect();
     let newest = acknowledged.iter().map(|write| write.revision).max();

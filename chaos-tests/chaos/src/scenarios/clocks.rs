@@ -12,9 +12,9 @@ use crate::scenarios::stage::Stage;
 
 /// How long the clock stays wrong.
 const LASTS: Duration = Duration::from_secs(3);
-/// Clock jumps in seconds: a leap second, the correction of a clock that was wrong at the start, and a wrong time zone. The clock
-/// is never set back by more than five minutes, which is the leeway of tokens and certificates. A node that is further behind
-/// would correctly refuse this run's tokens and certificates.
+/// Clock jumps in seconds. They simulate a leap second, the correction of a clock that was wrong at startup, and a wrong time zone. The
+/// clock is never set back by more than five minutes, which is the clock skew that tokens and certificates tolerate. A node that is further
+/// behind would correctly reject this run's tokens and certificates.
 const JUMPS: [i64; 4] = [1, -280, 60, 2 * 3600];
 /// Range of the random jumps, in seconds.
 pub const ANY: std::ops::Range<i64> = -290..4_000;

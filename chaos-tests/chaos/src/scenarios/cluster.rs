@@ -81,7 +81,7 @@ pub async fn whole(demo: &Demo) -> anyhow::Result<Standing> {
     Ok(seen)
 }
 
-/// A node's report about the group. Reports are ordered by term, so the greater report is the later one.
+/// A node's view of the Raft group. Values are ordered by term first, so the greater value is the newer one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Standing {
     /// The node's current term.

@@ -44,7 +44,7 @@ pub async fn purged_beyond(demo: &Demo, nodes: &[Global], entry: u64) -> anyhow:
     Ok(())
 }
 
-/// Checks that every control plane with enough writes has written snapshots, and that logs were cut.
+/// Checks that every control plane with enough writes has written snapshots, and that logs were compacted.
 ///
 /// # Errors
 /// If a control plane does not answer.

@@ -117,7 +117,7 @@ async fn start(stage: &mut Stage<'_>, node: &Global, expected: Expected) -> anyh
     let folder = stage.demo.places.data.join(&name).display().to_string();
     let refused = match expected {
         Expected::Refused(says) | Expected::Either(says) => refusal(&told, &folder, says),
-        // No refusal is expected, so accept any error message. The report shows it.
+        // The node is expected to start. If it refuses anyway, accept any error message, so that the report can show it.
         Expected::Repaired => refusal(&told, &folder, ""),
     };
     Ok(match (started, refused) {

@@ -76,7 +76,8 @@ const ALLOWED_LINES: [Allowed; 9] = [
         reason: "the node's own database cannot be written either; it may be lost",
     },
 ];
-/// sled panics when a sync fails. The panic is caught on sled's own thread, and the data of that database may be lost.
+/// The panic that this scenario allows: sled panics when a sync fails. The panic is caught on sled's own thread, and the data in the sled
+/// database may be lost.
 const CRASHES: [Allowed; 1] = [Allowed {
     process: "global-",
     text: "/src/pagecache/logger.rs",
@@ -158,8 +159,8 @@ async fn of_one(stage: &mut Stage<'_>, disk: Disk, of_leader: bool) -> anyhow::R
     stage.demo.report.injected(disk.name(), &format!("{role} {name}"));
     let begin = Instant::now();
     disk.begin(&shim, &name)?;
-    // Wait before measuring, so that a write that succeeds by chance at the start of the fault does not count. The pause is
-    // included in the measured time.
+    // Wait before measuring, so that a write that succeeds by chance at the start of the fault does not count. The measured time still
+    // includes this wait.
     stage.last(Duration::from_millis(500)).await;
     let took = probe
         .accepted_after(Instant::now(), "a write is accepted", START)
@@ -295,7 +296,7 @@ async fn all_full(stage: &mut Stage<'_>) -> anyhow::Result<()> {
         refused.is_ok(),
         refused.unwrap_or_else(|error| format!("{error:#}")),
     );
-    // The present leader answers reads as before.
+    // The current leader must still serve reads.
     let mut read = Vec::new();
     for node in &globals {
         let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);

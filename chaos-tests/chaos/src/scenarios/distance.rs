@@ -25,7 +25,7 @@ const CALM: Duration = Duration::from_secs(8);
 /// and a tied election adds two.
 const LEASES: u32 = 10;
 
-/// Runs the faults `rounds` times, each time at another distance.
+/// Runs the faults `rounds` times, each time with another round-trip time.
 ///
 /// # Errors
 /// If the cluster does not recover.

@@ -1,8 +1,8 @@
 //! Makes the links between nodes go down and up again, faster than the group can stabilize.
 //!
-//! Nothing may be lost, and an unstable follower must not depose the leader. Once the leader's links are stable, writes must
-//! continue in time. The intervals are random and about as long as an election timeout, which does the most harm. Their number
-//! depends on the machine's speed, so they use a separate random generator.
+//! Nothing may be lost, and an unstable follower must not depose the leader. Once the leader's links are stable, writes must resume within
+//! the time limit. The up and down intervals are random, and about as long as an election timeout, because that is the worst case. The
+//! number of intervals depends on the machine's speed, so they use a separate random generator.
 use std::time::Duration;
 
 use rand::RngExt as _;

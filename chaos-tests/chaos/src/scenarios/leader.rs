@@ -21,7 +21,8 @@ use crate::scenarios::background::Background;
 use crate::scenarios::cluster;
 use crate::scenarios::outage;
 
-/// Longest time without an accepted write in the demo after the leader's death. The scenarios use [`ursa_harness::oracles::leadership::LIMIT`].
+/// The demo's time limit from the leader's death to the next accepted write. The chaos scenarios use
+/// [`ursa_harness::oracles::leadership::LIMIT`] instead.
 pub const DEMO_LIMIT: Duration = Duration::from_secs(3);
 /// Writes between two kills, so that each kill happens under load.
 const BETWEEN: usize = 50;
@@ -60,8 +61,8 @@ pub const ALLOWED: [Allowed; 6] = [
     },
 ];
 
-/// Kills the leader this many times. Each time a write must be accepted within `limit`, and the node is started again and catches up before
-/// the next kill.
+/// Kills the leader `rounds` times. After each kill, a write must be accepted within `limit`. The killed node is restarted and catches up
+/// before the next kill.
 ///
 /// # Errors
 /// If the cluster does not recover at all.

@@ -47,10 +47,10 @@ use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity};
 use ursa_harness::oracles::leadership;
 use ursa_harness::oracles::resource_limits::Watch;
 
-/// Length of the global control plane's outage, in requests of each pair. They take 30 s, which is longer than any timeout that
-/// the programs have for it.
+/// Length of the global control plane's outage, as the number of requests that each caller sends to its service. These requests take 30 s,
+/// which is longer than any timeout that the programs use for the global control plane.
 const OUTAGE: u32 = 6_000;
-/// Number of requests that each pair sends between two faults.
+/// Number of requests that each caller sends to its service between two faults.
 const BETWEEN: u32 = 400;
 
 /// The environment that a scenario needs.

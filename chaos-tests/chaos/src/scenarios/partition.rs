@@ -120,14 +120,15 @@ async fn follower_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
-    // The round trip of 36 ms is close to 40 ms, the longest that the default timeouts are meant for. It works only if no message
-    // exchange of the leader takes two round trips. Groups with longer round trips need longer timeouts.
+    // Simulate a round trip of 36 ms, close to the 40 ms that the default timeouts support. The group tolerates this only if the leader
+    // never needs two round trips for one exchange. Groups with longer round trips need longer timeouts.
     let each = Duration::from_millis(18);
     let (leading, before) = stage.leader().await?;
     stage.links.between_nodes(LinkFaults::slow(each));
     stage.background.until_further(DURING).await?;
     let after = stage.whole("slow links").await?;
-    // Only report an election, because a busy machine adds to the delay and may cause one. The check above has shown that writes continue.
+    // Report an election, but do not fail on it, because a busy machine adds delay and may cause one. The check above has shown that writes
+    // continue.
     stage.demo.report.fact(
         &format!(
             "{} each way between the nodes: {DURING} further writes, and elections",

@@ -40,7 +40,7 @@ pub async fn leader(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     stage.demo.report.injected("pause", &format!("the leader {name}"));
     let begin = Instant::now();
     pause::begin(&stage.demo.fleet, &name)?;
-    // For the other nodes this is the same as a partition, so the same limit applies.
+    // To the other nodes, a paused leader looks like a network partition, so the time limit for partitions applies.
     stage
         .check_writes_resume(probe, begin, &format!("the leader {name} stands still"))
         .await;

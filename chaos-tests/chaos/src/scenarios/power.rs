@@ -16,8 +16,8 @@ use ursa_harness::processes::logs::Allowed;
 
 use crate::scenarios::stage::Stage;
 
-/// Range of the delay that is added to each sync, in milliseconds. It makes the power likely to fail between a write and its
-/// sync, and is too short to cause elections.
+/// Range of the delay that is added to each sync, in milliseconds. The delay makes a power failure between a write and its sync likely, but
+/// is too short to cause elections.
 const BUSY: std::ops::Range<u64> = 50..200;
 /// The warning of a node that finds a partly written entry at the end of its log.
 const TORN: Allowed = Allowed {

@@ -1,7 +1,7 @@
 //! Rollouts and a CA rotation while the leader, a zone's control plane or the network to a zone fails.
 //!
-//! A rollout changes two policies. It must end as requested, or pause. No zone may ever have the new form of one and the old form of the other.
-//! The traffic of the scenario shows that no call fails.
+//! Each rollout changes two policies. It must either end as requested or pause. A zone must never have the new version of one policy
+//! together with the old version of the other. The background traffic checks that no call fails.
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -80,7 +80,7 @@ fn timeouts(policies: &Value) -> Vec<Value> {
     policies.as_array().into_iter().flatten().filter_map(timeout).collect()
 }
 
-/// Polls the zones, and returns an error as soon as one has only half of a rollout.
+/// Polls the zones, and returns an error as soon as a zone has the two policies from different rollouts.
 async fn watch(zones: &[Api], looks: &mut u64) -> anyhow::Result<Infallible> {
     let mut pace = Pace::every(Duration::from_millis(10));
     loop {
@@ -114,7 +114,7 @@ async fn all_have(planes: &[Api], round: u32) -> anyhow::Result<()> {
 /// Runs one rollout with one fault per round. Twelve rounds cover every fault in every phase.
 ///
 /// # Errors
-/// If a zone has half of a rollout, or does not get the policies that it should have.
+/// If a zone has only one of the two changes of a rollout, or does not get the policies that it should have.
 pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     let global = stage.demo.global()?;
     let zones = stage

@@ -60,7 +60,7 @@ impl Chance {
     }
 }
 
-/// Runs this many faults, or with `lasts` as many as fit into that time.
+/// Runs `rounds` faults. If `lasts` is set, runs faults until that time has passed instead.
 ///
 /// # Errors
 /// If the cluster does not recover from a fault.
@@ -158,7 +158,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the chosen faults, each with its first random number. Each fault draws `drawn` further numbers.
+    /// Returns the chosen faults, each with the first number from its own random generator. `drawn` more numbers are taken from each
+    /// generator and discarded.
     fn picked(drawn: u32) -> Vec<(Fault, u64)> {
         let mut chance = Chance(StdRng::seed_from_u64(3));
         let picks = std::iter::from_fn(|| chance.pick()).take(50);

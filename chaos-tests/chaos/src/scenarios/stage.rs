@@ -56,7 +56,7 @@ impl Stage<'_> {
         pause_until(Instant::now() + time).await;
     }
 
-    /// The node that leads, and its report about the group.
+    /// Returns the leader, and its view of the Raft group.
     ///
     /// # Errors
     /// If the nodes do not agree on a leader in time.
@@ -142,8 +142,8 @@ impl Stage<'_> {
         );
     }
 
-    /// Checks that the leader and the term have not changed ([`leadership`]). On the first try, a change is only noted, and
-    /// `tries` asks for a second try.
+    /// Checks that the leader and the term have not changed ([`leadership`]). A change on the first attempt does not fail the check: it is
+    /// reported, and `tries` then tells the caller to repeat the fault.
     pub fn same_leader(&mut self, tries: &mut Tries, before: Standing, after: Standing, during: &str) {
         let of = |standing: Standing| (standing.leader.unwrap_or_default(), standing.term);
         let seen = Observation {
@@ -173,8 +173,8 @@ impl Stage<'_> {
     }
 }
 
-/// Checks that after the end of each fault a write was accepted within the limit. From that moment on a majority was connected in both
-/// directions.
+/// Checks that a write was accepted within the time limit after each fault ended. A fault has ended when a majority of the nodes is
+/// connected in both directions.
 pub fn returns_in_time(demo: &mut Demo, returns: &[Recovery], slack: u32) {
     let limit = leadership::LIMIT * slack;
     let late = leadership::late(returns, limit);

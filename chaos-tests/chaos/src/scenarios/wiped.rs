@@ -1,5 +1,5 @@
-//! A node loses its data folder and restarts with its old id. It must be refused with instructions, and the other nodes must not
-//! be affected. Then the old folder is restored, after the other nodes have compacted the log entries that it lacks.
+//! A node loses its data folder and restarts with its old id. The cluster must reject the node with instructions for the operator, and the
+//! other nodes must not be affected. The other nodes then compact the log entries that the node lacks, and its old folder is restored.
 //!
 //! A node that has lost what it acknowledged must never vote. With its old folder the node is accepted again, and receives a snapshot.
 use ursa_harness::faults::kill;
@@ -38,7 +38,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
         stage.demo.report.injected("wipe", &format!("{name} loses its data folder"));
         kill::begin(&stage.demo.fleet, &name, SOON).await?;
         let others: Vec<Global> = stage.demo.topology.globals.iter().filter(|g| g.id != node.id).cloned().collect();
-        // The newest entry that the node can have.
+        // The killed node cannot have a log entry that is newer than this one.
         let has = newest(stage, &others).await?;
         let length = stage.demo.fleet.log_length(&name);
         let wiped = Wiped::begin(&stage.demo.places.data.join(&name))?;

@@ -23,7 +23,7 @@ use crate::scenarios::{cluster, leader, outage};
 const LIMIT: Duration = Duration::from_secs(10);
 /// Time limit for the graceful shutdown of a node.
 const GRACE: Duration = Duration::from_secs(60);
-/// Number of requests that each pair sends between two faults. They take 2 s.
+/// Number of requests that each caller sends to its service between two faults. These requests take 2 s.
 const BETWEEN: u32 = 400;
 /// Resource files that are applied to check that both zones still sync with the global control plane.
 const CHANGE: [&str; 2] = ["propagation/permission-west-allow.yaml", "propagation/permission-east.yaml"];

@@ -1,5 +1,5 @@
-//! Between steps 3 and 4: fault injection. While the policy exists, the sidecar of the backend in west answers the frontend's calls with an error.
-//! Its application and the backend in east are not affected.
+//! Between steps 3 and 4: fault injection. While the policy exists, the sidecar of the backend in west answers the frontend's calls with an
+//! error. The application behind that sidecar and the backend in east are not affected.
 use http::StatusCode;
 use ursa_harness::client::Api;
 use ursa_harness::mesh::{Demo, SOON, describe};

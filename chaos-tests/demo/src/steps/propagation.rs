@@ -1,9 +1,9 @@
 //! Step 4: measures how fast a change takes effect. 200 changes alternate between a permission (effect in west) and a route (effect in
 //! east).
 //!
-//! Each change is timed from sending the PUT until it is (a) committed, (b) stored by the zone, (c) acknowledged by Envoy, and
-//! (d) visible in an answer. The last time is measured both on new connections and on one connection that stays open. Probes send
-//! a request every millisecond, from before the PUT until an answer shows the new rule.
+//! Each change is timed from sending the PUT until it is (a) committed, (b) stored by the zone, (c) acknowledged by Envoy, and (d) visible
+//! in a response. Time (d) is measured both on new connections and on one connection that stays open. Probes send a request every
+//! millisecond, from before the PUT until a response shows the new rule.
 //!
 //! The effects of the two rules can be told apart: east is always permitted, so a denial can only come from west.
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,7 +21,7 @@ use ursa_harness::times::Times;
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::switch::{Probe, Side, SwitchOutcome};
 
-/// Limit for the 99th percentile of the time to the first answer under the new rule.
+/// Limit for the 99th percentile of the time from a change to the first response that follows the new rule.
 const LIMIT: Duration = Duration::from_millis(500);
 /// A change without an effect after this time counts as lost.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -45,13 +45,13 @@ fn origin(answer: &Answer) -> Result<From, String> {
     }
 }
 
-/// A rule that is switched between two forms.
+/// A policy that the step switches back and forth between two versions.
 struct Toggle {
     name: &'static str,
-    /// Both forms, which are sent in turn, beginning with the first.
+    /// The two versions of the policy. They are sent in turn, starting with index 0.
     forms: [Value; 2],
     path: String,
-    /// Maps the source of an answer to the form that produced it: 0, 1, or neither.
+    /// Maps the source of a response to the index of the policy version that produced it, or to `None` if neither did.
     form_of: fn(From) -> Option<usize>,
     template: RequestTemplate,
     zone: Zone,
@@ -69,7 +69,7 @@ struct Measured {
     kept: Times,
 }
 
-/// Observations of the probes other than times.
+/// The probes' totals over all changes: stale responses, failed requests, and the latencies of single requests.
 #[derive(Default)]
 struct Totals {
     old_after_new: u64,
@@ -88,7 +88,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         demo.changes
     ));
     let mut toggles = prepare(demo).await?;
-    // The PUTs go to the nodes in turn. The latency stages of the receiving node show when a change was committed.
+    // The PUTs go to the nodes in turn. The receiving node's `/stages` endpoint shows when a change was committed.
     let nodes = demo.nodes()?;
     let mut committed: Vec<Stages> = demo.topology.globals.iter().map(|g| Stages::new(demo.diagnostics(g.ip))).collect();
     let mut zones: Vec<(String, Stages)> = demo

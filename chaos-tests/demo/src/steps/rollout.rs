@@ -1,4 +1,5 @@
-//! Applies the wrong timeout as a rollout. It reaches one zone, fails calls there, and is rolled back automatically.
+//! Applies a timeout policy that is too short, as a rollout. The policy reaches one zone, makes calls fail there, and is rolled back
+//! automatically.
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use ursa_harness::mesh::{Demo, SOON};

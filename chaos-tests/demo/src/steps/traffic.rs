@@ -1,5 +1,5 @@
-//! After step 4: traffic statistics reveal a wrong timeout. An alarm names the revision that caused the failures, and clears
-//! after a rollback in the browser. The calls then continue for [`super::rollout`].
+//! After step 4: traffic statistics reveal a timeout policy that is too short. An alarm names the revision that caused the failures, and
+//! clears after a rollback in the browser. The calls then continue for [`super::rollout`].
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,16 +17,16 @@ use ursa_harness::traffic::load::{Load, Plan};
 
 /// Calls per second.
 const RATE: u32 = 25;
-/// A call to this path takes 30 ms, which is longer than the wrong timeout.
+/// A call to this path takes 30 ms, which exceeds the timeout that this step sets on purpose.
 const PATH: &str = "/?takes=30";
-/// Time limit of each wait. The calls between two services have a baseline after two minutes. An alarm fires after about two
-/// minutes, and clears after about one.
+/// Time limit of each wait. Alarms need two minutes of calls between two services as a baseline. An alarm then fires after about two
+/// minutes, and clears after about one minute.
 const WAIT_LIMIT: Duration = Duration::from_secs(300);
 /// Poll interval. The global control plane updates its numbers once a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A zone lists an edge as new only some seconds after it has counted the first calls.
+/// Delay from the first counted calls until a zone lists their edge (a caller-to-service pair) as new.
 const EDGE_DELAY: Duration = Duration::from_secs(3);
-/// The API path of the wrong timeout.
+/// The API path of the timeout policy that is too short on purpose.
 const POLICY: &str = "/meshes/default/meshtimeouts/impatient-frontend";
 
 /// Runs the alarm step and the rollout step under constant calls.
@@ -91,7 +91,8 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
             format!("revision {revision}: {alarm}"),
         );
     }
-    // The frontend calls the backend in west, whose route sends some calls to the one in east. Each edge is tested alone, so one alarm may come first.
+    // The frontend's calls go to the backend in west, and the route sends some of them to the backend in east. Alarms are evaluated
+    // separately for each backend, so one alarm may fire before the other.
     let is_in_both = |answer: &Value| all_of_backend(answer).filter(|alarm| alarm["certain"] == true).count() == 2;
     let (answer, _) = alarms(demo, &global, "the backends of both zones have an alarm", is_in_both).await?;
     let causes: Vec<&Value> = all_of_backend(&answer).map(|alarm| &alarm["cause"]).collect();
@@ -186,7 +187,7 @@ fn of_backend(answer: &Value) -> Option<&Value> {
 async fn alarms(demo: &Demo, global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
     wait_through(what, WAIT_LIMIT * demo.slack, POLL_INTERVAL, async || {
         let answer: Value = global.get("/traffic/alarms?service=backend").await?.success()?.json()?;
-        // Without the findings of a zone, the answer has neither alarms nor new edges.
+        // Wait until no zone is listed as `missing`. The response lacks the alarms and new edges of such a zone.
         Ok(match answer["missing"] == json!([]) && is(&answer) {
             true => Poll::Ready(answer),
             false => Poll::NotYet(answer.to_string()),

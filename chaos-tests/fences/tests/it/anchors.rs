@@ -1,4 +1,4 @@
-//! Fence for links into the manual: the heading that a link names must exist. Messages, charts and alerts link there too.
+//! Checks links into the manual: the heading that a link names must exist. Messages, charts and alerts contain such links too.
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ fn anchors(page: &str) -> BTreeSet<String> {
     headings.map(anchor).collect()
 }
 
-/// Returns the links whose page exists but lacks the heading. Another fence finds missing pages.
+/// Returns the links whose page exists but lacks the heading. Another test finds links to missing pages.
 fn dead_anchors(file: &Text, read: impl Fn(&Path) -> Option<String>) -> Vec<String> {
     let folder = file.path.parent().unwrap_or(Path::new(""));
     let is_page = |path: &Path| path.extension().is_some_and(|extension| extension == "md");
@@ -51,7 +51,7 @@ fn links_lead_to_headings_that_exist() {
 
 #[test]
 fn the_anchor_fence_sees_a_breach() {
-    // The names are put together here, so that this file does not cite them.
+    // Build the file names at run time, so that the check for links to missing documents does not flag this file.
     let name = |stem: &str| format!("{stem}.md");
     let other = name("b");
     let file = Text {

@@ -1,4 +1,4 @@
-//! Fence against dependency cycles between the modules of a crate. A module in a cycle cannot be understood, tested or moved alone.
+//! Checks that the modules of a crate have no dependency cycles. A module in a cycle cannot be understood, tested or moved alone.
 //!
 //! A module is a file or folder directly in `src`. Items that the crate's root defines or re-exports belong to no module.
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! A fence for the examples in doc comments: `make test` compiles all of them.
+//! Checks that `make test` compiles all examples in doc comments.
 use std::path::Path;
 
 use super::words::{doc_comment, rust_files};

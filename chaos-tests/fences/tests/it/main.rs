@@ -1,4 +1,4 @@
-//! Rules about the structure of the workspace, as tests: which crate may depend on which, and what may be used where.
+//! Tests that enforce the structure of the workspace, called fences: which crate may depend on which, and what may be used where.
 //!
 //! The tests read `cargo metadata` and the sources. A failure names the crate, or the file and line. This crate depends on no
 //! other crate of Ursa, so `make check` and `make lint` build it in seconds.
@@ -129,7 +129,7 @@ impl Graph {
             .collect()
     }
 
-    /// Returns the dependencies between workspace crates that point the wrong way.
+    /// Returns the forbidden dependencies between workspace crates, such as a library that depends on a program.
     fn wrong_ways(&self) -> Vec<String> {
         let mut wrong = Vec::new();
         for (member, deps) in &self.members {
@@ -165,7 +165,7 @@ fn only_the_zone_compiles_the_types_of_envoy() {
     );
 }
 
-/// If a library depended on `ursa-zone-envoy`, a change to one policy would recompile more than that crate and `main.rs`.
+/// No library may depend on `ursa-zone-envoy`. A change to one policy then recompiles only that crate and the program's `main.rs`.
 #[test]
 fn only_the_program_depends_on_the_effects_of_policies() {
     assert_eq!(
@@ -180,7 +180,7 @@ fn only_programs_depend_on_the_gui() {
     assert_eq!(Graph::read().dependents_of("ursa-gui"), ["ursa-global-cp", "ursa-zone-cp"]);
 }
 
-/// If a crate included a page, every change to the page would recompile that crate and its dependents. The fuzzer is an
+/// No crate may embed a page of the manual, because every edit of the page would recompile that crate and its dependents. The fuzzer is an
 /// exception, because it takes its seed inputs from a page.
 #[test]
 fn no_library_or_program_includes_a_page_of_the_manual() {
@@ -259,8 +259,9 @@ fn tests_run_the_programs_as_they_ship() {
     );
 }
 
-/// Cargo rebuilds a package, and all that depends on it, when its features differ. So the demo and the simulation must use the same features as
-/// `cargo test`. If they differ, add a dependency only for its features (`shared/runtime/Cargo.toml` has examples).
+/// Cargo rebuilds a package and its dependents when the package's features differ. So the demo and the simulation must use the same
+/// features as `cargo test`. If this test fails, add the package as a dependency only to enable the missing features
+/// (`shared/runtime/Cargo.toml` has examples).
 #[test]
 fn what_others_wrote_is_built_once() {
     let by_tests = compiled(&[]);
@@ -381,7 +382,7 @@ fn sources() -> Vec<Source> {
     for member in members {
         let folder = root.join(member.trim().trim_matches([',', '"']));
         assert!(folder.is_dir(), "{member} is no folder");
-        // The fences and `ursa-features` have no library.
+        // Skip packages without a `src` folder, such as this test crate and `ursa-features`.
         if folder.join("src").is_dir() {
             walk(&folder.join("src"), &mut files);
         }
@@ -457,7 +458,7 @@ impl Text {
             for path in fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()) {
                 let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
                 if !path.is_dir() {
-                    // Scripts of `make` and of the build machine have no extension.
+                    // Include files without an extension, because the scripts for `make` and CI have none.
                     let extension = path.extension().unwrap_or_default().to_string_lossy();
                     if ["", "js", "json", "md", "proto", "rs", "sh", "txt", "yaml"].contains(&&*extension) {
                         found.push(path);
@@ -503,7 +504,7 @@ impl Text {
     }
 }
 
-/// Notes that were never published. Written in two parts, so that this file does not cite them.
+/// Names of unpublished notes, which no file may cite. Each name is split with `concat!`, so that the check does not flag this file.
 const UNPUBLISHED: [&str; 4] = [
     concat!("DESIGN", ".md"),
     concat!("CONVENT", "IONS"),
@@ -539,7 +540,7 @@ fn the_tour_leads_to_files_that_exist() {
 
 #[test]
 fn the_citation_fence_sees_a_breach() {
-    // The names are written without their extension, so that this file does not cite them.
+    // Write `MD` instead of the file extension, so that the check for links to missing documents does not flag this file.
     let full = |text: &str| text.replace("MD", concat!(".", "md"));
     let text = Text {
         path: full("docs/aMD").into(),

@@ -1,4 +1,4 @@
-//! Fences for wording: doc comments work alone in a tooltip, and types are named by a noun.
+//! Checks wording: a doc comment must be understandable alone in a tooltip, and a type must be named by a noun.
 use std::path::Path;
 
 use super::{NONE, Text};

@@ -8,7 +8,7 @@ use ursa_model::Resource;
 
 use super::{same, store::wire};
 
-/// Checks that a message of type `T` that was decoded from JSON can be sent again.
+/// Decodes `json` as a message of type `T`, and checks that the message is unchanged after it is encoded and decoded again.
 fn sent_again<T: DeserializeOwned + Serialize + PartialEq + std::fmt::Debug>(json: &[u8]) -> Checked {
     let message: T = match wire::decode(&[&[1], json].concat()) {
         Ok(message) => message,

@@ -17,7 +17,8 @@ pub fn patterns() -> Parser {
         if let Err(why) = re2::check(pattern) {
             return Ok(Answer::refused(why));
         }
-        // Wrapping an expression in a group changes only its size, unless the expression ends inside `\Q`.
+        // An accepted expression must also be accepted inside a group, apart from size and nesting limits. Skip an expression with an
+        // unclosed `\Q`, which would quote the closing parenthesis.
         if pattern.rfind("\\Q") > pattern.rfind("\\E") {
             return Ok(Answer::Accepted);
         }

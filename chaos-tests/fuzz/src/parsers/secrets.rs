@@ -53,7 +53,8 @@ pub fn tokens() -> anyhow::Result<Parser> {
     let header = signed[0].split('.').next().unwrap_or_default().to_owned();
 
     let check = move |text: &str| -> Checked {
-        // Treat JSON as a token's payload, and read it without checking the signature, as error messages about a token do.
+        // If the input is JSON, use it as a token's payload. Parse it without checking the signature, as the code that builds token error
+        // messages does.
         if text.starts_with('{') {
             let token = format!("{header}.{}.AAAA", BASE64_URL_SAFE_NO_PAD.encode(text));
             let _issuer = provider::issuer(&token);

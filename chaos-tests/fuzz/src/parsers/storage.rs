@@ -193,7 +193,8 @@ pub fn snapshots() -> anyhow::Result<Parser> {
     document["format"] = json!(1);
     let check = |input: &[u8]| -> Checked {
         match State::read_snapshot(input) {
-            // A damaged snapshot may be inconsistent, so it is only read again, not compared.
+            // A damaged snapshot may give an inconsistent state. So check only that the state can be written and read again, and do not
+            // compare the two states.
             Ok(state) => State::read_snapshot(written(&state)?.as_slice())
                 .map(|_again| Answer::Accepted)
                 .map_err(|why| format!("a state that was written is refused: {why}")),

@@ -18,7 +18,7 @@ pub mod defects {
 }
 
 pub mod acked {
-    /// What a member has acknowledged of its log.
+    /// The log position that a Raft member has acknowledged.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
     pub struct AckedIndex {
         #[serde(rename = "boot")]

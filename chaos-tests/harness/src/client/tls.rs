@@ -45,8 +45,8 @@ impl Trust {
         Ok(Self(Arc::new(config)))
     }
 
-    /// Returns a copy for simulating many machines. Every connection makes a full TLS handshake, and offers `protocol` (`h2` or
-    /// `http/1.1`) by ALPN.
+    /// Returns a copy without TLS session resumption, so that every connection makes a full handshake, as separate machines would. The copy
+    /// offers `protocol` (`h2` or `http/1.1`) by ALPN.
     #[must_use]
     pub fn of_many(&self, protocol: &str) -> Self {
         let mut config = ClientConfig::clone(&self.0);

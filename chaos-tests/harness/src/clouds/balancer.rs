@@ -13,7 +13,7 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    /// Listens at `port` of a host, and sends connections to its port `target`.
+    /// Listens on `port` of `host`, and forwards connections to port `target` of the same host.
     ///
     /// # Errors
     /// If the port is taken.

@@ -19,7 +19,8 @@ pub const PORTS: [(u16, Protocol, &str); 3] = [
 /// Offset from a port of the backend service to the port on which its application listens.
 const APPLICATION: u16 = 9000;
 
-/// The service through which the frontend calls the backend. Add its value to a backend port to get the frontend's outbound port.
+/// The service through which the frontend calls the backend. The frontend's outbound port is the variant's numeric value plus the backend
+/// port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Destination {

@@ -114,8 +114,8 @@ pub fn lost(before: &Endpoints, now: &Endpoints) -> Vec<String> {
 }
 
 fn endpoints(dump: &Value) -> Endpoints {
-    // An instance in another zone has two addresses: a multicast address that only identifies it, and the address of its ingress.
-    // Read both from the config dump, because `/clusters` omits the second.
+    // An instance in another zone has two addresses: a multicast address that only serves as its ID, and the address of its zone's ingress.
+    // Read both from the config dump, because `/clusters` omits the ingress address.
     let addresses = |host: &Value| -> Vec<String> {
         let all = std::iter::once(&host["endpoint"]).chain(each(&host["endpoint"]["additional_addresses"]));
         let sockets = all.map(|one| &one["address"]["socket_address"]);

@@ -29,8 +29,8 @@ pub enum Expected {
     Repaired,
     /// The node refuses to start, because data that it acknowledged is missing or may be missing. Its error message contains this text.
     Refused(&'static str),
-    /// The node may start, or refuse with this text. It depends on what the damaged last bytes held: an acknowledged entry, an
-    /// entry that no other node relies on yet, or a marker that is written again.
+    /// Either result is correct: the node starts, or it refuses to start with this text in its error. The result depends on what the
+    /// damaged last bytes held: an acknowledged entry, an entry that no other node relies on yet, or a marker that the node writes again.
     Either(&'static str),
 }
 
@@ -62,7 +62,8 @@ const fn damage(name: &'static str, (part, suffix): (&'static str, &'static str)
 const LOG: (&str, &str) = ("log", ".log");
 /// The folder and suffix of the node's local database, which holds events and the observed state of zones.
 const LOCAL: (&str, &str) = ("local", "");
-/// The folder and suffix of the snapshots. They are damaged only if there are two, and the log has been compacted up to the older one.
+/// The folder and file suffix of the snapshots. Snapshots are damaged only once the node has two of them, and has compacted its log up to
+/// the older one.
 pub const SNAPSHOTS: (&str, &str) = ("snapshots", ".snap");
 /// The expected refusal, which must name the node's log folder.
 const NAMES_LOG: Expected = Expected::Refused("/log");
@@ -91,7 +92,7 @@ pub const ALL: [Damage; 13] = [
         Harm::Gone,
         Expected::Refused("/peers.json"),
     ),
-    // This file adds no information while the log is intact.
+    // While the log is intact, the node does not need the `confirmed` file.
     damage(
         "the note of what was confirmed is gone",
         ("", "confirmed"),

@@ -26,7 +26,8 @@ impl Partition {
         (0..1_u64 << ways.len()).map(|set| Self(chosen(set).collect())).collect()
     }
 
-    /// Cuts the messages from this node to the others (`sent`), or from the others to it (`heard`).
+    /// Builds a partition around one node. If `sent` is true, messages from the node are dropped. If `heard` is true, messages to the node
+    /// are dropped.
     #[must_use]
     pub fn of_one(node: u64, nodes: &[u64], sent: bool, heard: bool) -> Self {
         let others = || nodes.iter().copied().filter(|other| *other != node);

@@ -3,10 +3,11 @@
 //! The fault changes the folder of a killed node to a state that a disk may have after a power failure. The node must have run
 //! with the shim.
 //! - Synced data stays, even if its file was renamed since.
-//! - Data written after the last sync is lost completely, or after a random length.
+//! - Data written after the last sync is lost completely, or is truncated at a random length.
 //! - In the log, random unsynced sectors may survive instead, because disks write sectors in any order.
 //! - A log segment that was never synced is deleted.
-//! - The node's local database (`local`) is deleted. A node reuses it only after a clean close, or if the machine has not rebooted.
+//! - The node's local database (`local`) is deleted. A real node would discard it too: it reuses the database only after a clean shutdown,
+//!   or if the machine has not rebooted.
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::{fs, iter};
@@ -49,7 +50,7 @@ pub fn begin(shim: &Shim, process: &str, folder: &Path, rng: &mut StdRng) -> any
     Ok(lost)
 }
 
-/// What is left of data that was not synced.
+/// The part of the unsynced data that survives the power failure.
 enum Left {
     Nothing,
     /// The data up to this offset.

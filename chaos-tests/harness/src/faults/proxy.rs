@@ -264,7 +264,7 @@ async fn pass(
     };
     let mut write = std::pin::pin!(write);
     tokio::select! {
-        // The select is not biased, so either side may proceed. The writer finishes first only if it fails.
+        // Run the reader and the writer concurrently. The writer finishes before the reader only if it fails.
         ended = read => { ended?; write.await }
         ended = &mut write => ended,
     }

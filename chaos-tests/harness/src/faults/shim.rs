@@ -80,7 +80,8 @@ impl Shim {
         Ok(open.write_all_at(&value.to_le_bytes(), effect as u64 * 8)?)
     }
 
-    /// Returns each file's length at the start of its last successful sync. A file that is not listed was never synced, under any name.
+    /// Returns the length that each file had when its last successful sync began. A file that is not listed was never synced, not even
+    /// under an earlier name.
     ///
     /// # Errors
     /// If the record cannot be read.

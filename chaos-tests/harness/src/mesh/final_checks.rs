@@ -182,7 +182,7 @@ async fn counters(demo: &mut Demo, process: &str, show: bool) {
     for name in names {
         let value = scraped.sum(name);
         let detail = value.map_or_else(|| "there is no such metric".to_owned(), |v| v.to_string());
-        // Do not fail on a missing counter unless `show` is set: some counters exist only after the first connection.
+        // A missing counter is a failure only if `show` is set, because some counters exist only after the first connection.
         if show || value.is_some_and(|v| v != 0.0) {
             demo.report.check(&format!("{process}: {name} is 0"), value == Some(0.0), detail);
         }
@@ -200,7 +200,8 @@ async fn insights(demo: &mut Demo) {
             let insights = demo.zone(zone)?.get_json("/meshes/default/dataplane-insights").await?;
             seen.extend(insights["items"].as_array().cloned().unwrap_or_default());
         }
-        // Also accept a proxy that was sent nothing. That happens if it reconnects to another control plane with a complete configuration.
+        // Also accept a proxy that was sent nothing. That happens if a proxy that already has its complete configuration reconnects to
+        // another control plane.
         let acked = |insight: &&Value| sum_of(insight, "responsesAcknowledged");
         let settled = seen.iter().filter(|i| acked(i) > 0 || sum_of(i, "responsesSent") == 0).count();
         let somebody = seen.iter().any(|i| acked(&i) > 0);

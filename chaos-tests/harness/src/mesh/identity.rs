@@ -1,7 +1,7 @@
 //! Step 2: every proxy gets an identity. Without a permission a call is denied; with one, the called workload sees the caller's identity.
 //!
-//! Each claim is checked at its source. The destination's Envoy shows the denial, and both sidecars show the TLS version. The
-//! ingress's config dump shows that it does not terminate TLS.
+//! Each property is checked at the proxy that enforces it. The destination's Envoy shows the denial, and both sidecars show the TLS
+//! version. The ingress's config dump shows that it does not terminate TLS.
 use anyhow::Context as _;
 use tokio::time::Instant;
 

@@ -248,7 +248,7 @@ impl Demo {
     }
 }
 
-/// Returns a judge that accepts a workload's answers with status 200, and groups them by the zone that answered.
+/// Returns a response validator that accepts a workload's replies with status 200, and labels each with the zone that sent it.
 #[must_use]
 pub fn answered() -> Judge {
     Arc::new(|answer| echo_reply(answer).map(|said| said.zone))

@@ -50,7 +50,7 @@ pub const OUTSIDE: &str = "outside";
 /// The address of [`OUTSIDE`]. It must match `names/mesh-external-service.yaml`.
 const OUTSIDE_IP: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 0, 3, 1);
 
-/// Drain times of a sidecar: long enough for running requests, short enough for a demo that ends.
+/// Drain times of a sidecar. They are long enough for requests in flight, and short enough that the demo shuts down quickly.
 const DRAIN: [(&str, &str); 2] = [("--drain-time", "3s"), ("--drain-quiet", "200ms")];
 
 impl Paths {

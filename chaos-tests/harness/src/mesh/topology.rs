@@ -35,7 +35,7 @@ pub mod port {
     pub const OUTBOUND: u16 = 20001;
 }
 
-/// The workload of zone ingresses.
+/// The workload name of zone ingresses.
 const INGRESS: &str = "zone-ingress";
 
 /// One node of the global control plane.
@@ -152,7 +152,7 @@ impl Zone {
         format!("zone-{}", self.name)
     }
 
-    /// Name of a node's process and folder. Node 1 is the one that every zone has.
+    /// Name of a node's process and folder. Every zone has node 1, which uses the name of the zone's control plane.
     #[must_use]
     pub fn node(&self, id: u64) -> String {
         match id {

@@ -1,7 +1,7 @@
-//! Judges the answers to writes with `?wait`: every zone that is connected and reports progress must have stored the write.
+//! Checks the responses to writes with `?wait`: every zone that is connected and reports its progress must have stored the write.
 //!
-//! A zone's progress never decreases within one stream. A zone is checked only if it has the same stream before the write and at
-//! the check. `?wait` promises nothing about zones that connect or disconnect in between.
+//! A zone's stored revision never decreases while its sync stream stays open. So a zone is checked only if it has the same stream before
+//! the write and at the time of the check. `?wait` guarantees nothing for zones that connect or disconnect in between.
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -15,7 +15,7 @@ pub struct ZoneSeen {
     pub stored: Option<u64>,
 }
 
-/// A write whose answer claims that all zones have stored it.
+/// A write with `?wait` whose response says that all zones have stored the write.
 #[derive(Clone, Debug)]
 pub struct Claim {
     /// The revision of the write.
@@ -44,11 +44,11 @@ const KEEP: usize = 20;
 pub struct ClaimTally {
     /// Whether at least one zone was online and reported its progress. Otherwise there was nothing to check.
     pub online: bool,
-    /// Number of claims.
+    /// Number of responses that said that all zones had stored the write.
     pub claims: u64,
-    /// Number of checked zones, over all claims.
+    /// Number of times that a zone's stored revision was compared with a write's revision.
     pub looks: u64,
-    /// Descriptions of the claims that were false.
+    /// Descriptions of the responses that wrongly said that a zone had stored the write.
     pub wrong: Vec<String>,
 }
 
@@ -70,8 +70,8 @@ impl ClaimTally {
         }
     }
 
-    /// Returns whether the claims were true, or `None` if no zone was online. The result is false if zones were online but none
-    /// could be checked.
+    /// Returns whether the zones had really stored the writes, or `None` if no zone was online. Returns `Some(false)` if zones were online
+    /// but none could be checked.
     #[must_use]
     pub fn holds(&self) -> Option<bool> {
         (self.online || self.looks > 0).then_some(self.wrong.is_empty() && self.looks > 0)

@@ -1,4 +1,4 @@
-//! Judges what nodes report about their group over time, in `GET /cluster`: who leads, in which term, of which history.
+//! Checks what the nodes report in `GET /cluster` over time: the leader, the Raft term, and the ID of the store's revision history.
 //!
 //! As Raft requires (section 5.2 of the paper), a term has at most one leader, whichever node is asked. A node's term never goes back, and there is
 //! only one history.
@@ -19,7 +19,7 @@ pub struct NodeStatus {
     pub leader: Option<u64>,
     /// Whether the node is in contact with a majority.
     pub quorum: bool,
-    /// The id of the node's history.
+    /// The ID of the store's revision history. All nodes of a group must report the same ID.
     pub history: String,
     /// The node's newest revision.
     pub revision: u64,

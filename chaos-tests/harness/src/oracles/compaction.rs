@@ -4,10 +4,10 @@
 //! compaction proves nothing.
 use serde_json::Value;
 
-/// The newest snapshot may be up to `SOON * every` entries behind. Writing a snapshot takes a while, and the log is compacted
-/// only after the second snapshot.
+/// Maximum lag of the newest snapshot, in snapshot intervals (`every` entries each). The lag is allowed because writing a snapshot takes a
+/// while, and the log is compacted only after the second snapshot.
 const SOON: u64 = 5;
-/// A log with `ENOUGH * every` entries must have two snapshots.
+/// Minimum log length for this check, in snapshot intervals (`every` entries each). By then, two snapshots are due.
 const ENOUGH: u64 = 3;
 
 /// Indexes of a control plane's log.

@@ -16,7 +16,7 @@ pub const LIMIT: Duration = Duration::from_secs(2);
 pub enum Expected {
     /// Leader and term stay the same.
     Stays,
-    /// The leader cannot continue, and another node leads within the limit.
+    /// The leader has lost its majority, and another node must become leader within the time limit.
     Fails,
     /// There may be no leader.
     Nothing,
@@ -81,8 +81,8 @@ pub fn wrong(expected: Expected, seen: &Observation, slack: u32) -> Option<Wrong
     }
 }
 
-/// Counts the attempts with a fault that must not cause an election. If the first attempt causes an election, the fault is
-/// repeated once. A busy machine may starve a leader of processor time, but rarely twice in a row.
+/// Decides whether to repeat a fault that must not cause an election. If the first attempt causes an election, the fault is repeated once.
+/// The reason is that a busy machine may starve the leader of CPU time, but rarely twice in a row.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tries {
     done: u32,
@@ -90,13 +90,13 @@ pub struct Tries {
 }
 
 impl Tries {
-    /// Whether an attempt is due.
+    /// Whether the caller must inject the fault, for the first time or again.
     #[must_use]
     pub fn due(&self) -> bool {
         self.done == 0 || self.repeat
     }
 
-    /// Whether the result of this attempt counts. If not, another attempt is due.
+    /// Records the result of an attempt, and returns whether it is final. If not, the caller must repeat the fault.
     pub fn counts(&mut self, found: Option<&Wrong>) -> bool {
         self.done += 1;
         self.repeat = self.done == 1 && matches!(found, Some(Wrong::Election(_)));
@@ -110,7 +110,7 @@ impl Tries {
     }
 }
 
-/// A recovery: the end of a fault that reconnected a majority in both directions, and the time until a write was accepted.
+/// The recovery from one fault: the time from when a majority was connected again in both directions until a write was accepted.
 #[derive(Clone, Debug)]
 pub struct Recovery {
     /// Description of the fault that ended.
@@ -167,7 +167,7 @@ mod tests {
         assert!(is_wrong(Expected::Fails, seen((2, 5), None)));
         assert!(!is_wrong(Expected::Nothing, seen((2, 9), None)));
         assert!(is_wrong(Expected::Stays, seen((2, 4), Some(20))), "two leaders of one term");
-        // Slack extends time limits, but excuses no election.
+        // The `slack` factor extends time limits, but an unexpected election is still an error.
         let with_slack = |expected, seen: Observation| wrong(expected, &seen, 3);
         assert_eq!(with_slack(Expected::Stays, seen((1, 4), Some(5_900))), None);
         assert_eq!(with_slack(Expected::Fails, seen((2, 9), Some(5_900))), None);

@@ -1,12 +1,12 @@
 //! Judges reads and writes of registers: many keys with one writer each, many readers, every node of a cluster. The history must be linearizable (M.
 //! Herlihy, J. Wing, "Linearizability", 1990).
 //!
-//! A writer writes 1, 2, 3, ... to its key, and begins a value only after the previous one was acknowledged. An attempt with an
-//! unknown outcome is either sent again with the same request id, or is the last write to its key. So a key's value never
-//! decreases, and the history is linearizable exactly if every read meets these conditions:
-//! - Its value is at least the last one that was acknowledged before the read began.
-//! - Its value is at most the last one that was attempted before the read ended.
-//! - Its value is at least that of every read that ended before it began.
+//! A writer writes 1, 2, 3, ... to its key, and sends a value only after the previous one was acknowledged. An attempt with an unknown
+//! outcome is either retried with the same request id, or is the last write to its key. So a key's value never decreases, and the history
+//! is linearizable if and only if every read meets these conditions:
+//! - The read returns at least the last value that was acknowledged before the read began.
+//! - The read returns at most the last value that was sent before the read ended.
+//! - The read returns at least the value of every other read that ended before this read began.
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -200,7 +200,7 @@ fn bounds(writes: &[&Write], reads: &[&Read], found: &mut Vec<Violation>) {
     }
 }
 
-/// Checks that no read returns less than one that had ended before it began.
+/// Checks that no read returns a smaller value than an earlier read that had already ended.
 fn order(reads: Vec<&Read>, found: &mut Vec<Violation>) {
     let mut by_end = reads.clone();
     by_end.sort_unstable_by_key(|r| r.ended);

@@ -1,7 +1,7 @@
 //! Judges whether all nodes have the same content at the same revision, from a [`Copy`] of each node that was read through its REST API.
 //!
-//! Only copies of equal revisions are compared, and a copy counts only if all of its answers name the same revision. Kinds of the observed tier are
-//! left out, since they are not replicated by Raft.
+//! Only copies of equal revisions are compared. A copy is valid only if all API responses that it was read from have the same revision.
+//! Kinds that hold observed state (insights and Dataplanes) are left out, because Raft does not replicate them.
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
@@ -11,7 +11,7 @@ use crate::client::Api;
 
 /// Resources per page.
 const PAGE: usize = 500;
-/// The kinds that the global control plane keeps in its observed tier. A kind matches if its name ends with one of these.
+/// Name suffixes of the kinds that hold observed state. The global control plane does not replicate these kinds with Raft.
 const OBSERVED: [&str; 2] = ["Insight", "Dataplane"];
 
 /// The content of a node.

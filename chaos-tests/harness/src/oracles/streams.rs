@@ -1,12 +1,13 @@
-//! Judges what followers of the change log received, at every node, through every fault.
+//! Checks what the followers received from each node during the faults. Here a follower is an API client that polls the change log, not a
+//! Raft follower.
 //!
-//! - What a follower receives continues where the last answer ended, without gaps, repeats or reordering.
+//! - Each response continues where the previous one ended, without gaps, repeats or reordering.
 //! - All nodes report the same changes for the same revision.
 //! - Every acknowledged write is reported by every node, at the revision of its acknowledgement.
-//! - The reported values add up to the present content.
+//! - Applying all reported changes gives the current content.
 //!
-//! A follower that did not reach the end, or had to skip changes, proves nothing, so it is reported as an error. To save memory,
-//! only the names of changes and the newest value of each resource are kept.
+//! A follower that did not receive the newest revision, or had to skip changes, proves nothing, so it is reported as an error. To save
+//! memory, only the names of changes and the newest value of each resource are kept.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
@@ -49,11 +50,11 @@ pub struct Batch {
     pub values: Vec<Changed>,
     /// Whether the follower had to start over, because the node no longer keeps the changes that it needed.
     pub anew: bool,
-    /// Set if the node refused a revision that it, or another node, had reported before.
+    /// The node's error, if it rejected a request for a revision that this or another node had already reported.
     pub denied: Option<String>,
 }
 
-/// Everything that one follower received.
+/// Everything that one follower (an API client that polls the change log) received.
 #[derive(Clone, Debug, Default)]
 pub struct FollowerRecord {
     /// The node that the follower read from.
@@ -64,7 +65,7 @@ pub struct FollowerRecord {
     pub batches: Vec<Batch>,
     /// Number of requests without an answer.
     pub unanswered: u64,
-    /// Whether the follower reached the end, and its result was compared with the present content.
+    /// Whether the follower has read up to the newest revision, and its values were compared with the current content.
     pub ended: bool,
     /// The latest reported value of each resource. `None` means deleted.
     mirror: BTreeMap<String, Option<Value>>,
@@ -72,7 +73,7 @@ pub struct FollowerRecord {
     found: Vec<String>,
 }
 
-/// A range of revisions that excludes the first and includes the last.
+/// A range of revisions `(from, to)`, which excludes `from` and includes `to`.
 type Span = (u64, u64);
 
 impl FollowerRecord {
@@ -112,7 +113,7 @@ impl FollowerRecord {
         self.batches.push(batch);
     }
 
-    /// Records that the follower reached the end, and compares its values with `all`, the present value of each resource.
+    /// Records that the follower has read up to the newest revision. Compares its values with `all`, the current value of each resource.
     pub fn ends(&mut self, all: &BTreeMap<String, Value>) {
         self.ended = true;
         for (key, value) in &self.mirror {
@@ -127,7 +128,7 @@ impl FollowerRecord {
         self.batches.last().map(|batch| batch.to).or(self.begun)
     }
 
-    /// The ranges of revisions of the answers, in order, merged where possible.
+    /// Returns the revision ranges that the responses cover, in order. Adjacent ranges are merged.
     fn spans(&self) -> Vec<Span> {
         let mut spans: Vec<Span> = Vec::new();
         for batch in &self.batches {
@@ -153,12 +154,12 @@ pub struct Acknowledged {
     pub name: String,
 }
 
-/// Deviations that are accepted in a run. By default every follower continues without gaps and reaches the end.
+/// The exceptions that a run allows. By default, every follower must read the change log without gaps, up to the newest revision.
 #[derive(Clone, Debug, Default)]
 pub struct Excused {
     /// Whether followers may start over. Allow it if the run may last longer than history is kept.
     pub anew: bool,
-    /// These nodes did not answer at the end, so their followers need not have reached it.
+    /// The nodes that were unreachable at the end of the run. Their followers may lack the newest revisions.
     pub away: BTreeSet<String>,
 }
 
@@ -210,7 +211,7 @@ fn lacking(
     }
 }
 
-/// Checks that the follower reached the end, which must not be before the newest write.
+/// Checks that the follower read the change log to its end, including the newest acknowledged write.
 fn end(story: &FollowerRecord, newest: Option<u64>, excused: &Excused, found: &mut Vec<String>) {
     let (node, reached) = (&story.node, story.reached());
     if excused.away.contains(node) {
@@ -270,7 +271,7 @@ fn histories(stories: &[FollowerRecord], found: &mut Vec<String>) {
     }
 }
 
-/// Checks that all nodes report the same changes for a revision, if their answers contain it.
+/// Checks that all nodes that reported a revision reported the same changes for it.
 fn same<'a>(stories: &'a [FollowerRecord], spans: &[Vec<Span>], found: &mut Vec<String>) -> BTreeMap<u64, &'a Entry> {
     let mut known: BTreeMap<u64, (&str, &Entry)> = BTreeMap::new();
     for story in stories {
@@ -342,7 +343,7 @@ mod tests {
         })
     }
 
-    /// Judges `other` together with a correct follower, and returns the findings.
+    /// Checks the record `other` together with the record of a correct follower, and returns the errors.
     fn beside(other: FollowerRecord) -> Vec<String> {
         wrong(&[good("one"), other], &acknowledged(), &Excused::default())
     }

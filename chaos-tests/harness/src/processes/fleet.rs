@@ -37,7 +37,7 @@ pub struct Ending {
 struct Members {
     /// The processes, in the order in which they were started.
     processes: Vec<Process>,
-    /// The Envoys below each process when they were recorded.
+    /// The Envoy processes that each process had as descendants when they were last recorded.
     envoys: BTreeMap<String, Vec<Identity>>,
 }
 

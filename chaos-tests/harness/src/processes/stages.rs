@@ -1,5 +1,5 @@
-//! Reads the latency stages of a process from `GET /stages?since=N` of its diagnostics port: which revision reached which stage at what
-//! time.
+//! Reads `GET /stages?since=N` from a process's diagnostics port. Each entry says when a revision reached a stage of its propagation, such
+//! as `committed` or `acked`.
 //!
 //! Each entry is returned once. All processes run on one machine, so their times can be compared. Reading fails if the process
 //! has dropped an entry before it was read.
@@ -55,7 +55,7 @@ impl Stages {
         }
     }
 
-    /// Drops all entries that were read, and skips those that exist now.
+    /// Discards all entries that the process has recorded so far, so that later calls see only new entries.
     ///
     /// # Errors
     /// If the port does not answer.

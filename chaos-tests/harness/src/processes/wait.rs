@@ -90,9 +90,9 @@ where
     wait_until(what, deadline, poll, look).await
 }
 
-/// The schedule of an open loop: slot `n` is due at `start + n / rate`, whatever happened to the slots before.
+/// The schedule of an open loop: slot `n` is due at `start + n / rate`, even if earlier slots were late.
 ///
-/// A loop that is late gets its missed slots at once, one after another, so that the average load stays as configured.
+/// A caller that falls behind gets its missed slots immediately, so that the average rate stays as configured.
 #[derive(Debug)]
 pub struct Pace {
     start: Instant,

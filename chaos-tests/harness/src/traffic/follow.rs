@@ -1,8 +1,9 @@
-//! Follows the changes of registers at every node, like a consumer that remembers its position. Each request asks for the changes
-//! since the last response. [`crate::oracles::streams`] checks the results.
+//! Polls every node for changes to the test registers, like an API client that remembers its last revision. Each request asks for the
+//! changes since the previous response. [`crate::oracles::streams`] checks the results.
 //!
-//! A follower reads from a single node, one request at a time, and retries a request that gets no answer. It has its start
-//! revision before [`Followers::begin`] returns, and continues up to the revision that is passed to [`Followers::stop`].
+//! Such a client is called a follower here (it is not a Raft follower). It reads from a single node, one request at a time, and retries a
+//! request that gets no response. It has its start revision before [`Followers::begin`] returns, and continues up to the revision that is
+//! passed to [`Followers::stop`].
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::processes::wait::{POLL, Pace, Poll, pause_until, wait_through};
 const PERIOD: Duration = Duration::from_millis(250);
 /// Deadline of one request.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// Time limit for a follower's first request, before the faults, and for its last requests, after them.
+/// Time limit for the requests that a follower makes outside the faults: its first request, and its last ones.
 const LAST: Duration = Duration::from_secs(60);
 /// Items per answer: the largest size that the API allows.
 const PAGE: usize = 1000;
@@ -30,7 +31,8 @@ const TIMES: [&str; 2] = ["creationTime", "modificationTime"];
 /// The resource kind that is followed. [`super::registers`] writes it.
 const KIND: &str = "MeshTrafficPermission";
 
-/// The followers that are running. Dropping this value stops them and discards their results.
+/// The running followers: API clients that poll the change log, one for each node. Dropping this value stops them and discards their
+/// results.
 #[derive(Debug)]
 pub struct Followers {
     /// The revision at which the followers stop. `None` until it is known.
@@ -128,7 +130,7 @@ impl Follower {
                 pace = Pace::every(PERIOD);
             }
         };
-        // Read to the end, and then read the present content. Give up on a node that is no longer reachable.
+        // Read the remaining changes, and then the current content. Give up if the node is no longer reachable.
         let end = Instant::now() + LAST;
         while Instant::now() < end {
             // A follower that has just started over has no changes yet, so it needs another step.
@@ -255,8 +257,8 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Returns a resource without its timestamps. A resource that was changed and changed back has new timestamps, but does not
-/// appear in `_changes`.
+/// Returns a resource without its timestamps. They cannot be compared: a resource that was changed and changed back has new timestamps, but
+/// does not appear in `_changes`.
 fn content(resource: &Value) -> Value {
     let mut content = resource.clone();
     if let Some(fields) = content.as_object_mut() {

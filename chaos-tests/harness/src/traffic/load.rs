@@ -178,7 +178,7 @@ async fn send(plan: Plan, limit: Option<u32>, stop: CancellationToken) -> Outcom
     let mut pace = Pace::every(Duration::from_secs(1) / plan.rate.max(1));
     let start = Instant::now();
     let (mut outcome, mut pool, mut sent) = (Outcome::default(), Pool::default(), 0);
-    // The set is bounded: each request ends by its time limit, so at most about `rate` times that limit are in flight.
+    // The number of tasks is bounded: each request times out, so at most about `rate` times the timeout are in flight.
     let mut on_their_way: JoinSet<Done> = JoinSet::new();
     let settle = |outcome: &mut Outcome, pool: &mut Pool, done: Result<Done, tokio::task::JoinError>| match done {
         Ok((due, answer, conn)) => {

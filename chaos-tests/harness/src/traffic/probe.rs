@@ -20,7 +20,7 @@ use crate::processes::wait::{POLL, Pace, Poll, wait_until};
 
 /// Time between two writes.
 pub const PERIOD: Duration = Duration::from_millis(50);
-/// Deadline of one write. A node holds writes until it finds a new leader, and the probe keeps sending newer writes meanwhile.
+/// Timeout of one write. A node delays writes until it finds a new leader, and the probe keeps sending new writes meanwhile.
 const ATTEMPT: Duration = Duration::from_secs(1);
 /// Number of resources that are written in turn, so that concurrent writes do not conflict.
 const KEYS: u64 = 8;
@@ -103,7 +103,8 @@ impl WriteProbe {
         Ok(at - from)
     }
 
-    /// The longest time within `from..until` without an acknowledgement. The ends of the range count like acknowledgements.
+    /// Returns the longest interval within `from..until` in which no write was acknowledged. The interval may start at `from` or end at
+    /// `until`.
     #[must_use]
     pub fn longest_pause(&self, from: Instant, until: Instant) -> Duration {
         let seen = self.seen.lock();

@@ -1,9 +1,9 @@
 //! Constant writes and reads through the REST API, at all nodes of the global control plane. The results are a [`History`] for
 //! [`crate::oracles::registers`], and the clients' failure counts and latencies.
 //!
-//! Each key has one writer, which begins a value only after the previous one was acknowledged. If an attempt gets no answer, the
-//! writer sends it to the next node with the same request id ([`Retry::SameId`]), or abandons the key ([`Retry::Never`]). A
-//! register is a MeshTrafficPermission that selects no proxy, so it is synced to the zones but has no effect there.
+//! Each key has one writer, which sends a value only after the previous one was acknowledged. If an attempt gets no response, the writer
+//! retries it at the next node with the same request id ([`Retry::SameId`]), or abandons the key ([`Retry::Never`]). A register is a
+//! MeshTrafficPermission that selects no proxy, so it is synced to the zones but has no effect there.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub struct Costs {
     pub writes: Times,
     /// Time from the request to the answer.
     pub reads: Times,
-    /// Answers that refuse the request itself, which is always an error, whatever faults the nodes have.
+    /// Responses that reject a request as invalid. Each is an error, because no fault of a node justifies it.
     pub refusals: Vec<String>,
 }
 
@@ -342,8 +342,8 @@ mod tests {
     use crate::oracles::registers::Wrong;
     use crate::processes::{Poll, wait_until};
 
-    /// A faulty store. Every `lie`-th read returns an old value. Every `fail`-th write is applied but not acknowledged. The store
-    /// alternately keeps `lose` writes and loses `lose` writes, and acknowledges both.
+    /// A faulty store for testing the checks. Every `lie`-th read returns an old value. Every `fail`-th write is applied but not
+    /// acknowledged. The store also alternates between keeping and losing a run of `lose` writes, and acknowledges the lost writes too.
     #[derive(Default)]
     struct Store {
         values: Mutex<BTreeMap<String, Vec<Value>>>,

@@ -20,7 +20,7 @@ const OVERLAP: usize = 16;
 /// Further requests after the first answer under the new rule.
 const AFTERWARDS: u32 = 10;
 
-/// The rule under which an answer was made.
+/// Whether a response was produced by the rule before the change or by the rule after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Side {
     /// The rule before the change.
@@ -36,7 +36,7 @@ pub enum Side {
 pub struct SwitchOutcome {
     /// Time from sending the change to the first answer under the new rule.
     pub first_new: Duration,
-    /// Number of answers under the old rule to requests that were sent after the first answer under the new rule.
+    /// Number of stale responses: they followed the old rule, although the new rule had been observed before their requests were sent.
     pub old_after_new: u64,
     /// Failed requests.
     pub wrong: Vec<String>,
@@ -94,7 +94,7 @@ impl Probe {
                 biased;
                 Some(done) = on_their_way.join_next() => self.settle(done?, &side, changed, &mut first_new, &mut seen),
                 due = pace.slot() => {
-                    // If too many requests are running, this one is skipped and not made up for.
+                    // If too many requests are in flight, skip this one. It is not sent later.
                     if on_their_way.len() < overlap {
                         further += u32::from(first_new.is_some());
                         let (template, conn) = (template.clone(), self.pool.take());
@@ -143,7 +143,7 @@ mod tests {
     use crate::client::Target;
     use crate::echo::{Config, Workload};
 
-    /// The new rule applies to every answer from the tenth on, except to the thirteenth.
+    /// Reports the new rule for the tenth and all later responses, except for the thirteenth.
     fn turns_at_ten(count: &AtomicUsize) -> Side {
         match count.fetch_add(1, Ordering::Relaxed) + 1 {
             1..=9 | 13 => Side::Old,

@@ -1,6 +1,6 @@
-//! Sends writes with `?wait`, and checks whether the zones really have them when the answer says so
-//! ([`crate::oracles::applied`]). Each claim is checked at once, at the node that made it. The results also record whether there
-//! was any zone to check.
+//! Sends writes with `?wait`. When a response says that all zones have stored a write, checks that this is true
+//! ([`crate::oracles::applied`]). The check runs at once, at the node that sent the response. The results also record whether there was any
+//! zone to check.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// The value of the `?wait` parameter: the longest time for which a write waits for the zones.
 const WAIT: &str = "5s";
 const CALL: Duration = Duration::from_secs(20);
-/// Header of answers to writes that waited.
+/// The response header in which a write with `?wait` reports whether the zones have stored it.
 const APPLIED_HEADER: &str = "ursa-applied";
 
 /// Name of the resource that is written.
@@ -31,9 +31,9 @@ const NAME: &str = "waiting";
 /// The results of the writes with `?wait` so far.
 #[derive(Debug, Default)]
 pub struct WaitResults {
-    /// The claims in the answers, and the results of checking them.
+    /// The results of checking the responses that said that all zones had stored the write.
     said: ClaimTally,
-    /// Number of writes whose answers did not claim that all zones have stored them.
+    /// Number of writes for which the response did not confirm that every zone has stored the write.
     without: u64,
 }
 

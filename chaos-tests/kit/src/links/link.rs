@@ -42,7 +42,8 @@ impl Link {
         Self { megabits, ..self }
     }
 
-    /// Sets how long a packet may wait for its turn on a link with a rate. The link drops a packet that would wait longer. Default: 250 ms.
+    /// Sets how long a packet may wait in the queue of a rate-limited link. The link drops a packet that would wait longer. Default: 250
+    /// ms.
     pub fn queue(self, queue: Duration) -> Self {
         Self { queue, ..self }
     }

@@ -48,7 +48,7 @@ impl Header {
 pub(super) struct Table {
     inside: Vec<Ipv4Addr>,
     idle_timeout: Duration,
-    /// The time of each connection's last packet, by protocol, inner end and outer end.
+    /// The time of each connection's last packet, by protocol, inside address and outside address.
     last_packet: HashMap<(u8, SocketAddrV4, SocketAddrV4), Instant>,
 }
 

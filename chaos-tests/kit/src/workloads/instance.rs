@@ -1,4 +1,5 @@
-//! The state of one server in any protocol: its fault, the requests that it has received, and the decision how to answer.
+//! The state of one test server, for any protocol: its current fault, the requests that it has received, and the logic that chooses a
+//! response.
 use std::net::SocketAddr;
 
 use http::{HeaderMap, Method};
@@ -92,8 +93,8 @@ impl Instance {
         *self.fault.lock()
     }
 
-    /// Processes a request: sleeps if `fault` is a delay, and calls the dependency. Returns the fault to answer with, which is
-    /// never a delay.
+    /// Processes a request: sleeps if `fault` is a delay, and calls the service that this server depends on, if any. Returns the fault to
+    /// respond with, which is never a delay.
     pub(super) async fn work(&self, protocol: Protocol, fault: Option<Fault>) -> Option<Fault> {
         match fault {
             Some(Fault::Delay(delay)) => sleep(delay).await,

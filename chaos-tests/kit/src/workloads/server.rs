@@ -135,8 +135,8 @@ async fn accept(instance: Arc<Instance>, listener: TcpListener, mut stopped: one
             }
         }
     }
-    // Shut the listener down, which stops all copies of the socket. A process that another thread is spawning holds a copy until
-    // its `exec`.
+    // Call `shutdown`, because it stops all copies of the listening socket. A child process that another thread is spawning holds a copy
+    // until its `exec`.
     let _ = duplicate(&listener).and_then(|socket| socket.shutdown(Shutdown::Both));
     connections.shutdown().await;
 }

@@ -51,8 +51,8 @@ impl Datagrams {
         self.network.set_link(&self.hosts[0], &self.hosts[1], link);
     }
 
-    /// Sends the packets, and returns once the link has accepted or dropped each of them. That is certain when a later packet
-    /// from the same device has reached the third host.
+    /// Sends the packets, and returns once the link has accepted or dropped each of them. To detect that, it sends one more packet from the
+    /// same device to a third host, and waits for it to arrive.
     async fn send(&self, numbers: std::ops::Range<u8>) {
         for number in numbers {
             self.sockets[0].send_to(&[number], self.hosts[1].socket(7)).await.unwrap();
@@ -228,7 +228,7 @@ async fn a_dropped_network_leaves_no_program_and_no_thread() {
     command.stdout(Stdio::piped());
     let mut program = east.start(command).await.unwrap();
     let mut output = output_after_start(&mut program).await;
-    // The open file keeps the kernel from giving the inode to another test's namespace.
+    // Keep the namespace file open, so that the kernel cannot reuse its inode for another test's namespace.
     let namespace = east.run(async { std::fs::File::open("/proc/thread-self/ns/net") }).await.unwrap();
     let inode = namespace.metadata().unwrap().ino();
     let has_thread = || {

@@ -97,7 +97,8 @@ struct One {
     log: Option<String>,
 }
 
-/// Number of defects at the start of the list that must all be caught. At least 95 % of the whole list must be caught.
+/// The first `WORST` seeded defects of the list are the most serious, and must all be caught. Of the whole list, at least 95 % must be
+/// caught.
 const WORST: usize = 10;
 
 fn main() -> ExitCode {
@@ -189,7 +190,7 @@ fn batch(seeds: std::ops::Range<u64>, jobs: Option<usize>, seconds: u64, keep: u
     })
 }
 
-/// Runs each defect until it is caught. Returns whether enough of them were.
+/// Runs seeds with each seeded defect until an oracle catches the defect. Returns whether enough defects were caught.
 fn defects(args: &Defects) -> bool {
     let all = match defect::chosen(&args.names) {
         Ok(all) => all,
@@ -213,13 +214,14 @@ fn defects(args: &Defects) -> bool {
         }
     }
     println!("{} of {} defects were caught", all.len() - missed.len(), all.len());
-    // The first defects would lose data in any run. Some of the others show only at a rare moment, so a few may be missed.
+    // The first `WORST` defects would lose data in any run, so all must be caught. Some other defects need rare timing, so a few may be
+    // missed.
     let worst = all.iter().take(WORST).any(|(name, _)| missed.contains(name));
     !worst && missed.len() * 20 <= all.len()
 }
 
-/// Returns the lowest seed that fails with the defect and passes without it, and the first oracle that reported the failure. A run that
-/// crashed or hung counts only if no seed has another finding, because a crash says nothing about the store's behaviour.
+/// Returns the lowest seed that fails with the defect and passes without it, together with the first oracle that reported the failure. A
+/// seed that crashed or hung is used only if no oracle caught the defect, because a crash says nothing about the store's behaviour.
 fn caught(batch: &Batch) -> Option<(u64, String)> {
     let sound = |seed: u64| {
         Batch {
@@ -230,7 +232,8 @@ fn caught(batch: &Batch) -> Option<(u64, String)> {
         .is_good()
     };
     let (mut judged, mut ended) = (BTreeMap::new(), Vec::new());
-    // Seeds that have already started still report after the stop, so the lowest seed does not depend on which run finishes first.
+    // When the batch stops, seeds that are already running still deliver their reports. So the lowest failing seed does not depend on which
+    // run finishes first.
     batch.run(|report| {
         let Some(finding) = report.findings.first() else { return true };
         if finding.oracle == run::ENDS {

@@ -9,9 +9,9 @@ use crate::{ms, pause};
 
 /// Interval at which a client checks who leads, milliseconds.
 const POLL_INTERVAL_MS: u64 = 50;
-/// Time during which others write at the new leader before the old one is asked for its view, milliseconds.
+/// Delay before the client reads the deposed leader's state, in milliseconds. Meanwhile, other clients write at the new leader.
 const BEHIND: std::ops::Range<u64> = 50..400;
-/// Maximum time for which a client keeps a view before it uses it, in milliseconds.
+/// Maximum time for which a client keeps a deposed leader's state before it bases a write on that state, in milliseconds.
 const KEPT: u64 = 8000;
 
 /// When the client writes.
@@ -19,12 +19,13 @@ const KEPT: u64 = 8000;
 pub enum Caller {
     /// The client writes as soon as its node leads, possibly before that node has applied everything that the previous leader committed.
     First,
-    /// The client reads its node's view after that node was deposed, and writes on that stale view as soon as the node leads again.
+    /// The client reads its node's state after the node has lost leadership. As soon as the node leads again, the client sends a write that
+    /// is based on that stale state.
     Returning,
 }
 
 impl Client {
-    /// Writes at this node, over all restarts, until it is dropped.
+    /// Writes at this node whenever it becomes the leader, also after restarts. Runs until the future is dropped.
     pub async fn work_at_changes(mut self, node: u64, caller: Caller) {
         let Some(mut processes) = self.world.processes(node) else { return };
         while let Some(running) = processes.next().await {
@@ -74,7 +75,7 @@ impl Client {
         }
     }
 
-    /// Waits until another node leads in a later term than this node knows of.
+    /// Waits until another node is the leader, in a higher term than this node's term.
     async fn is_deposed(&self, running: &Running) {
         let later = |other: &Running| other.store.is_leader() && other.store.status().term > running.store.status().term;
         while !self.world.all_running().iter().any(later) {

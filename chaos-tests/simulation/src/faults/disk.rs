@@ -105,8 +105,8 @@ fn dispensable(world: &World, id: u64) -> Option<(u64, String, usize)> {
         .filter(|(name, content)| name.ends_with(".snap") && !content.is_empty());
     let (newest, content) = whole.next()?;
     let spare = match whole.next() {
-        // The log normally reaches back to the previous snapshot. It may not if the newest snapshot came from the leader and its second
-        // copy is missing.
+        // The log normally reaches back to the previous snapshot. It may be shorter if the node received its newest snapshot from the
+        // leader, and has no second copy of that snapshot.
         Some((before, _)) => !world.network.was_restored(id) || purged <= index(&before),
         // Nothing was purged, so the log is complete.
         None => purged.is_none(),

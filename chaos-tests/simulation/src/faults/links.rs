@@ -123,7 +123,7 @@ pub async fn bad(world: World, mut rng: StdRng) {
     pause(most * 2).await;
 }
 
-/// The round trip jumps by up to 300 ms, to one node or between all, and later falls back.
+/// Adds up to 300 ms to the round-trip time for a while, either on the links of one node or on all links.
 pub async fn far(world: World, mut rng: StdRng) {
     let ways = match rng.random() {
         true => all_ways(&world),

@@ -1,7 +1,7 @@
-//! Membership changes during other faults: nodes join and get a vote, leave, change their address, or take over the lead.
+//! Membership changes during other faults: nodes join and become voters, leave, change their address, or become the leader.
 //!
-//! Only one change runs at a time, as with a single operator. A request with an unknown outcome is repeated. If the outcome stays unknown,
-//! the oracles accept both that the node is a member and that it is not.
+//! Only one change runs at a time, as with a single operator. A request with an unknown outcome is retried. If the outcome stays unknown,
+//! the oracles accept either result: the node may be a member or not.
 use std::time::Duration;
 
 use rand::RngExt;
@@ -127,7 +127,7 @@ pub async fn leaves(world: World, mut rng: StdRng) {
     world.elections_are_asked_for(false);
 }
 
-/// Changes the address of a node in the list of members. No node really moves.
+/// Changes the address of a node in the member list. The simulated network routes by node ID, so delivery is not affected.
 pub async fn moves(world: World, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let node = any_node(&world, &mut rng);

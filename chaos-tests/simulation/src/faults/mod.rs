@@ -1,5 +1,5 @@
-//! The faults of a run. Which ones happen, when and how long follows from the seed. Faults may overlap. Each one ends within a bounded time
-//! and restores what it changed.
+//! The faults of a run. The seed determines which faults happen, when, and for how long. Faults may overlap. Each fault ends within a
+//! bounded time and undoes its changes.
 mod crash;
 mod disk;
 mod leader;

@@ -7,8 +7,8 @@ use super::{any_node, leader_of};
 use crate::world::World;
 use crate::{ms, note, pause};
 
-/// How long after the pause old messages may still cause an election, in milliseconds. Votes or a leadership transfer from before the pause
-/// may still be queued.
+/// Time after a pause during which queued messages may still cause an election, in milliseconds. They may be votes or a leadership transfer
+/// from before the pause.
 const OLD_NEWS: u64 = 1000;
 
 /// Pauses one process, often the leader.

@@ -1,7 +1,7 @@
 //! A node loses its data folder, and its operator restarts it as if nothing had happened.
 //!
-//! The group must refuse that node forever. In most cases a new node replaces it. A folder is wiped only if a majority remains in every
-//! voter set that any node knows of.
+//! The group must reject that node forever. In most cases a new node replaces it. A folder is wiped only if the other nodes still form a
+//! majority in every voter configuration that any node has.
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -31,8 +31,8 @@ fn may_be_lost(world: &World, node: u64) -> bool {
 pub async fn wiped(world: World, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let ids = world.ids();
-    // Skip the fault unless all nodes run and are settled. A removal with an unknown outcome could still take away a node that the majority
-    // needs.
+    // Skip the fault unless all nodes run and no membership change is pending. A removal with an unknown outcome could still remove a node
+    // that the majority needs.
     if world.all_running().len() < ids.len() || !ids.iter().all(|id| world.is_settled(*id)) {
         return;
     }

@@ -22,7 +22,7 @@ pub struct LinkFault {
     pub cut: bool,
     /// The maximum delay of a message. A value below the normal delay has no effect.
     pub delay: Duration,
-    /// Time that every message takes on top of its delay.
+    /// Fixed latency that is added to the random delay of every message.
     pub distance: Duration,
     pub loss: f64,
     pub twice: f64,

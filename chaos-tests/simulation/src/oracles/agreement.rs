@@ -1,5 +1,5 @@
-//! Oracle: all replicas hold the same state at the same revision, in one history. It compares the views that nodes publish and the changes
-//! that they report. Once a node has published a revision, every node must have the same content for that revision.
+//! Oracle: all replicas hold the same state at the same revision, and have the same history ID. It compares the views that nodes publish
+//! and the changes that they report. Once a node has published a revision, every node must have the same content for that revision.
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
@@ -31,14 +31,14 @@ pub struct Agreement {
 #[derive(Debug, Default)]
 struct ReplicaObservations {
     history: Option<HistoryId>,
-    /// Hash of the whole state, and the node that showed it first.
+    /// For each revision: the hash of the whole state, and the ID of the first node that published it.
     states: BTreeMap<Revision, (u64, u64)>,
     changes: BTreeMap<Revision, Entry>,
 }
 
 fn hash_of(value: &impl serde::Serialize) -> u64 {
     let mut hasher = DefaultHasher::new();
-    // Plain data always has a JSON form.
+    // Serializing these plain data types to JSON cannot fail.
     hasher.write(&serde_json::to_vec(value).unwrap_or_default());
     hasher.finish()
 }
@@ -65,14 +65,14 @@ impl Agreement {
         }
     }
 
-    /// Checks a view that `node` has shown.
+    /// Checks a view of the state that `node` has published.
     pub fn showed(&self, node: u64, view: &View) {
         if view.revision() == 0 {
             return;
         }
         let hash = state_hash(view);
         let mut seen = self.seen.lock();
-        // The first writes may be committed before the history has a name.
+        // Ignore the default history ID, because the first writes may be committed before the history gets its ID.
         let named = Some(view.history_id()).filter(|history| *history != HistoryId::default());
         let history = named.map(|named| *seen.history.get_or_insert(named));
         if let Some(history) = history.filter(|history| Some(*history) != named) {

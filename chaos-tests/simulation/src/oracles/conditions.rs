@@ -104,13 +104,14 @@ impl<'a> Order<'a> {
         match (before, next) {
             (Some((revision, step)), _) if *revision >= self.kept_from => Some(step.after),
             (None, _) if self.kept_from == 0 => Some(None),
-            // Use the old version of the next change, because no change of this key was compacted in between.
+            // The key's next change records its previous version. That is also the version at `at`, because no change after `at` was
+            // compacted.
             (_, Some((_, step))) if at >= self.kept_from => Some(step.before),
             _ => None,
         }
     }
 
-    /// Finds changes whose old version differs from the version that the previous change of the key left.
+    /// Finds inconsistent changes: a change's `before` version must equal the `after` version of the previous change to the same key.
     fn gaps(&self) -> impl Iterator<Item = String> {
         self.steps.iter().flat_map(|(key, steps)| {
             let pairs = steps.iter().zip(steps.iter().skip(1));
@@ -150,8 +151,8 @@ mod tests {
         })
     }
 
-    /// Changes of a real state: created at revision 1, changed at 2, removed at 3, created again at 4. The operation at revision `n` is `w
-    /// n`.
+    /// Returns the changes of one key in a real state: created at revision 1, updated at 2, deleted at 3, and created again at 4. The
+    /// operations have the IDs `w1` to `w4`.
     fn revisions(judge: &Judge) -> BTreeMap<Revision, Entry> {
         let (mut state, agreement) = (State::default(), Agreement::new(judge.clone()));
         let ops = [put(1), put(2), Op::delete(key()), put(4)];
@@ -169,7 +170,7 @@ mod tests {
         agreement.changes()
     }
 
-    /// Number of findings if `id` has this precondition and its client was given this answer.
+    /// Returns the number of findings if the write `id` has the precondition `expect`, and its client got the response `told`.
     fn findings(id: &str, expect: Expect, told: WriteOutcome, kept_from: Revision) -> usize {
         let found = Judge::new(Trace::new(9));
         let conditions = BTreeMap::from([(id.to_owned(), Condition { key: key(), expect })]);
@@ -186,7 +187,7 @@ mod tests {
         assert_eq!((done("w3", Expect::Present), done("w3", Expect::Absent)), (0, 1));
         assert_eq!((done("w4", Expect::Absent), done("w4", Expect::Version(2))), (0, 1));
         assert_eq!(done("w4", Expect::Any), 0);
-        // Compacted revisions cannot be judged. The first revision after them still records the state before it.
+        // Compacted revisions cannot be checked. The first retained revision can, because it records the key's previous version.
         assert_eq!(findings("w1", Expect::Present, WriteOutcome::Nothing, 3), 0);
         assert_eq!(findings("w4", Expect::Present, WriteOutcome::Nothing, 3), 1);
     }

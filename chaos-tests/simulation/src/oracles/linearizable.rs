@@ -114,9 +114,9 @@ struct Search {
     /// The operations, sorted by the time of their call.
     history: Vec<Operation>,
     ends: Vec<u64>,
-    /// One bit per operation: whether it has been placed.
+    /// One bit per operation: whether the search has put it into the linear order.
     done: Vec<u64>,
-    /// All operations before this index have been placed.
+    /// All operations before this index are already in the linear order.
     first: usize,
     seen: HashSet<(Vec<u64>, Value)>,
 }
@@ -162,7 +162,8 @@ impl Search {
     fn run(&mut self) -> Verdict {
         let open = self.ends.iter().filter(|end| **end != u64::MAX).count();
         let (mut value, mut left, mut steps) = (None, open, 0_u64);
-        // The chosen operation, the value before it, and the alternatives.
+        // The search stack: `chosen` holds each linearized operation and the register's value before it, and `choices` holds the
+        // alternatives.
         let mut chosen: Vec<(usize, Value)> = Vec::new();
         let mut choices = vec![self.next()];
         loop {
@@ -245,7 +246,7 @@ mod tests {
             // Two concurrent writes may take effect in either order.
             vec![write(1, 1, 10), write(2, 2, 9), read(1, 11, 12)],
             vec![write(1, 1, 10), write(2, 2, 9), read(2, 11, 12)],
-            // An unknown write that took effect late or never.
+            // A write with an unknown outcome may take effect late, or never.
             vec![write(1, 1, 0), write(2, 2, 3), read(2, 4, 5), read(1, 6, 7)],
             vec![write(1, 1, 0), write(2, 2, 3), read(2, 4, 5), read(2, 6, 7)],
             vec![write(1, 1, 2), delete(3, 0), read(1, 4, 5), read(0, 6, 7), read(0, 8, 9)],
@@ -271,7 +272,7 @@ mod tests {
             vec![write(1, 1, 2), delete(3, 4), read(1, 5, 6)],
             // Two readers that see two orders.
             vec![write(1, 1, 10), write(2, 2, 11), read(1, 12, 13), read(2, 14, 15), read(1, 16, 17)],
-            // An unknown write that took effect, was overwritten, and reappeared.
+            // A write with an unknown outcome took effect, was overwritten, and then reappeared.
             vec![write(1, 1, 0), read(1, 2, 3), write(2, 4, 5), read(1, 6, 7)],
             // A value that was read before it was written.
             vec![read(1, 1, 2), write(1, 3, 4)],

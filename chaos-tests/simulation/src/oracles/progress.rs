@@ -1,10 +1,11 @@
 //! Oracle: a healthy majority elects a leader and keeps it. The oracle reports two failures:
-//! - There is no leader for two seconds, although a majority is connected in both directions and its disks work. The limit grows with the nodes'
-//!   timings.
+//! - There is no leader for two seconds, although a majority is connected in both directions and its disks work. The limit grows if the
+//!   nodes have lengthened their timeouts.
 //! - There is an election, although neither the leader nor its majority had a fault.
 //!
 //! A leader counts only while a majority responds to it. While the voters change, a majority of both the old and the new set is needed. One
-//! cause of an election is allowed: a vote that was granted before a disk stalled, and is sent once the disk works again.
+//! exception is allowed: a node granted a vote just before its disk stalled, and causes an election by sending the vote once the disk works
+//! again.
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ pub struct Observation {
     pub links: Vec<(u64, u64)>,
     /// Whether a change of leader was requested.
     pub handing_over: bool,
-    /// The largest factor by which a node has lengthened its timings.
+    /// The largest factor by which any node has lengthened its Raft timeouts.
     pub scale: u32,
 }
 
@@ -55,7 +56,7 @@ pub struct Rules {
     /// The connected majorities, each with the time at which it became connected. A majority is a list of node ids with process numbers.
     groups: BTreeMap<Vec<(u64, u32)>, Instant>,
     led: Instant,
-    /// The connected majority of the leader in the last observation, if it led in the newest term.
+    /// The connected majority that included the leader in the last observation. `None` unless that leader had the newest term.
     leader_group: Option<Vec<(u64, u32)>>,
     /// Process number and term of each node when it was last seen.
     terms: BTreeMap<u64, (u32, u64)>,
@@ -63,7 +64,7 @@ pub struct Rules {
     ill: BTreeMap<(u64, u32), Instant>,
     /// The last observed leader, its term, and since when a majority has answered it.
     leading: Option<(u64, u64, Instant)>,
-    /// The largest timing scale since the group last had a leader.
+    /// The largest factor by which any node has lengthened its timeouts since the group last had a leader.
     scale: u32,
     reported: bool,
 }
@@ -111,7 +112,8 @@ impl Rules {
         }
     }
 
-    /// Whether a vote of this node may have been waiting for its disk since before the current leader was elected.
+    /// Whether this node may still send a vote from an earlier election. That is possible if its disk fault began before the current leader
+    /// was elected.
     fn may_come_late(&self, node: u64) -> bool {
         let since = self.ill.iter().find(|((id, _), _)| *id == node).map(|(_, since)| *since);
         since.zip(self.leading).is_some_and(|(since, (_, _, led))| since <= led)
@@ -150,7 +152,7 @@ impl Rules {
             let settled = self.groups.iter().filter(|(group, since)| {
                 group.iter().any(|(member, _)| *member == id) && now.saturating_duration_since(**since) >= SETTLED * self.scale
             });
-            // A leader that is about to be replaced in a newer term does not count.
+            // Ignore a leader whose term is not the newest, because it is about to be replaced.
             let group = settled.min_by_key(|(_, since)| **since);
             let group = group.filter(|_| self.newest_term() == Some(term));
             self.leader_group = group.map(|(group, _)| group.clone());
@@ -169,7 +171,7 @@ impl Rules {
     }
 }
 
-/// All groups whose members are fully connected and form a majority in the view of every member.
+/// Returns the connected majorities: sets of nodes that can all reach each other, and are a majority of the voters that each of them knows.
 fn groups(observation: &Observation) -> Vec<Vec<(u64, u32)>> {
     let linked = |a: u64, b: u64| a == b || observation.links.contains(&(a.min(b), a.max(b)));
     let votes = |id: &u64, sample: &Sample| sample.admitted && !sample.ill && sample.voters.iter().flatten().any(|voter| voter == id);
@@ -259,7 +261,7 @@ mod tests {
         let mut lonely = shot(Some(1), 1, &[(1, 2)]);
         lonely.nodes.get_mut(&3).unwrap().term = 2;
         assert_eq!(judge(calm.clone().chain([lonely.clone()])).len(), 1);
-        // A higher term is allowed if the node restarted with it, and so is the election that follows.
+        // If the node already had the higher term when it restarted, neither that term nor the following election is an error.
         lonely.nodes.get_mut(&3).unwrap().process = 2;
         let mut after = shot(None, 3, &[(1, 2)]);
         after.nodes.get_mut(&3).unwrap().process = 2;
@@ -277,7 +279,8 @@ mod tests {
         late.nodes.get_mut(&3).unwrap().term = 2;
         let before = || std::iter::once(ill(shot(None, 1, &[(1, 2)])));
         assert_eq!(judge(before().chain(calm().map(ill)).chain([late.clone()])), Vec::<String>::new());
-        // The disk fault began under the current leader, or ended in between, so the vote was requested under this leader.
+        // Here the disk fault either began under the current leader or has ended meanwhile. So the vote cannot be left over from an earlier
+        // election, and is an error.
         assert_eq!(judge(calm().chain(calm().map(ill)).chain([late.clone()])).len(), 1);
         assert_eq!(judge(before().chain(calm()).chain([late])).len(), 1);
     }

@@ -1,5 +1,5 @@
-//! Oracle: no acknowledged write is lost, none is applied twice, and no refused write is applied. A revision carries the id of the
-//! operation that made it, no matter how often and through which nodes the write was sent.
+//! Oracle: no acknowledged write is lost, none is applied twice, and no rejected write is applied. Each revision records the ID of the
+//! operation that created it. That ID stays the same when a write is retried, at any node.
 use std::collections::BTreeMap;
 
 use ursa_state::Revision;

@@ -19,9 +19,9 @@ pub enum End {
 }
 
 impl End {
-    /// The disk as the next process finds it.
+    /// Returns the disk in the state in which the node's next process finds it.
     pub(super) fn of(self, disk: &SimDisk, effects: &EffectCounter) -> SimDisk {
-        // If the power went during a disk call, the machine is already off.
+        // If the power failed during a disk call, the machine is already off.
         let before = (self == Self::PowerLoss || !disk.is_on()).then(|| content(disk));
         let found = match self {
             Self::Kill => disk.process_kill(),

@@ -1,5 +1,5 @@
-//! The life cycle of one process: its store is opened, runs and ends. A store that does not open or that stops is a finding, unless the simulation
-//! knows the reason. A node that lost its data folder must not take part.
+//! The life cycle of one process: its store is opened, runs and ends. The run fails if a store does not open, or stops, unless the
+//! simulation expects that. A node that lost its data folder must not take part in the Raft group.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::process_pause::ProcessPause;
 
 /// Pause before a refused node is started again.
 const AGAIN: Duration = Duration::from_millis(1500);
-/// Interval of the checks on a node that must not take part.
+/// Interval of the checks that a node without its data folder stays out of the Raft group.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl World {
@@ -102,7 +102,7 @@ impl World {
         config.transport = Some(transport);
         let disk = NodeDisk::new(process, self.settings.sync_time.end, self.effects.clone());
         let opened = Store::open(config, Arc::new(disk), tasks).await;
-        // The status is correct once the Raft core has started.
+        // Let the Raft core start, because the store's status is not correct before that.
         pause(Duration::from_millis(1)).await;
         opened.map_err(|error| Chain(&error).to_string())
     }
@@ -165,7 +165,7 @@ impl World {
         self.nodes.lock().get(&id).is_some_and(|node| node.state == state)
     }
 
-    /// Watches a node that lost its data folder. It may run and wait, but must not take part.
+    /// Watches a node that lost its data folder. It may run and wait, but must not take part in the Raft group.
     fn must_stay_out(&self, process: &Process, store: Store) {
         let (world, process) = (self.clone(), process.clone());
         let tasks = self.nodes.lock().get(&process.node).map(|node| node.tasks.clone());

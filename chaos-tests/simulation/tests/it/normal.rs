@@ -39,7 +39,7 @@ fn a_build_says_whether_it_can_be_wrong() {
         .args(["one", "--seed", "1", "--seconds", "1", "--json", "--defect", "vote-forgotten"])
         .output()
         .unwrap();
-    // Without the feature the program refuses before it runs anything. With it, it prints a report.
+    // If seeded defects are not compiled in, the program exits with an error before it runs anything. Otherwise it prints a report.
     assert_eq!(run.stdout.is_empty(), !defects::COMPILED);
     let text = String::from_utf8_lossy(&run.stderr);
     assert_eq!(text.contains("built without defects"), !defects::COMPILED, "{text}");

@@ -52,7 +52,7 @@ async fn each_remote_instance_gets_its_share_keeps_its_users_and_is_ejected_alon
     clouds.start_ingress(1, port::INGRESS).await.unwrap();
     let mut backends = vec![clouds.start_backend(1).await.unwrap()];
     clouds.link_zones(link(20));
-    // These callers have their connections before the service grows.
+    // Create the callers, and make their first calls, before more backend instances are added.
     let mut callers = Vec::new();
     for to in DESTINATIONS {
         for (_, protocol, _) in PORTS {
@@ -111,7 +111,7 @@ async fn calls_pass_at_280_ms_and_after_a_nat_has_forgotten_their_connections() 
     assert_eq!(join_all(callers.iter().map(none_fails)).await, [true; 6]);
 
     nat.forget_connections();
-    // Without pings, every call would wait on the forgotten connection until its deadline.
+    // Keep-alive pings must detect the connection that the NAT dropped. Otherwise every call would wait on it until the call times out.
     let recovers = async |caller: &Caller| {
         let call = async || caller.call(Call::default()).await;
         wait::for_state("a call passes on a new connection", call, Outcome::is_ok).await;

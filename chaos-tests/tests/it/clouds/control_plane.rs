@@ -85,7 +85,7 @@ async fn a_large_write_passes_a_slow_link_and_reaches_a_zone() {
     let Some(mut clouds) = clouds(&data, 3) else { return };
     clouds.start_global(port::KDS).await.unwrap();
     clouds.start_zone("east", port::KDS, &[]).await.unwrap();
-    // The write takes two seconds on each link: four times the leader's lease.
+    // At this rate, the large write below takes two seconds on each link, which is four times the leader's lease.
     clouds.link_nodes(link(20).megabits(4));
     // The write takes seven seconds to reach the zone, which is longer than the timeout of the zone's health checks.
     let slow = link(150).megabits(1);

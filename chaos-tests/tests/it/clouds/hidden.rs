@@ -1,4 +1,4 @@
-//! Calls to zones that accept no connection, through the relay `hub`. They are judged by what the callers saw.
+//! Tests calls through the relay zone `hub` to zones that accept no inbound connections. The tests check the results that the callers saw.
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -116,7 +116,7 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
     let (balancer, _nat) = hide_west(&mut clouds).await;
     let _backend = clouds.start_backend(1).await.unwrap();
     wait::until("both tunnels are open", async || tunnels_of(&clouds, "ingress-1", "west") == 2).await;
-    // No retry can repeat a call whose answer has begun.
+    // Use slow downloads, because a retry cannot hide a failure once the response has begun.
     let slow = Call::post(Body::bytes(100)).download(Body::chunks(4, 100, Duration::from_millis(100)));
     let mut load = Vec::new();
     for to in DESTINATIONS {

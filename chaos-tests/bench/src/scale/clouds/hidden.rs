@@ -1,4 +1,5 @@
-//! Hides zone west behind a NAT and the relay `hub`, and compares calls to it with the direct calls of the same run. The relay is beside the caller.
+//! Puts zone west behind a NAT, so that calls reach it only through the relay zone `hub`. Compares these calls with the direct calls of the
+//! same run. The relay is close to the caller.
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -16,7 +17,7 @@ use super::{DOWNLOAD, DOWNLOADS, LOAD, Results, SMALL_CALLS, beside_downloads, d
 /// The time within which calls must work again after a fault.
 const MAX_RECOVERY: Duration = Duration::from_secs(10);
 
-/// The medians of calls to zone west through its own ingress, at one distance.
+/// The median times of direct calls to zone west (through its ingress, without a relay), for one round-trip time.
 pub(super) struct Direct {
     pub(super) round_trip: Duration,
     pub(super) warm_call: Duration,

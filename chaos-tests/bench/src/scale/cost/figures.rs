@@ -1,4 +1,4 @@
-//! The figures of each round, and their medians side by side.
+//! Collects the measurements of each round, and reports the medians of Ursa and Kuma side by side.
 use serde_json::json;
 use ursa_harness::report::Report;
 

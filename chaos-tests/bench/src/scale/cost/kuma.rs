@@ -13,7 +13,7 @@ use super::{Planes, START, ZONES, Zone};
 
 /// The address of Kuma's servers. Kuma treats callers from this address as administrators.
 const ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
-/// The first port of the first process, and the number of ports per process.
+/// Each Kuma process gets `PORTS` consecutive ports. The ports of the first process start at `FIRST`.
 const FIRST: u16 = 25_600;
 const PORTS: u16 = 10;
 

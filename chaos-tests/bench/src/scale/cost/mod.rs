@@ -1,5 +1,5 @@
-//! Measures a global and two zone control planes: CPU time and memory when idle and per policy change, the join time of proxies, and the propagation
-//! time of a change. With Kuma's `kuma-cp`, it measures Kuma too and reports the ratios of the medians.
+//! Benchmarks a global and two zone control planes. It measures CPU time and memory (when idle, and per policy change), the join time of
+//! proxies, and the propagation time of a change. If Kuma's `kuma-cp` is given, it measures Kuma too and reports the ratios of the medians.
 //!
 //! Both systems get the same resources, changes and simulated sidecars. They are measured in turn, and restarted for each round. [`ours`] and
 //! [`kuma`] start them.
@@ -49,7 +49,7 @@ pub struct Options {
     pub kuma: Option<PathBuf>,
     /// How often each system is started and measured.
     pub rounds: usize,
-    /// Changes in a round.
+    /// Number of policy changes in each round.
     pub changes: usize,
     /// Sidecars in each zone.
     pub proxies: usize,

@@ -204,9 +204,9 @@ impl Mesh {
         self.calls().map(start).collect()
     }
 
-    /// Waits until the global control plane shows only good calls to a service in the last few seconds, and some earlier calls
-    /// too. The earlier calls are needed because a rollout's baseline is the calls that were reported seconds before its wave. A
-    /// sidecar's first report may deliver many calls at once.
+    /// Waits until the global control plane's statistics for a service show only successful calls in the last few seconds, and also some
+    /// older calls. A rollout needs the older calls as its baseline, which consists of calls that were reported seconds before a wave
+    /// starts. A sidecar's first report may deliver many calls at once.
     ///
     /// # Errors
     /// If the wait times out.

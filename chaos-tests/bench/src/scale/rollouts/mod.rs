@@ -34,7 +34,7 @@ pub struct Options {
     pub bake: u64,
 }
 
-/// Builds the policy with this number for a service, and returns the name of its category.
+/// A function that takes a policy number and a service, and returns the policy's category and the policy.
 type Policies = fn(usize, usize) -> (&'static str, Value);
 
 /// How one rollout ended.
@@ -46,7 +46,7 @@ struct End {
     took: Duration,
 }
 
-/// Rolls one policy out, and leaves the mesh as it was.
+/// Rolls out one policy, and then restores the mesh to its previous state.
 async fn roll_out(mesh: &Mesh, options: &Options, number: usize, (sort, policy): (&'static str, Value)) -> anyhow::Result<End> {
     let (api, service) = (mesh.global(), number % options.services);
     mesh.is_well(service).await?;

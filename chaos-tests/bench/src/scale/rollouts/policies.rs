@@ -60,7 +60,7 @@ fn denial(service: usize, callers: &str) -> Value {
     )
 }
 
-/// The category of policy number `number`. With four or six services, each protocol gets all categories.
+/// Returns the category index of policy `number`. With four or six services, each protocol is tested with all categories.
 fn sort(number: usize) -> usize {
     (number + number / BAD.len()) % BAD.len()
 }
@@ -153,7 +153,7 @@ fn tcp_route(service: usize, backends: Value) -> Value {
     )
 }
 
-/// A backend of a route: the service with this name in zone east. Other zones cannot reach it.
+/// Builds a route backend that points to the service `name` in zone east. Other zones cannot reach that service.
 fn backend(name: &str, service: usize, weight: u32) -> Value {
     let port = usize::from(ursa_harness::mesh::topology::port::INBOUND) + service;
     json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}, "port": port, "weight": weight})

@@ -49,8 +49,8 @@ pub struct Used {
 }
 
 impl Caller {
-    /// Creates the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar that calls them. The sidecar belongs to the next
-    /// service number. Returns once it has a listener for each service.
+    /// Creates the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar that calls them. The sidecar itself belongs to one more
+    /// service, which gets the next number. Returns once the sidecar has a listener for each service.
     ///
     /// # Errors
     /// If the sidecar does not start.
@@ -164,7 +164,7 @@ async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, e
 /// Describes the process of a sidecar with this Dataplane. The process has the Dataplane's name.
 ///
 /// # Errors
-/// If the token request fails, or `dataplane` is not built.
+/// Builds the process specification of a sidecar for the Dataplane `own`. The process is named after the Dataplane.
 pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
     let name = own["name"].as_str().context("a Dataplane has a name")?;
     let claims = json!({"mesh": MESH, "name": name, "workload": own["labels"]["kuma.io/workload"], "validFor": "24h"});
@@ -175,7 +175,7 @@ pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &
     Ok(spec.opt("--dataplane-file", file.display()))
 }
 
-/// Describes the process of a sidecar or an ingress, with the options that both have in common. It listens at its zone's address.
+/// Builds the part of the process specification that sidecars and ingresses have in common. The proxy listens on its zone's address.
 ///
 /// # Errors
 /// If the program is not built.

@@ -19,8 +19,8 @@ use crate::scale::sidecar::Reports;
 use crate::scale::sidecars::Sidecars;
 use crate::scale::topology::Size;
 
-/// Maximum number of services. Each calls five others, so this reaches the maximum number of edges (caller-to-service pairs) that
-/// a zone keeps.
+/// Maximum number of services. Each service calls five others, so this many services reach a zone's limit on edges (caller-to-service
+/// pairs).
 const MOST_SERVICES: usize = 2000;
 /// Time limit for all sidecars to get their configuration.
 const JOIN: Duration = Duration::from_secs(300);

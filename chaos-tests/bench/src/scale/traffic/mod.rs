@@ -25,7 +25,7 @@ pub struct Options {
     pub proxies: Vec<usize>,
     /// How long each cost is measured.
     pub measured: Duration,
-    /// How long calls are counted around a restart of the zone control plane. This is measured only for the first entry of `services`.
+    /// Duration of the test that counts calls while the zone control plane restarts. The test runs only for the first entry of `services`.
     pub counted: Duration,
 }
 

@@ -46,7 +46,7 @@ pub async fn run(
 ) -> anyhow::Result<()> {
     let title = format!("A sidecar that calls {services} services, {RATE} times a second");
     report.step(&title);
-    // A report names at most `MOST` services, and sums up the others.
+    // A sidecar's report lists at most `MOST` services separately, and merges all further services into one total.
     let services = services.min(MOST - SAMPLES);
     let mut federation = Federation::start(bin, data, ADDRESS).await?;
     // Create the mesh without a MeshIdentity, because the server behind the services has no sidecar for mutual TLS.
