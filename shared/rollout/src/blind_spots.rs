@@ -11,7 +11,7 @@ use crate::{
     scope::{Exposure, callee},
 };
 
-/// The policies that decide about a TCP connection only when it is opened.
+/// The policy kinds that affect a TCP connection only at the moment when it is opened.
 const ON_CONNECT: [Kind; 5] = [
     Kind::MeshTrafficPermission,
     Kind::MeshTLS,
@@ -40,7 +40,8 @@ fn protocols(catalog: &Catalog, mesh: &str) -> BTreeMap<Callee, String> {
     protocols
 }
 
-/// Returns the first blind spot of the current wave, as a sentence for the user.
+/// Looks for calls that the current wave may break without any sign in the traffic statistics. Returns the first case, as a sentence for
+/// the user.
 pub(crate) fn find(rollout: &Active, scope: &Scope, sample: &Sample, catalog: &Catalog) -> Option<String> {
     let changes = |kinds: &[Kind]| rollout.spec.changes.iter().any(|change| kinds.contains(&change.kind));
     let edges = || sample.edges.iter().filter(|(edge, _)| scope.of_edge(edge) == Exposure::Now);

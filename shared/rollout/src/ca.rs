@@ -23,7 +23,7 @@ pub fn active(view: &View) -> impl Iterator<Item = (&Arc<Resource>, CaRotation)>
     all.filter(|(_, rotation)| rotation.step.is_active())
 }
 
-/// Returns the op that stores a rotation. The op fails if the stored rotation has changed since the view.
+/// Returns the store operation that writes a rotation. The operation fails if the stored rotation has changed since `view` was read.
 pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &View) -> Op {
     Op::Put(Put {
         key: key.clone(),
@@ -35,7 +35,8 @@ pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &View) -> Op {
     })
 }
 
-/// Lists the zones and proxies that would miss a step, and so block the rotation. Each message names the flag that overrides it.
+/// Lists the zones and proxies that block the rotation because they would miss a step. Each message names the flag that lets the rotation
+/// continue anyway.
 pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Vec<String> {
     let missing = survey.missing.iter().filter(|missing| !rotation.without.contains(&missing.zone));
     let zones = missing.map(|missing| {
@@ -105,7 +106,8 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
     Ok(next)
 }
 
-/// Returns a zone's new CA if the zone does not issue with it yet, or `None` if the zone has finished this step. The error says what the zone still has to do.
+/// Returns a zone's new CA if the zone does not issue certificates with that CA yet. Returns `None` if the zone has finished the current
+/// step. The error says what the zone still has to do.
 fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Option<&'a Authority>, String> {
     let is_new = |ca: &&Authority| ca.rotation.as_ref() == Some(&rotation.id);
     if let Some(problem) = &facts.problem {

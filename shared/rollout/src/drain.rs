@@ -1,4 +1,5 @@
-//! Drains of zones: calls move to other zones in steps, behind the gates of rollouts, and come back the same way.
+//! Drains a zone: its calls move to other zones in steps. Each step must pass the same checks (gates) as a rollout. An undrain moves the
+//! calls back in the same way.
 //!
 //! ```text
 //! request ── [`Plan`], [`Request::drain`] ──> [`Drain`] in the store ──> zone sync ──> every zone shifts its callers' endpoints

@@ -1,4 +1,5 @@
-//! Compares the calls that have a rollout's changes with the same calls before the wave, and with calls that do not have them.
+//! The gates of a rollout. They compare the calls through changed proxies with the same calls before the wave, and with calls through
+//! unchanged proxies.
 //!
 //! Calls are worse if the difference is both large and unlikely to be chance. The test is the likelihood ratio of two shares (a G-test). It runs for
 //! each edge, each service and all calls together; the more tests there are, the more evidence each one needs.
@@ -16,8 +17,8 @@ use crate::{Baseline, Sample, Scope};
 
 /// Natural logarithm of the likelihood ratio that one test needs. Independent calls reach it by chance in fewer than 1 of 100,000 tests.
 const EVIDENCE: f64 = 10.0;
-/// The thresholds at which a rollout pauses on suspicion: the rise in the share of failed or refused calls, and the evidence for it. The evidence
-/// threshold is lower than usual, because a small baseline cannot give more.
+/// Two thresholds at which a rollout pauses because it may be harmful: the rise in the share of failed or refused calls, and the
+/// log-likelihood ratio of that rise. The second is lower than `EVIDENCE`, because a small baseline cannot give a higher ratio.
 const SUSPICION: (f64, f64) = (0.10, 3.0);
 /// Minimum number of bad calls for a finding.
 const LEAST_BAD: f64 = 5.0;
@@ -40,9 +41,9 @@ const SLOW_TYPICAL: Slow = Slow {
     factor: 3.0,
     milliseconds: 100.0,
 };
-/// If the share of slow calls rises by this much, it is a finding even if calls without the changes are slow too.
+/// If the share of slow calls rises by this much, the gate fails even if calls through unchanged proxies are slow too.
 const MOSTLY_SLOW: f64 = 0.5;
-/// The number of seconds at the end of a sample whose calls may not have been reported yet.
+/// Proxies may not have reported the calls of this many seconds at the end of a sample yet.
 const UNREPORTED: u64 = 4;
 
 /// Defines a slow call. It takes at least `factor` times the `quantile` of the earlier calls, and at least `milliseconds` more than that quantile.
@@ -80,9 +81,11 @@ impl Measure {
         }
     }
 
-    /// Returns the smallest rise in the share of bad calls that counts. `share` is the fraction of calls that pass proxies with the changes.
+    /// Returns the smallest rise in the share of bad calls that can fail a gate. `share` is the fraction of calls that go through changed
+    /// proxies.
     ///
-    /// It is higher for refusals, which clients can cause themselves, and for slow calls, which a busy machine causes too.
+    /// The result is higher for refused calls, which clients can cause themselves. It is also higher for slow calls, which a busy machine
+    /// can cause.
     fn least_rise(self, share: f64) -> f64 {
         match self {
             Self::Failed => 0.01 * share.max(0.1),
@@ -114,23 +117,24 @@ impl fmt::Display for Group {
     }
 }
 
-/// Calls that got worse.
+/// A gate's report that a group of calls fails more often, is slower or has become rarer than before.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finding {
     pub gate: Gate,
     pub group: Group,
     /// A sentence for the user that gives the numbers.
     pub text: String,
-    /// Whether the rollout is the likely cause. It is `false` if calls without the changes got worse too, or there is nothing to compare with.
+    /// Whether the rollout is the likely cause. It is `false` if calls through unchanged proxies show the same problem, or if there is
+    /// nothing to compare with.
     pub blames_rollout: bool,
     evidence: f64,
 }
 
-/// Bad calls of a group, and how many its baseline predicts.
+/// The number of bad (for example failed or slow) calls in a group, and the number that the group's baseline predicts.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     calls: f64,
-    /// The estimated number of calls that passed a proxy with the changes.
+    /// The estimated number of calls that went through a changed proxy.
     with_changes: f64,
     bad: f64,
     expected: f64,
@@ -164,7 +168,7 @@ impl Tally {
     /// judge this edge.
     fn of(measure: Measure, now: &Counts, baseline: Option<&Counts>, share: f64) -> Option<Self> {
         let limit = match measure {
-            // Inconclusive calls are normal for streams, so only a rise over a baseline counts.
+            // Inconclusive calls are normal for streams, so they can only be judged against a baseline.
             Measure::Inconclusive if baseline.is_none() => return None,
             // Do not test TCP latency. It is the time of the TLS handshake, which depends on the machine's load and not on any policy.
             Measure::Slow(_) if now.requests == 0 => return None,
@@ -211,7 +215,7 @@ impl Tally {
         (self.bad / self.calls, self.expected / self.calls)
     }
 
-    /// The evidence that the calls are worse; zero if the difference is too small to matter.
+    /// The log-likelihood ratio that the share of bad calls has risen. It is zero if the rise is too small to matter.
     fn evidence(&self, measure: Measure) -> f64 {
         let (now, before) = self.shares();
         let least_rise = measure.least_rise(self.with_changes / self.calls);
@@ -222,7 +226,7 @@ impl Tally {
         }
     }
 
-    /// Returns the evidence that these calls are worse than `others`, which were made in the same period.
+    /// Returns the log-likelihood ratio that this group has a larger share of bad calls than `others`. Both groups cover the same period.
     fn evidence_against(&self, others: &Self) -> f64 {
         let (now, theirs) = (self.shares().0, others.shares().0);
         match now > theirs {
@@ -297,7 +301,7 @@ impl Comparison<'_> {
         findings
     }
 
-    /// Whether enough calls of a group show that they are as quick as before.
+    /// Whether a group has enough fast calls to conclude that its latency is back at the baseline.
     pub(crate) fn is_quick(&self, group: &Group) -> bool {
         let by_caller = self.baselines_of_callers();
         [SLOW_TAIL, SLOW_TYPICAL].map(Measure::Slow).into_iter().all(|measure| {
@@ -306,7 +310,8 @@ impl Comparison<'_> {
         })
     }
 
-    /// Sums the earlier calls of each caller. They are the baseline for calls that a route sends to a service which had none before.
+    /// Sums the baseline calls of each caller. This sum is the baseline when a route sends the caller's calls to a service that got no
+    /// calls before.
     fn baselines_of_callers(&self) -> BTreeMap<&Caller, Counts> {
         let mut by_caller: BTreeMap<&Caller, Counts> = BTreeMap::new();
         for (edge, counts) in self
@@ -324,7 +329,7 @@ impl Comparison<'_> {
         by_caller
     }
 
-    /// Counts the bad calls of each group: those with the changes, and those without.
+    /// Counts the bad calls of each group. Returns two maps: one for calls through changed proxies, and one for the other calls.
     fn tallies(&self, measure: Measure, by_caller: &BTreeMap<&Caller, Counts>) -> (BTreeMap<Group, Tally>, BTreeMap<Group, Tally>) {
         let (mut with, mut without) = (BTreeMap::<Group, Tally>::new(), BTreeMap::<Group, Tally>::new());
         for (edge, counts) in &self.now.edges {
@@ -363,7 +368,7 @@ impl Comparison<'_> {
                 Group::Edge(edge) => without.get(&Group::To(edge.to.name.clone())),
                 _ => without.get(group),
             };
-            // Also compare with the calls that lack the changes, because a recent outage may have spoiled the baseline.
+            // Also compare with the calls through unchanged proxies, because a recent outage may have distorted the baseline.
             let is_certain = tally.evidence(measure) >= needed || others.is_some_and(|others| tally.evidence_against(others) >= needed);
             // For slow calls, also compare with the calls to other services. A busy machine or network slows those too.
             let all_others = without.get(&Group::All).filter(|_| measure.gate() == Gate::Slow);
@@ -373,7 +378,8 @@ impl Comparison<'_> {
                 continue;
             }
             let mut text = tally.text(measure, group);
-            // Name the worst edge, so that the user knows where to look. A sum may have enough evidence before any single edge has.
+            // Name the edge with the worst result, so that the user knows where to look. A group of edges may reach the evidence threshold
+            // before any single edge does.
             let edges = with.iter().filter(|(part, _)| match (group, part) {
                 (Group::To(service), Group::Edge(edge)) => edge.to.name == *service,
                 (Group::All, Group::Edge(_)) => true,
@@ -396,7 +402,7 @@ impl Comparison<'_> {
                 evidence: tally.evidence(measure),
             });
         }
-        // Prefer findings of single edges, because a sum also includes edges with another cause.
+        // Prefer findings about single edges. A group of edges may also include edges whose problem has another cause.
         let is_certain_edge = |finding: &Finding| matches!(finding.group, Group::Edge(_)) && finding.evidence >= needed;
         if findings.iter().any(is_certain_edge) {
             findings.retain(|finding| matches!(finding.group, Group::Edge(_)));
@@ -404,8 +410,8 @@ impl Comparison<'_> {
         findings
     }
 
-    /// Finds callers whose number of calls fell below half. Calls go uncounted if their listener is gone, if they never end, or if a proxy that
-    /// counts no outcomes responds to them itself. The caller may also just have finished its work.
+    /// Finds callers that make fewer than half of their usual calls. A call is missing from the statistics if its listener was removed, if
+    /// it never ends, or if a proxy that does not count outcomes responds to it directly. The caller may also just have finished its work.
     fn lost_calls(&self) -> Vec<Finding> {
         // For each caller: its calls now, the calls that the baseline predicts, and the baseline's own calls.
         let mut callers: BTreeMap<(&Caller, bool), [f64; 3]> = BTreeMap::new();
@@ -444,7 +450,7 @@ impl Comparison<'_> {
         let some_go_on = with.any(|(_, [calls, expected, _])| *calls >= expected * 0.75 && *calls > 0.0);
         let needed = EVIDENCE + float(callers.len() as u64).ln();
         let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&Caller, bool), &[f64; 3])| {
-            // Test whether the second period has a smaller share of all calls than expected.
+            // Test whether the current period has a smaller share of the calls of both periods than the baseline predicts.
             let evidence = (calls + baseline) * divergence(calls / (calls + baseline), expected / (expected + baseline));
             let group = Group::From(caller.clone());
             (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| Finding {

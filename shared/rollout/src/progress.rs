@@ -1,4 +1,5 @@
-//! The progress report of a rollout: its waves, and its calls compared with earlier calls and with calls without the changes.
+//! The progress report of a rollout: its waves, and statistics of the calls through changed proxies. They are compared with earlier calls
+//! and with calls through unchanged proxies.
 
 use std::sync::Arc;
 
@@ -49,7 +50,7 @@ pub struct Progress {
     pub calls: Option<Calls>,
 }
 
-/// The calls that the changes apply to.
+/// Statistics of the calls that the rollout's changes affect.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Calls {
@@ -59,7 +60,7 @@ pub struct Calls {
     pub before: Figures,
     /// Calls in the same period as `with`, through proxies that get the changes later.
     pub without: Figures,
-    /// Findings of worse calls that have not stopped the rollout so far.
+    /// Problems that the gates have found in the calls, but that have not stopped the rollout so far.
     pub findings: Vec<String>,
     /// Zones that did not report their calls.
     pub missing: Vec<Missing>,

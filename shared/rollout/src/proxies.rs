@@ -1,4 +1,5 @@
-//! The zones' reports about the proxies that a rollout touches. Also implements the gate `config`, which checks each proxy for newly refused configurations.
+//! Reads what the zones report about the proxies that a rollout affects. Also implements the gate `config`, which checks whether a proxy
+//! has newly rejected its configuration.
 
 use std::sync::Arc;
 
@@ -13,10 +14,10 @@ use crate::{Scope, Step, scope::insight, waves::some_of};
 /// Maximum number of proxies in [`RolloutStatus::refusing`].
 pub(crate) const MAX_REFUSING: usize = 200;
 
-/// The state of the proxies that a rollout touches.
+/// The state of the proxies that a rollout affects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Proxies {
-    /// Number of connected proxies with the changes.
+    /// Number of connected proxies that have the rollout's changes.
     pub(crate) connected: u64,
     pub(crate) refusing: Vec<Refusing>,
 }
@@ -56,7 +57,7 @@ impl Proxies {
         all
     }
 
-    /// The sum of the refusals of the proxies with the changes.
+    /// Total number of configurations that the changed proxies have rejected.
     pub(crate) fn rejections(&self) -> u64 {
         let own = self.refusing.iter().filter(|one| one.has_changes);
         own.fold(0, |sum, one| sum.saturating_add(one.refusals.count))
@@ -65,7 +66,8 @@ impl Proxies {
     /// Returns the step to take if proxies have refused their configuration since the wave began. If proxies without the changes refuse too, another
     /// change may be the cause, so the rollout only pauses.
     pub(crate) fn step_for_refusals(&self, status: &RolloutStatus) -> Option<Step> {
-        // Compare only the totals if the stored list of refusing proxies is incomplete. That happens if it is full, or if an earlier release began the wave.
+        // If the stored list of rejecting proxies is incomplete, compare only the totals. The list is incomplete if it is full, or if an
+        // earlier release of Ursa began the wave.
         let is_incomplete = status.refusing.len() >= MAX_REFUSING || (status.refusing.is_empty() && status.rejections > 0);
         if is_incomplete && self.rejections() <= status.rejections {
             return None;

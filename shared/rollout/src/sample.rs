@@ -21,7 +21,7 @@ const SAVED_BASELINE: u64 = 300;
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     pub(crate) edges: BTreeMap<Edge, Counts>,
-    /// The seconds that each zone's counts cover. A zone counts the calls that its own proxies make.
+    /// The length in seconds of the period that each zone has reported. A zone counts the calls that its own proxies make.
     pub(crate) seconds: BTreeMap<String, u64>,
     pub(crate) missing: Vec<Missing>,
     /// The edges that have open connections.
@@ -67,7 +67,8 @@ impl Baseline {
         }
     }
 
-    /// Returns the calls of an edge from before any of its proxies had the changes. A later baseline would make the harm of an earlier wave look normal.
+    /// Returns the baseline of an edge: its calls from before any of its proxies got the changes. A later baseline would hide the harm that
+    /// an earlier wave has done.
     pub(crate) fn of(&self, edge: &Edge) -> Option<&Counts> {
         let at_start = self.start.edges.get(edge).filter(|_| self.earlier.has_changes(edge));
         at_start.or_else(|| self.wave.edges.get(edge))
@@ -103,7 +104,7 @@ pub(crate) fn seconds(from: Timestamp, to: Timestamp) -> u64 {
 }
 
 impl Sample {
-    /// Adds the responses of the zones that the sample does not have yet.
+    /// Adds the zones' responses to the sample. Skips zones that the sample already contains.
     pub fn add(&mut self, answers: Vec<Result<Window, Missing>>) {
         self.missing.clear();
         for answer in answers {
@@ -127,7 +128,7 @@ impl Sample {
         sample
     }
 
-    /// The calls since the wave began, at most of the last two minutes.
+    /// The calls since the wave began, limited to the last two minutes.
     pub(crate) async fn of_wave(rollout: &Active, zones: &dyn Respondent, now: Timestamp) -> Self {
         Self::last(seconds(rollout.status.wave_started(), now).min(RECENT), rollout, zones).await
     }

@@ -53,7 +53,7 @@ impl Exposure {
 /// The proxies and calls that a rollout affects, and which of them have its changes so far.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
-    /// The calling workloads, each with the exposure of its outbound calls.
+    /// The calling workloads. Each value says whether the workload's outbound calls have the changes.
     callers: BTreeMap<Caller, Group>,
     /// Names of the services that the affected calls go to. `None` stands for all services.
     called: Option<BTreeSet<String>>,
@@ -63,14 +63,14 @@ pub struct Scope {
     zone_proxies: BTreeMap<(String, &'static str), Group>,
     /// The proxies that the changes apply to, now or later.
     pub(crate) proxies: Vec<(Arc<Resource>, Exposure)>,
-    /// The exposures of the proxies whose configuration changes.
+    /// The set of `Exposure` values among the proxies whose configuration changes.
     changed: BTreeSet<Exposure>,
 }
 
 /// The proxies of one workload or service.
 #[derive(Clone, Copy, Debug, Default)]
 struct Group {
-    /// The highest exposure among the group's proxies.
+    /// The highest `Exposure` value among the group's proxies.
     exposure: Exposure,
     with_changes: u32,
     all: u32,
@@ -137,7 +137,7 @@ impl Targets {
     }
 }
 
-/// A proxy, with the exposure of its inbounds.
+/// A proxy, and whether its inbounds have the rollout's changes.
 type Serving = (Arc<Resource>, Exposure);
 
 /// Whether a proxy can call one of the `called` services. `None` stands for all services. Set `has_routes` if a route may send an outbound's calls to
@@ -240,8 +240,8 @@ impl Scope {
         scope
     }
 
-    /// Whether this wave can be skipped, because it changes no proxy and another wave does. If no wave changes a proxy, the changes are untested, so
-    /// no wave is skipped.
+    /// Whether this wave can be skipped. That is the case if it changes no proxy but another wave does. If no wave changes a proxy, no wave
+    /// is skipped, because the changes are then untested.
     pub(crate) fn is_empty_wave(&self) -> bool {
         !self.changed.is_empty() && !self.changed.contains(&Exposure::Now)
     }
@@ -292,7 +292,7 @@ impl Scope {
         self.callers.get(&edge.from).filter(|_| is_called)
     }
 
-    /// The groups of proxies that the calls of an edge pass.
+    /// The groups of proxies that the calls of an edge go through.
     fn groups(&self, edge: &Edge) -> impl Iterator<Item = &Group> {
         let Edge { from, to, .. } = edge;
         let between = match to.kind == Kind::MeshExternalService.name() {
@@ -305,12 +305,12 @@ impl Scope {
             .flatten()
     }
 
-    /// The exposure of the caller alone.
+    /// Whether the caller of an edge has the changes, and since which wave. The other proxies on the edge are ignored.
     pub(crate) fn of_caller(&self, edge: &Edge) -> Exposure {
         self.caller_of(edge).map(|group| group.exposure).unwrap_or_default()
     }
 
-    /// The highest exposure of the proxies that the calls of an edge pass.
+    /// The highest `Exposure` value among the proxies that the calls of an edge go through.
     pub(crate) fn of_edge(&self, edge: &Edge) -> Exposure {
         self.groups(edge).map(|group| group.exposure).max().unwrap_or_default()
     }

@@ -17,13 +17,13 @@ use crate::{Active, waves};
 
 /// Maximum number of active rollouts.
 pub const MAX_ACTIVE: usize = 8;
-/// Maximum size of the changes, as JSON. A zone stores up to 2 MiB in one entry, and may get two versions of each resource.
+/// Maximum size of a rollout's changes, as JSON. A zone stores up to 2 MiB in one log entry, and may receive two versions of each resource.
 pub const MAX_BYTES: usize = 512 * 1024;
 /// Number of ended rollouts that are kept in each mesh.
 pub const KEPT: usize = 20;
 /// Minimum bake time. Sidecars report their calls every 2 s at best.
 const SHORTEST_BAKE: Duration = Duration::from_secs(5);
-/// Maximum bake time. Zones keep per-minute data, which the baseline needs, for one day.
+/// Maximum bake time. The baseline needs the zones' per-minute traffic data, and zones keep that data for only one day.
 const LONGEST_BAKE: Duration = Duration::from_secs(12 * 3600);
 
 /// A user's request for a rollout.
@@ -185,7 +185,7 @@ fn check_others(new: &Active, catalog: &Catalog) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the ops that delete an ended rollout with the new one's name, and the oldest ended rollouts beyond the limit.
+/// Returns the ops that delete ended rollouts: the one that has the same name as `new`, and the oldest ones beyond `KEPT`.
 fn make_room(new: &ResourceKey, catalog: &Catalog) -> Vec<Op> {
     let has_ended = |stored: &&Arc<Resource>| {
         !stored

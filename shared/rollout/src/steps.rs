@@ -66,7 +66,7 @@ impl Active {
         key.mesh() == self.resource.mesh() && changes.any(|change| change.kind == key.kind() && change.name == key.name())
     }
 
-    /// The error message for a write to a resource that this rollout is changing.
+    /// The error message for an attempt to write a resource while this rollout is changing it.
     pub fn conflict_message(&self, key: &ResourceKey) -> String {
         let (mesh, name) = (self.resource.mesh(), self.resource.name());
         format!("rollout {name} is changing {key}: wait for its end, or end it with `ursactl rollout abort {name} --mesh {mesh}`")
@@ -83,7 +83,7 @@ impl Active {
         ursa_model::share::Share::In(percent_in(waves, dataplane.zone().unwrap_or_default())).contains(dataplane)
     }
 
-    /// Whether wave number `wave` gives the changes to more proxies of a zone.
+    /// Whether wave number `wave` raises the percentage of a zone's proxies that have the changes.
     pub(crate) fn reaches(&self, wave: usize, zone: &str) -> bool {
         percent_in(self.spec.first_waves(wave), zone) > percent_in(self.spec.first_waves(wave.saturating_sub(1)), zone)
     }
@@ -161,7 +161,8 @@ impl Active {
         ops
     }
 
-    /// Returns the next wave that reaches a zone. The wave `rest` reaches no zone if earlier waves have named all of them.
+    /// Returns the next wave that changes proxies in at least one zone. The wave `rest` changes none if earlier waves have covered all
+    /// zones.
     fn next_wave(&self, view: &View) -> Option<usize> {
         (self.status.wave + 1..=self.spec.waves.len()).find(|wave| view.list(Kind::Zone).any(|zone| self.reaches(*wave, zone.name())))
     }

@@ -1,8 +1,8 @@
 //! Decides the next step of one rollout. Only the leader has a supervisor.
 //!
-//! It reads the stored rollout, the catalog, the zones' traffic and the time, and returns a [`Step`] if one is due. Invariants: a wave passes only
-//! after one supervisor has watched it for the whole bake time, with enough calls. Missing numbers and blind spots pause a rollout. A wave that
-//! changes no proxy is skipped.
+//! It reads the stored rollout, the catalog, the zones' traffic and the time, and returns a [`Step`] if one is due. Invariants: a wave
+//! passes only after one supervisor has watched it for the whole bake time, with enough calls. A rollout pauses if traffic statistics are
+//! missing, or if they cannot show the effect of the changes. A wave that changes no proxy is skipped.
 
 use std::collections::BTreeSet;
 
@@ -26,22 +26,25 @@ use crate::{
 const DELIVERY: u64 = 60;
 /// Seconds to wait before a wave without proxies is skipped. The proxies of a zone that has just connected may still be unknown.
 const PROXIES_KNOWN: u64 = 2;
-/// Seconds after which zones without a baseline are asked again.
+/// Seconds before the baseline is requested again from zones that have not reported it.
 const BASELINE_AGAIN: u64 = 30;
-/// Maximum pause in seconds between two checks, and between a first finding and the calls that must confirm it.
+/// Maximum interval between two checks, in seconds. It is also the maximum delay between a gate's first failure and the calls that must
+/// confirm it.
 const LONGEST_PAUSE: u64 = 5;
-/// Seconds from the first report of slow calls until all slow calls of a brief stall have been reported.
+/// After a brief stall, all of its slow calls are reported within this many seconds of the first report.
 const STALL: u64 = 2;
 /// Maximum seconds by which a short bake time is extended, to see whether slow calls become quick again.
 const AFTER_STALL: u64 = 8;
 /// Seconds before the volume gate applies. A sidecar with many services may report only every 30 s.
 const VOLUME_AFTER: u64 = 45;
-/// Seconds after which the volume gate stops. A bad change cuts calls at once; later drops come from the time of day.
+/// Seconds after which the volume gate is no longer checked. A bad change reduces the number of calls at once, whereas later drops come
+/// from the time of day.
 const VOLUME_UNTIL: u64 = 600;
 /// Maximum seconds of the bake time that the final check covers.
 const LONGEST_SAMPLE: u64 = 3600;
 
-/// Seconds between checks: a sixtieth of the bake time, or zero if that is below one minute.
+/// Seconds between two checks: one sixtieth of the bake time, at most `LONGEST_PAUSE`. It is zero if the bake time is shorter than one
+/// minute.
 fn pause(rollout: &Active) -> u64 {
     (rollout.spec.bake.0.as_secs() / 60).min(LONGEST_PAUSE)
 }
@@ -69,7 +72,8 @@ pub struct Supervisor {
     baseline_asked: Option<Timestamp>,
     /// The start of the bake time, if this supervisor has set it.
     watched_since: Option<Timestamp>,
-    /// The time from which calls must confirm a finding. It is when calls were first seen to be worse, plus a pause.
+    /// After a gate has failed: the time from which new calls must confirm the failure. It is the time of the first failure plus the check
+    /// interval.
     confirm_from: Option<Timestamp>,
     /// When calls were first seen to be slow, plus [`STALL`].
     stall_end: Option<Timestamp>,
@@ -107,7 +111,7 @@ impl Supervisor {
         self.judge(rollout, catalog, zones, now, is_baked).await
     }
 
-    /// Begins the bake time once the zones of the wave have the changes. A new leader begins it again.
+    /// Begins the bake time once the zones of the wave have the changes. A new leader restarts the bake time.
     fn deliver(&mut self, rollout: &Active, catalog: &Catalog, now: Timestamp) -> Option<Step> {
         let waiting = rollout.waiting_for(catalog);
         if waiting.is_empty() {
@@ -183,7 +187,8 @@ impl Supervisor {
         Comparison { scope, before, now }.findings(gates)
     }
 
-    /// Filters out slow findings that a brief stall caused. A busy machine may stop a proxy for a second, which is a large part of a short bake time.
+    /// Removes findings of slow calls if a brief stall caused them. A busy machine may stop a proxy for a second, which is a large part of
+    /// a short bake time.
     ///
     /// A finding is removed if later calls are fast, and blames the rollout only if later calls confirm it. Returns whether more calls are needed to decide.
     async fn excuse_stall(
@@ -252,7 +257,7 @@ impl Supervisor {
     }
 }
 
-/// Returns why a wave has too little data to pass, if so.
+/// Returns the reason if a wave has too little traffic data to pass.
 fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<String> {
     let needed = rollout.spec.min_calls;
     let is_named = |zone: &str| rollout.wave().is_some_and(|wave| wave.zones.contains(zone));

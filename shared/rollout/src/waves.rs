@@ -45,7 +45,7 @@ pub fn parse(text: &str, view: &View) -> Result<Vec<Wave>, Error> {
     for text in text.split([';', '\n']).map(str::trim).filter(|text| !text.is_empty()) {
         let wave = parse_one(text, view)?;
         let adds = |zone: &str| percent_in(&waves, zone) < wave.percent;
-        // The empty name stands for the remaining zones. No zone has that name, so only `rest` reaches it.
+        // The empty zone name stands for all remaining zones. No real zone has that name, so only the wave `rest` covers it.
         if !(wave.zones.iter().any(|zone| adds(zone)) || wave.zones.is_empty() && adds("")) {
             return Err(Error::Repeated(text.to_owned()));
         }
@@ -123,7 +123,7 @@ pub fn describe(wave: &Wave) -> String {
     }
 }
 
-/// Lists the first few names, followed by the number of remaining ones.
+/// Lists the first few names, followed by the number of names that were left out.
 pub(crate) fn some_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
     let first = names.by_ref().take(NAMED).collect::<Vec<_>>().join(", ");

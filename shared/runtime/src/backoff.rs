@@ -1,5 +1,5 @@
-//! Waits before a retry: jittered delays that grow from a base to a cap. A delay is never longer than the cap nor shorter than half of its step, so
-//! that retries are spread out but not too frequent.
+//! Waits before a retry. The delays have jitter, and grow from a base value to a cap. A delay is never longer than the cap, and jitter
+//! shortens it by at most half. So retries are spread out, but are not too frequent.
 //!
 //! One of the three modules that may use a timer; the others are `heartbeat` and `lease`.
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 /// Minimum base delay. With zero, a failing peer would cause a busy loop.
 const MIN_BASE: Duration = Duration::from_millis(1);
 
-/// Jittered exponential back-off with a cap: the n-th delay is `min(base * 2^n, cap)`, of which the last half is random.
+/// Exponential back-off with jitter and a cap. The n-th delay is a random value between half and all of `min(base * 2^n, cap)`.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     base: Duration,

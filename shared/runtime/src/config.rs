@@ -103,8 +103,8 @@ fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>
             Ok(config) => return Some(config),
             Err(problem) => problem,
         };
-        // The wrong value comes from the newest layer that has the key. The defaults are skipped, since without them nothing would be left
-        // to read.
+        // The invalid value comes from the layer with the highest precedence that has the key. Never remove it from the defaults, because
+        // the next attempt needs them.
         let source = layers.iter_mut().skip(1).rev().find_map(|layer| layer.remove(&problem.path));
         problems.push(problem.sentence(source.as_deref()));
         source?;

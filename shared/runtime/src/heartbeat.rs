@@ -1,4 +1,5 @@
-//! Periodic work: heartbeats, resyncs, renewal checks. No change ever waits for a tick; ticks only repair or report.
+//! Timers for periodic work: heartbeats, resyncs and renewal checks. A configuration change never waits for a tick. Ticks only repair or
+//! report state.
 //!
 //! One of the three modules that may use a timer; the others are `backoff` and `lease`.
 use std::time::Duration;

@@ -64,7 +64,7 @@ pub async fn passed(deadline: Option<&Deadline>) {
     }
 }
 
-/// Runs `future` for at most `limit`. Every wait for a peer goes through this.
+/// Runs `future` for at most `limit`. All timeouts for peers use this function.
 ///
 /// # Errors
 /// [`Expired`] if `limit` passes first. `future` is then dropped.

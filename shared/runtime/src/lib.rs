@@ -1,7 +1,7 @@
-//! The common code of all programs of Ursa that is independent of meshes: configuration, tasks and orderly shutdown, logging, TLS of
-//! servers, the accept loop, diagnostics, back-off, atomic file writes, and reading what users wrote: texts, documents, addresses.
+//! Code that all Ursa programs share and that is independent of meshes: configuration, tasks and graceful shutdown, logging, TLS for
+//! servers, the accept loop, diagnostics, back-off and atomic file writes. It also parses texts, documents and addresses that users wrote.
 //!
-//! All timers and all spawned tasks of the workspace are in this crate. The fences in `chaos-tests` and clippy check that.
+//! All timers and all spawned tasks of the workspace are in this crate. Checks in `chaos-tests` and clippy enforce that.
 //!
 //! A program puts it together like this:
 //! ```no_run

@@ -35,7 +35,7 @@ where
     B: hyper::body::Body + Send,
     B::Data: Send,
 {
-    // The builder sets the protocol, and refuses a configuration that has one.
+    // The builder sets the ALPN protocols itself, and rejects a TLS configuration that already has some.
     trust.alpn_protocols.clear();
     let builder = HttpsConnectorBuilder::new().with_tls_config(trust).https_or_http().enable_http1();
     hyper_util::client::legacy::Client::builder(TokioExecutor::new()).build(builder.wrap_connector(Connector::from_environment()))
@@ -121,7 +121,8 @@ impl Connector {
             return Ok(None);
         }
         let matcher = |proxy: &str, exceptions: &str| Matcher::builder().https(proxy.to_owned()).no(exceptions.to_owned()).build();
-        // The matcher silently ignores an invalid proxy. So check the exceptions first, with a dummy proxy, and then the proxy itself.
+        // The matcher silently ignores an invalid proxy URL. So first check `NO_PROXY` with a dummy proxy, and then check the real proxy
+        // URL.
         if matcher("http://any", &exceptions.join(",")).intercept(server).is_none() {
             return Ok(None);
         }

@@ -36,8 +36,8 @@ mod tests;
 
 use connection::{Connection, Server};
 
-/// Maximum number of concurrent TLS handshakes. If thousands of peers reconnect together and are all served at once, all handshakes finish at the
-/// same late time, and most peers time out and start again. So handshakes wait for a slot, in order of arrival.
+/// Maximum number of concurrent TLS handshakes. Further handshakes wait for a slot, in order of arrival. Without a limit, thousands of
+/// reconnecting peers would share the CPU, all handshakes would finish late, and most peers would time out and start again.
 const HANDSHAKES_AT_ONCE: usize = 128;
 /// Maximum time for which a handshake holds its slot. A slower handshake continues without a slot, so that it delays no other peer.
 const TURN: Duration = Duration::from_millis(250);
@@ -100,7 +100,7 @@ pub struct Metrics {
     pub open: Gauge,
     /// Connections accepted.
     pub accepted: Counter,
-    /// Connections closed at accept because of the cap.
+    /// Connections that were closed at once because `max_connections` was reached.
     pub refused: Counter,
     /// TLS handshakes that failed or took too long.
     pub handshakes_failed: Counter,
@@ -242,7 +242,8 @@ pub fn http(listener: TcpListener, app: Router, limits: Limits, tasks: Tasks, ca
 }
 
 async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, app: Router, limits: Limits, tasks: Tasks, cancel: CancellationToken) {
-    // Use a child group, so that its tasks can be awaited. They ignore its token, because cancelling the process only begins the drain.
+    // Use a child group, so that the connection tasks can be awaited. They ignore the group's token, because running requests may still
+    // finish after the process begins to shut down.
     let tasks = tasks.child();
     let slots = Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS)));
     let (draining, kill) = (CancellationToken::new(), CancellationToken::new());

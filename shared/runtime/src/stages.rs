@@ -31,7 +31,7 @@ pub struct StageEntry {
     pub seq: u64,
     /// History id of the store that numbered the revision.
     pub history: Arc<str>,
-    /// The **global** revision.
+    /// The revision in the store of the **global** control plane, even if a zone records the entry.
     pub revision: u64,
     /// Name of the stage: one of the constants such as `RECEIVED` or `ACKED`.
     pub stage: &'static str,
@@ -73,7 +73,7 @@ impl Stages {
     pub fn record_at(&self, stage: &'static str, history: &str, revision: u64, subject: &str, at_unix_ns: u64) {
         let subject: Arc<str> = subject.into();
         let mut ring = self.0.lock();
-        // The history changes only with the store, so nearly every entry can share the text of the one before.
+        // The history id changes only when the store is replaced, so nearly every entry can share the previous entry's string.
         let history = match ring.entries.back() {
             Some(last) if *last.history == *history => last.history.clone(),
             _ => history.into(),

@@ -26,7 +26,7 @@ use tracing::{Instrument, debug, error, info, warn};
 use crate::error::Chain;
 use crate::lease::within;
 
-/// Exit code of a process that was asked to stop and stopped in order.
+/// Exit code after a requested, graceful shutdown.
 const EXIT_OK: i32 = 0;
 /// Exit code when a task ended, failed or panicked on its own.
 const EXIT_FAILED: i32 = 1;
@@ -38,11 +38,12 @@ const LOG_WAIT_AFTER: Duration = Duration::from_secs(1);
 /// What happens to the process when a task ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnExit {
-    /// The process cannot do its work without this task: its end, error or panic stops the process.
+    /// The process cannot work without this task. If the task returns, fails or panics, the process shuts down.
     Shutdown,
     /// The task may end at any time. A panic still stops the process, because shared state may be half changed.
     Ignore,
-    /// The task serves one peer (a connection, a stream). Its end, error or panic concerns that peer alone; the panic is logged and counted.
+    /// The task serves one peer (a connection or a stream). If the task returns, fails or panics, only that peer is affected. A panic is
+    /// logged and counted.
     Contain,
 }
 
@@ -249,8 +250,8 @@ impl Tasks {
         error!(task = name, panic = message, "panicked");
     }
 
-    /// Runs until SIGTERM, SIGINT, or the end of a task with [`OnExit::Shutdown`]. Then cancels all tasks and waits at most `grace` for them.
-    /// A second signal ends the wait at once. The caller then closes what must be closed last and calls [`ExitStatus::exit`].
+    /// Runs until SIGTERM or SIGINT arrives, or until a task with [`OnExit::Shutdown`] ends. Then cancels all tasks and waits at most
+    /// `grace` for them. A second signal ends the wait at once. The caller then does its final cleanup and calls [`ExitStatus::exit`].
     pub fn run(self, grace: Duration) -> BoxFuture<'static, ExitStatus> {
         Box::pin(async move { self.run_with(grace, Signals::new()).await })
     }
@@ -387,7 +388,7 @@ enum Ended {
     Panicked(String),
 }
 
-/// Keeps a task in the lists of its groups until it is dropped.
+/// A guard that keeps a task registered in its groups. Dropping the guard unregisters the task.
 struct Registration {
     id: u64,
     name: Cow<'static, str>,

@@ -1,5 +1,5 @@
-//! Suppresses repeated log messages: each text passes once per period, with the number of times that it was suppressed. Meant for messages that a
-//! peer could cause as often as it likes.
+//! Suppresses repeated log messages. Each text is logged once per period, with the number of times that it was suppressed. Use it for
+//! messages that a peer could trigger as often as it likes.
 //!
 //! At most `capacity` texts are remembered. Once that many are remembered, new texts are suppressed until old ones expire.
 use std::collections::HashMap;

@@ -284,8 +284,8 @@ pub fn public_client_config(ca_pem: Option<&[u8]>) -> Result<ClientConfig, Error
     Ok(config.with_no_client_auth())
 }
 
-/// Returns one TLS record with a ClientHello for `server_name`. It leads a connection through proxies that route by SNI; no handshake follows.
-/// Returns `None` if `server_name` is not a DNS name.
+/// Returns one TLS record with a ClientHello for `server_name`. Send it so that proxies that route by SNI forward the connection. No
+/// handshake follows. Returns `None` if `server_name` is not a DNS name.
 pub fn client_hello(server_name: &str) -> Option<Vec<u8>> {
     let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(Versions::Tls13.list());
     let config = config.ok()?.with_root_certificates(RootCertStore::empty()).with_no_client_auth();

@@ -54,7 +54,7 @@ impl Web {
         }
     }
 
-    /// Sends JSON, and returns the answer whatever its status is.
+    /// Sends JSON, and returns the response whatever its status is.
     ///
     /// # Errors
     /// No complete response arrived.
@@ -63,7 +63,7 @@ impl Web {
         self.exchange(Method::POST, address, headers, json.into()).await
     }
 
-    /// Sends a form that is URL-encoded already, and returns the answer whatever its status is.
+    /// Sends a form that is URL-encoded already, and returns the response whatever its status is.
     ///
     /// # Errors
     /// No complete response arrived.

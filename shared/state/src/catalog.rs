@@ -1,5 +1,5 @@
-//! Reads resources from the durable and the observed tier through one interface. A kind's descriptor says which tier holds it, depending on the role
-//! of the control plane.
+//! Reads resources through one interface from both tiers: the durable tier (replicated by Raft) and the observed tier (in memory only). A
+//! kind's descriptor says which tier holds that kind in a global or a zone control plane.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ impl Role {
     }
 }
 
-/// An immutable view of both tiers.
+/// An immutable view of all resources: the durable tier (replicated by Raft) and the observed tier (in memory only).
 #[derive(Clone, Debug)]
 pub struct Catalog {
     pub role: Role,
@@ -66,8 +66,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the kinds whose content may differ between two views of one control plane. The result is exact for the durable tier while its
-    /// history is kept. Otherwise it lists every kind.
+    /// Returns the kinds whose resources may differ between `older` and this view. For the durable tier the result is exact, as long as the
+    /// store still has the changes since `older`. In all other cases every kind is listed.
     pub fn changed_kinds(&self, older: &Self) -> Vec<Kind> {
         let mut changed = std::collections::BTreeSet::new();
         if self.durable.history_id() != older.durable.history_id() {

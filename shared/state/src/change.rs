@@ -8,8 +8,8 @@ use ursa_model::{Labels, Resource, ResourceKey, Timestamp};
 
 use crate::tagged::tag_first;
 
-/// A revision of this store: a log index plus a base. Each changeset that changes something gets a higher revision. A revision has a meaning
-/// only together with its [`HistoryId`].
+/// A revision of this store: a Raft log index plus a base offset. Each changeset that changes something gets a higher revision. Revisions
+/// can be compared only if they have the same [`HistoryId`].
 pub type Revision = u64;
 
 macro_rules! id128 {
@@ -119,7 +119,8 @@ pub struct Changeset {
     #[serde(default)]
     pub mode: Mode,
     pub ops: Vec<Op>,
-    /// Set only in a zone: the global revision that this changeset completes. It advances [`crate::View::global`] even when `ops` is empty.
+    /// Set only in a zone: the global revision that the zone has fully stored once this changeset is applied. It advances
+    /// [`crate::View::global`] even when `ops` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub global: Option<GlobalRevision>,
     /// The user who requested the change, for the audit trail. Empty for the control plane itself.
@@ -169,7 +170,8 @@ pub struct Put {
     /// The new status. `None` keeps the stored status.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<Value>,
-    /// The resource is deleted when this owner is deleted. The owner must exist before the changeset, or be created earlier in it.
+    /// The owner of the resource. Deleting the owner also deletes the resource. The owner must exist before the changeset, or an earlier op
+    /// of the changeset must create it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<ResourceKey>,
     #[serde(default)]

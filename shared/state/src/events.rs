@@ -16,11 +16,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use ursa_model::{Kind, ResourceKey, Timestamp, hash::is_hashed_from};
 
-/// Capacity of the queue of reports that wait to be stored. Reporters never wait for the disk, so a larger burst loses its last reports.
+/// Capacity of the queue of reports that wait to be stored. Reporters never wait for the disk, so reports are dropped while the queue is
+/// full.
 const QUEUE: usize = 4_096;
 /// Maximum message length, in characters. Envoy's reason for rejecting a configuration may name hundreds of resources.
 const MAX_MESSAGE: usize = 2_048;
-/// Maximum length of a subject's name, in characters. A refused peer can claim any name.
+/// Maximum length of a subject's name, in characters. A limit is needed because the name may come from a rejected peer, which can send any
+/// text.
 const MAX_NAME: usize = 253;
 /// The subject kind for a node of the control plane. The subject's name is the node's id.
 pub const NODE: &str = "Node";
@@ -106,7 +108,7 @@ reasons! {
     ResourceRefused: Warning,
     /// In a zone: the zone's store rejected resources that the zone generates itself.
     ResourceNotStored: Warning,
-    /// The deletion of resources that the peer no longer has is on hold, until a timeout passes or an operator decides.
+    /// The peer in zone sync no longer has some resources, but their deletion is delayed until a timeout expires or an operator decides.
     RemovalsHeld: Warning,
     NodeStarted: Normal,
     LeaderElected: Normal,
@@ -119,7 +121,7 @@ reasons! {
     TokenIssued: Normal,
     /// More calls to a service than usual have been failing for some time.
     CallsFail: Warning,
-    /// More calls to a service than usual get a status from 400 to 499.
+    /// More calls to a service than usual get an HTTP status from 400 to 499.
     CallsRefused: Warning,
     /// Calls to a service take longer than usual.
     CallsSlow: Warning,
@@ -127,7 +129,7 @@ reasons! {
     CallsWell: Normal,
     /// A wave of a rollout has begun, or its monitoring has resumed.
     RolloutProgressed: Normal,
-    /// A rollout waits for a person.
+    /// A rollout has paused and waits for a user's decision.
     RolloutPaused: Warning,
     /// The changes of a rollout are stored for all zones.
     RolloutSucceeded: Normal,
@@ -137,7 +139,7 @@ reasons! {
     RolloutAborted: Normal,
     /// A step of a zone's drain or undrain has begun.
     DrainProgressed: Normal,
-    /// A zone's drain or undrain waits for a person.
+    /// A zone's drain or undrain has paused and waits for a user's decision.
     DrainPaused: Warning,
     /// A gate has rolled back a zone's drain or undrain.
     DrainRolledBack: Warning,
@@ -155,7 +157,7 @@ reasons! {
     WebhooksMissing: Warning,
     /// A zone cannot send the objects of its Kubernetes cluster to the global control plane.
     GlobalObjectsFailed: Warning,
-    /// The global control plane keeps resources whose objects are missing in the cluster that owns them.
+    /// The global control plane keeps some resources, although their Kubernetes objects no longer exist in the cluster that owns them.
     GlobalResourcesKept: Warning,
     /// Some events could not be stored.
     EventsLost: Warning,
@@ -289,8 +291,8 @@ fn dedup_hash(reason: &str, subject: &Subject, zone: &str, message: &str) -> u64
 /// A stored event. Repeated reports are merged into one event with a count.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// The id of the event, which increases with every event. An event that happens again gets a new id. The id is the time in microseconds since
-    /// 1970, unless that would not be an increase.
+    /// The id of the event: the time in microseconds since 1970, raised if necessary so that ids always increase. An event that happens
+    /// again gets a new id.
     pub id: u64,
     /// Time of the last occurrence.
     pub time: Timestamp,
@@ -303,7 +305,7 @@ pub struct Event {
     pub subject: Subject,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub zone: String,
-    /// The node that recorded the event.
+    /// ID of the control plane node that recorded the event.
     pub node: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,

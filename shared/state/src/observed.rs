@@ -48,7 +48,7 @@ pub struct ObservedView {
     copies: RedBlackTreeMapSync<Zone, Copy>,
     /// The keys in each zone's copy.
     members: RedBlackTreeMapSync<(Zone, ResourceKey), ()>,
-    /// The keys that each batch changed in the copies that this node holds, by batch number.
+    /// The journal: for each batch number, the keys that the batch changed. It covers only the zones that this node serves.
     journal: RedBlackTreeMapSync<u64, Arc<Vec<(Zone, ResourceKey)>>>,
     journal_keys: usize,
     /// The number of the newest batch that was removed from the journal.
@@ -175,8 +175,8 @@ pub enum Observation {
 /// Decides whether this node may write a zone's observations. It is called while the tier is locked, so it must be quick, do no I/O, and not call
 /// back into the tier.
 pub trait Authority: Send + Sync + 'static {
-    /// Returns the epoch of this node's newest claim for the zone. Returns `None` if this node has no claim, or knows of a newer claim by
-    /// another node.
+    /// Returns the epoch of this node's newest claim to serve the zone. Returns `None` if this node has no claim, or knows of a newer claim
+    /// by another node.
     fn claimed(&self, zone: &str) -> Option<u64>;
 }
 
@@ -258,7 +258,7 @@ impl Observed {
         merged
     }
 
-    /// Records that node `from` is unreachable, and marks its copies with the time `as_of`.
+    /// Records that node `from` is unreachable. The zone copies that it holds are marked as last confirmed at `as_of`.
     pub fn lost(&self, from: u64, as_of: Timestamp) {
         self.newest.send_if_modified(|view| copy::lost(view, from, as_of));
     }

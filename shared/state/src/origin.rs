@@ -1,4 +1,4 @@
-//! Records the origin of a history that continues another one ([`crate::recovery`]).
+//! Records where a store's history came from, if a restore or a recovery started it from an earlier history ([`crate::recovery`]).
 
 use serde::{Deserialize, Serialize};
 use ursa_model::Timestamp;

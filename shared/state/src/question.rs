@@ -1,7 +1,7 @@
 //! Questions about a running proxy that only its Envoy or its zone control plane can answer, and the trait that answers them.
 //!
-//! A zone control plane asks the proxy or works the answer out; a global control plane passes the question on to the zone. No question changes traffic.
-//! Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
+//! A zone control plane asks the proxy, or computes the answer itself. A global control plane forwards the question to the zone. No
+//! question changes traffic. Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
 
 use std::{fmt, future::Future, pin::Pin, str::FromStr, time::Duration};
 
@@ -202,7 +202,7 @@ impl fmt::Display for Logger {
 /// Why a question got no answer. Users see these messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
-    /// The proxy or its zone is not connected, does not answer, or refuses.
+    /// The proxy or its zone is not connected, does not respond, or rejects the query.
     #[error("{0}")]
     Unanswered(String),
     #[error("{MAX_QUESTIONS} questions about proxies are being answered already, try again later")]

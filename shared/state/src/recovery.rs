@@ -1,8 +1,8 @@
 //! Starts a new history after a backup was restored or the majority of a group was lost. The new state has the same resources, a new history id and a
 //! much higher revision.
 //!
-//! Invariants: a pair of history id and revision always identifies one state. The new history reuses no revision number of the old one, unless the
-//! old one advanced by another [`GAP`] revisions. Retained past revisions stay readable.
+//! Invariants: a pair of history id and revision always identifies one state. The new history reuses no revision number of the old history,
+//! unless the old history later advanced by [`GAP`] more revisions. Retained past revisions stay readable.
 
 use ursa_model::{ResourceKey, Timestamp};
 
@@ -12,8 +12,8 @@ use crate::{
     state::State,
 };
 
-/// Distance between the last known revision of the old history and the revisions of the new one. It exceeds the number of writes between any backup
-/// and a disaster, and is easy to recognize in a revision number.
+/// Distance between the last known revision of the old history and the first revision of the new one. It is larger than the number of
+/// writes between any backup and the loss of the store. It is also easy to recognize in a revision number.
 pub const GAP: u64 = 1_000_000_000;
 
 /// Parameters of [`State::begin_anew`].
@@ -27,13 +27,13 @@ pub struct RecoveryOrigin {
     /// The amount that is added to the revision base, and so to every later revision.
     pub gap: u64,
     pub at: Timestamp,
-    /// Resources to delete, because they belong only to the old group.
+    /// Resources to delete, because they describe only the old Raft group.
     pub forget: Vec<ResourceKey>,
 }
 
 impl State {
-    /// Returns a state with the same resources in a new history, whose first revision records the restore or recovery. Request results are kept: a
-    /// retry of a request that this state contains gets the first result, and any other request is applied.
+    /// Returns a state that has the same resources but a new history. The first revision of that history records the restore or recovery.
+    /// Request results are kept, so a retry of an already applied request still gets its first result.
     #[must_use]
     pub fn begin_anew(&self, anew: &RecoveryOrigin) -> Self {
         let mut next = self.clone();
@@ -130,7 +130,7 @@ mod tests {
         let origin = view.origin().unwrap();
         assert_eq!((origin.history, origin.revision, origin.begins), (HistoryId(7), 3, GAP + 10));
         assert_eq!(view.past().oldest(), old().view().past().oldest());
-        // The new history keeps the old one's past revisions, which still contain the forgotten resources.
+        // The new history keeps the past revisions of the old one. They still contain the resources that the recovery deleted.
         let past = view.past();
         assert_eq!(past.view(3).unwrap().len(), 2);
         let mut state = state;

@@ -10,10 +10,10 @@ use ursa_model::Timestamp;
 
 use crate::change::{Applied, RequestId};
 
-/// Minimum time for which a result is kept, in milliseconds of log time. A proposal is retried for up to 10 s, and its caller may then start again
-/// with the same id.
+/// Minimum time for which a result is kept, in milliseconds, measured by the timestamps of log entries. A proposal is retried for up to 10
+/// s, and its caller may then retry again with the same id.
 pub const REQUEST_MILLIS: u64 = 60_000;
-/// Minimum number of results that are kept, regardless of age. A proposer's clock may be far ahead.
+/// Minimum number of results that are kept, regardless of age. Without it, one proposer whose clock is far ahead would expire all results.
 pub const MIN_REQUESTS: usize = 8_192;
 /// Maximum number of results, at about 300 bytes each. This covers 10 s at 13,000 changesets per second.
 pub const MAX_REQUESTS: usize = 131_072;
@@ -42,7 +42,7 @@ impl Requests {
         self.answers.get(id)
     }
 
-    /// Remembers an answer. Requests without an id are not kept.
+    /// Stores the result of a request. Requests without an id are not kept.
     pub(crate) fn remember(&mut self, index: u64, id: RequestId, at: Timestamp, answer: Arc<Applied>) {
         if id == RequestId::default() {
             return;

@@ -32,7 +32,7 @@ pub struct State {
     pub(crate) requests: Requests,
 }
 
-/// The resources that one changeset has touched so far, each with its value before the changeset and its newest value.
+/// The resources that one changeset has written or deleted so far. Each has its value before the changeset and its newest value.
 type Touched = BTreeMap<ResourceKey, (Option<Arc<Resource>>, Option<Arc<Resource>>)>;
 
 impl State {
@@ -101,8 +101,8 @@ impl State {
         let revision = self.revision_base.saturating_add(index);
         // The store's time never goes back, even if the proposer's clock does.
         let at = set.at.max(self.view.time);
-        // An op checks its preconditions before it changes anything, so only an atomic set of several ops may need a rollback. Clone only for that
-        // case: without a clone, the persistent maps are changed in place.
+        // An op checks its preconditions before it changes anything, so only an atomic changeset with several ops may need a rollback.
+        // Clone the state only in that case, because without a clone the persistent maps can be changed in place.
         let before = (set.mode == Mode::Atomic && set.ops.len() > 1).then(|| self.clone());
         let mut touched = Touched::new();
         let mut results = Vec::with_capacity(set.ops.len());

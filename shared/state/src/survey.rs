@@ -44,10 +44,12 @@ pub struct ZonePlan {
     pub proxies: usize,
     /// Number of proxies whose configuration would change.
     pub changed: usize,
-    /// The largest groups. Here and in each group, lists are truncated, and the `_count` fields give the full numbers.
+    /// The largest groups of proxies whose configurations would change in the same way. This list and the lists in each group are
+    /// truncated; the `_count` fields give the full numbers.
     pub groups: Vec<ProxyGroup>,
     pub group_count: usize,
-    /// Hash of all differences and of the workloads that get them. It stays the same when a workload gets more or fewer proxies.
+    /// Hash of all configuration differences and of the workloads that they affect. It stays the same when a workload gets more or fewer
+    /// proxies.
     pub digest: String,
 }
 
@@ -60,7 +62,7 @@ pub struct ProxyGroup {
     pub proxy_count: usize,
     pub resources: Vec<ResourceDifference>,
     pub resource_count: usize,
-    /// Warnings about parts that would be left out of these proxies' configurations only after the change.
+    /// Warnings that the change would newly cause. Each names a part that would be left out of these proxies' configurations.
     pub warnings: Vec<String>,
 }
 
@@ -139,7 +141,7 @@ pub struct IdentityAuthority {
     /// The CA that issues certificates. If it is `None`, `problem` may give the reason.
     pub ca: Option<Authority>,
     pub problem: Option<String>,
-    /// The CA that a rotation has made, and that does not issue yet.
+    /// The new CA that a rotation has created. It does not issue certificates yet.
     pub next: Option<Authority>,
     /// Whether roots that a rotation has replaced are still trusted.
     pub has_old_roots: bool,

@@ -14,7 +14,7 @@ use crate::{
 
 pub(crate) type Objects = RedBlackTreeMapSync<ResourceKey, Arc<Resource>>;
 
-/// The error for a revision that is older than the recent ones. [`View::past`] may still have it.
+/// The error for a revision that is too old for the view's list of recent changes. [`View::past`] may still have the revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("revision {asked} is no longer kept, the oldest is {oldest}")]
 pub struct Compacted {
@@ -80,7 +80,8 @@ impl View {
         self.objects.get(key)
     }
 
-    /// Size of the old values that [`View::changes_since`] can return, as [`crate::weight`] counts it.
+    /// Total size of the replaced and deleted values in the changes that [`View::changes_since`] can return. [`crate::weight`] defines the
+    /// size.
     pub fn recent_bytes(&self) -> u64 {
         self.history.recent_bytes()
     }

@@ -1,6 +1,6 @@
 //! Background tasks of a running store. They take snapshots, purge the log, track the leader and set the id of a new history. They also
-//! mute a leader that has lost its quorum, retry after a disk refused writes, and stop the process when the disk or the Raft core has
-//! failed.
+//! stop a leader that has lost its quorum from acting as leader, and retry after a disk has rejected writes. They stop the process when the
+//! disk or the Raft core has failed.
 //!
 //! No proposal waits for these tasks, and they do not keep the store open.
 mod check_quorum;
@@ -29,8 +29,8 @@ use crate::net::{Peers, Refusal, admission};
 use crate::raft::SnapshotRequests;
 use crate::store::{Inner, Store, size};
 
-/// Interval between hello messages to the other members. Hellos let both sides detect a configuration mistake, which Raft's own traffic
-/// would show to one side only.
+/// Interval between hello messages to the other members. A hello lets both nodes detect a configuration mistake. With only Raft's own
+/// messages, just one of them would notice it.
 const HELLO_PERIOD: Duration = Duration::from_secs(2);
 /// Minimum and maximum backoff between retries, such as those to set or store the history id.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -249,8 +249,8 @@ async fn founder(inner: Weak<Inner>, views: watch::Receiver<View>, peers: Peers,
     }
 }
 
-/// Adds the configured members to a group of one, each as soon as it has caught up. Any other difference between the configured members and
-/// those of the group is left to the operator.
+/// Grows a single-node Raft group: adds each configured member as soon as it has caught up. The operator must resolve any other difference
+/// between the configured and the actual members.
 async fn grow(inner: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, closing: CancellationToken) {
     let me = peers.node_id();
     let mut leads = peers.leader();
@@ -290,7 +290,7 @@ async fn grow(inner: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, 
     }
 }
 
-/// Sends hellos to the other members, which check that they know this node by its current data folder.
+/// Sends hello messages to the other members periodically. Each member checks that this node's data folder is the one that it has recorded.
 async fn hellos(peers: Peers, closing: CancellationToken) {
     let mut ticker = heartbeat::every_spread(HELLO_PERIOD, &closing);
     while ticker.tick().await {

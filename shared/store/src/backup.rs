@@ -189,7 +189,7 @@ impl<W: Write> Write for Summed<W> {
     }
 }
 
-/// A backup that is being read. The head is known, and the file can be decrypted. The rest is not checked yet.
+/// A backup that is being read. Its header has been read, and the file can be decrypted. The rest of the file is not checked yet.
 pub struct Backup<R: BufRead> {
     pub head: Head,
     body: Body<age::Reader<R>>,

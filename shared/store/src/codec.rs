@@ -21,7 +21,7 @@ pub(crate) const EXAMPLE: u32 = 2;
 
 /// The encoding version that this program writes.
 const VERSION: u8 = 1;
-/// Version of commands from [`EXAMPLE`] on. No released program knows that level.
+/// The encoding version of commands at feature level [`EXAMPLE`] and above. No released program supports that level.
 #[cfg(any(test, feature = "testing"))]
 const VERSION_OF_EXAMPLE: u8 = 2;
 const BLANK: u8 = 0;
@@ -84,7 +84,7 @@ impl Proposal {
         self.encoded.len()
     }
 
-    /// Copies the proposal with a new request id. Only a seeded defect uses this.
+    /// Copies the proposal with a new request id. Only a deliberate defect for testing the simulation uses this.
     #[cfg(feature = "defects")]
     pub(crate) fn under_new_id(&self) -> Self {
         let Command::Change(set) = self.command() else {
@@ -96,7 +96,7 @@ impl Proposal {
     }
 }
 
-/// Leaves out the content, which may be a Secret, because this text appears in the program's log.
+/// Leaves out the command's content, because this text appears in the program's log and the content may be a Secret.
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.command {
@@ -136,7 +136,7 @@ impl<'de> Deserialize<'de> for Proposal {
 /// How to reach a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberAddress {
-    /// `host:port` of its cluster listener. Empty in a group of one without a listener.
+    /// `host:port` of the member's cluster listener. Empty in a single-node group without a listener.
     pub address: String,
     /// Whether an operator has moved the member to this address. If so, the address overrides the configured one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -60,7 +60,7 @@ mod chosen {
 
     static CHOSEN: OnceLock<Defect> = OnceLock::new();
 
-    /// All defects with their names and descriptions. The simulation must notice each of the first ten.
+    /// All defects with their names and descriptions. The simulation must detect each of the first ten.
     pub const ALL: [(Defect, &str, &str); 27] = [
         (
             Defect::AnswerBeforeSync,

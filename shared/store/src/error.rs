@@ -12,7 +12,7 @@ pub enum Error {
     #[error("this node is not the leader{}", leader.map(|id| format!(", node {id} is")).unwrap_or_default())]
     NotLeader {
         leader: Option<u64>,
-        /// Address at which that node listens for other nodes; empty if unknown.
+        /// Address at which the leader listens for other nodes. Empty if it is unknown.
         address: String,
     },
     /// The changeset may or may not be committed. Retry with the same request id. A repeated request gets the first result.
@@ -30,7 +30,7 @@ pub enum Error {
     /// The changeset is larger than an entry of the log may be. Split it.
     #[error("the changeset takes {bytes} bytes, at most {limit} are allowed")]
     TooLarge { bytes: usize, limit: usize },
-    /// The changeset cannot be encoded so that it can be decoded again.
+    /// The changeset cannot be encoded, or its encoding cannot be decoded again.
     #[error("the changeset cannot be stored: {0}")]
     Invalid(String),
     /// There is no quorum, or the deadline has passed. Nothing was changed. Reads may be repeated.
@@ -80,14 +80,15 @@ pub enum OpenError {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// The folder was in use, but its log is gone. Starting with an empty log would lose acknowledged data.
+    /// The data folder has been used before, but its log is missing. Starting with an empty log would lose acknowledged data.
     #[error(
         "the log in {} is gone, but this node has written one: restore the folder, or remove all of {} and let the node rejoin from the \
          others or from a backup",
         log.display(), dir.display()
     )]
     LogLost { dir: PathBuf, log: PathBuf },
-    /// The log is shorter than when it was last written. The missing entries were confirmed, and possibly no other node has them.
+    /// The log is shorter than when it was last written. This node had acknowledged the missing entries, and possibly no other node has
+    /// them.
     #[error(
         "the log in {}/ is incomplete: {lacking}, so entries or votes that this node has confirmed were taken from it; put back the files of \
          {} as they were (a backup from before will not do), or remove this node from the group and add a new one with an empty folder under \
@@ -110,7 +111,7 @@ pub enum OpenError {
     /// A restore into the folder was interrupted.
     #[error("a restore into {} was cut short: remove everything in it but `tls`, which you put there, and restore again", dir.display())]
     Unfinished { dir: PathBuf },
-    /// The log does not reach back to the newest readable snapshot.
+    /// There is a gap between the newest readable snapshot and the first entry of the log.
     #[error(
         "the log begins after entry {purged}, and no snapshot that can be read reaches that far: restore the snapshots from a copy, or remove this node's data folder and let it rejoin"
     )]

@@ -28,8 +28,8 @@ use crate::disk::{self, Disk};
 pub const VERSION: u32 = 3;
 /// Maximum size of `VERSION` or `node.json`, in bytes.
 const MAX_FILE: u64 = 64 << 10;
-/// Maximum number of instance ids that are kept, one for each start. They show whether this node or another member runs on an old copy of
-/// its data folder, see `net::known`.
+/// Maximum number of instance ids that are kept. Each start of the node creates one id. The ids reveal whether this node or another member
+/// runs on an old copy of its data folder, see `net::known`.
 const MAX_INSTANCE_IDS: usize = 64;
 
 /// Why a data folder cannot be used. Each message tells the operator what to do.
@@ -67,7 +67,7 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Node {
     node_id: u64,
-    /// The history id. It is set once the first entry was applied, and from then on the log must not be empty.
+    /// The history id. It is set once the first log entry has been applied. From then on, an empty log is an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<HistoryId>,
     /// Random id of this folder. It differs from that of any other folder of the same node.
@@ -82,10 +82,10 @@ struct Node {
     /// Whether the node has been admitted to a group with other members.
     #[serde(default)]
     formed: bool,
-    /// Whether the node founded its group. If so, the log must not be empty.
+    /// Whether the node founded its Raft group. If so, an empty log is an error.
     #[serde(default)]
     founder: bool,
-    /// Whether the data is encrypted. If so, the keys must exist.
+    /// Whether the data is encrypted. If so, missing keys are an error.
     #[serde(default)]
     encrypted: bool,
 }
@@ -156,7 +156,7 @@ impl Folder {
             move |source| Error::Io { action, path, source }
         };
         disk.create_dir(dir).map_err(io("make", dir))?;
-        // The lock is in the log's folder, because a program may lock the data folder itself.
+        // Put the lock file in the log's subfolder, because the program that uses the store may lock the data folder itself.
         let lock = disk
             .real_path(&dir.join("log"))
             .map(|path| DataLock::acquire(&path))
@@ -297,12 +297,12 @@ impl Folder {
         self.node.is_formed()
     }
 
-    /// Whether the node has stored who the other members are. From then on `peers.json` must be there.
+    /// Whether the node has stored the identities of the other members. If so, `peers.json` must exist.
     pub fn is_admitted(&self) -> bool {
         self.node.formed
     }
 
-    /// Whether the node founded its group, so that there must be a log.
+    /// Whether the node founded its Raft group. If so, its log must exist.
     pub fn is_founder(&self) -> bool {
         self.node.founder
     }

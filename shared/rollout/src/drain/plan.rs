@@ -1,4 +1,4 @@
-//! What a drain would do: what stays in the zone, what the other zones would carry, and what stands in the way.
+//! Predicts the effect of a drain: which services stay in the zone, how much load the other zones get, and which problems block the drain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{Sample, gates::float, scope::callee, waves::some_of};
 
-/// Seconds of traffic that the rates of a plan come from.
+/// The call rates in a plan are measured over this many seconds.
 const WINDOW: u64 = 60;
 /// Maximum length of each list of services. Services with more calls come first.
 const MAX_LISTED: usize = 200;
@@ -32,16 +32,16 @@ pub struct Plan {
     pub stays: Vec<Staying>,
     /// The services whose calls move.
     pub moves: Vec<Moving>,
-    /// Number of entries that the two lists leave out.
+    /// Number of services that were cut from `stays` and `moves` because those lists were too long.
     pub unlisted: usize,
     /// The gateways that will report "not ready", as `mesh/workload`.
     pub gateways: Vec<String>,
-    /// Problems that refuse the drain unless it is forced.
+    /// Problems that block the drain, unless the user forces it.
     pub obstacles: Vec<String>,
     pub warnings: Vec<String>,
 }
 
-/// A service or gateway that keeps its calls in the drained zone.
+/// A service or gateway whose calls stay in the drained zone.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Staying {
@@ -57,31 +57,31 @@ pub struct Staying {
 pub struct Moving {
     pub mesh: String,
     pub name: String,
-    /// The ready instances in the drained zone.
+    /// Number of ready instances of the service in the drained zone.
     pub instances: usize,
-    /// The calls that the drained zone gets now.
+    /// The current rate of calls to the service in the drained zone.
     pub calls_per_second: f64,
     pub takers: Vec<Taker>,
 }
 
-/// A zone that takes calls of a service.
+/// Another zone that takes over calls to a service during a drain.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Taker {
     pub zone: String,
     pub instances: usize,
-    /// The calls that it gets now.
+    /// The current rate of calls to the service in this zone.
     pub calls_per_second: f64,
-    /// The calls that it gets after the drain, if every instance takes the same share.
+    /// The expected rate of calls after the drain. It assumes that the moved calls are spread evenly over all instances.
     pub calls_per_second_after: f64,
 }
 
 /// Calls per second, by where they go.
 #[derive(Default)]
 struct Rates {
-    /// By the index of a service of several zones, and by zone.
+    /// Calls to multi-zone services. The key is the service's index in `Services::spanning`, and the zone that receives the calls.
     spanning: BTreeMap<(usize, String), f64>,
-    /// Calls that cannot choose a zone, by mesh and service.
+    /// Calls that always go to one zone, by mesh and service.
     fixed: BTreeMap<(String, Callee), f64>,
     /// The calls that the drained zone's proxies make, by mesh and workload.
     made: BTreeMap<(String, String), f64>,
@@ -99,7 +99,8 @@ impl Rates {
                 *rates.fixed.entry((edge.mesh.clone(), edge.to.without_port())).or_default() += rate(counts.calls());
                 continue;
             };
-            // A new sidecar counts attempts by zone later than calls, so the attempts only divide the calls. Without any, calls stay in their zone.
+            // A new sidecar starts to report attempts per zone later than it reports calls. So use the attempts only to split the calls
+            // among the zones. If there are no attempts, assume that the calls stay in the caller's zone.
             let attempts: f64 = counts.zones.values().map(|tries| float(tries.calls)).sum();
             let shares = counts
                 .zones
@@ -192,7 +193,8 @@ impl Plan {
         }
     }
 
-    /// Adds what cannot move: services and gateways of this zone alone, external services behind its egress, and calls that name the zone.
+    /// Adds the calls that cannot move: calls to services and gateways that run only in this zone, calls to external services behind this
+    /// zone's egress, and calls that name this zone explicitly.
     fn add_fixed(&mut self, zone: &str, services: &Services, mut rates: Rates, catalog: &Catalog) {
         let mut rate = |service: &Resource| {
             let key = (service.mesh().to_owned(), callee(service));

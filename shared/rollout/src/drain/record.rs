@@ -34,7 +34,7 @@ pub enum Goal {
 }
 
 impl Goal {
-    /// Per cent of the zone's calls that go to other zones at the end.
+    /// The percentage of the zone's calls that go to other zones once this goal is reached.
     pub(super) fn percent(self) -> u8 {
         if self == Self::Drain { DRAINED } else { 0 }
     }
@@ -48,7 +48,7 @@ impl Goal {
     }
 }
 
-/// How far a drain or undrain is.
+/// The progress of a drain or undrain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     Draining,
@@ -58,28 +58,28 @@ pub enum Phase {
     /// The zone gets all its calls.
     #[default]
     Undrained,
-    /// No further step begins. The gates can still roll back.
+    /// No further step begins. A failed gate can still roll back the drain or undrain.
     Paused,
-    /// A gate failed, and the calls go where they went before.
+    /// A gate failed, so the calls are routed as they were before the drain or undrain began.
     RolledBack,
 }
 
-/// The calls that a drain affects, before it or during one of its steps.
+/// Statistics of the calls that a drain affects, for one period: either the time before the drain, or one of its steps.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Period {
     /// `before`, `draining`, `drained` or `undraining`.
     pub name: String,
-    /// Per cent of the zone's calls that were told to go to other zones.
+    /// The percentage of the zone's calls that the proxies were configured to send to other zones.
     pub percent: u8,
-    /// Seconds that the numbers cover.
+    /// Length of the period, in seconds.
     pub seconds: u64,
     pub calls: u64,
     pub failed: u64,
     /// The 99th percentile of the latency, in whole milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub p99: Option<f64>,
-    /// Attempts by the zone that they went to.
+    /// Number of call attempts, by destination zone.
     pub zones: BTreeMap<String, u64>,
 }
 
@@ -93,23 +93,23 @@ pub struct Record {
     pub phase: Phase,
     /// A sentence for users about the drain's last step and its reason.
     pub message: String,
-    /// When the calls began to move towards the goal (RFC 3339). The gates compare calls with those before this time.
+    /// When the drain or undrain began (RFC 3339). The gates use the calls before this time as their baseline.
     pub started: String,
     /// When the current step began (RFC 3339).
     pub step_started: String,
-    /// The per cent to which a failed gate rolls back.
+    /// The percentage of moved calls when the drain or undrain began. If a gate fails, the rollback restores this value.
     pub from: u8,
     /// How long each step is watched.
     pub bake: GoDuration,
-    /// How much longer a call may take before the gate for slow calls counts it.
+    /// The latency that a call may gain before the gate for slow calls counts the call as slow.
     pub extra_latency: GoDuration,
     /// Gates that do not stop the drain.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ignore: BTreeSet<Gate>,
-    /// The user has accepted that services stay in the zone although other zones have them.
+    /// Whether the user forced the drain. A forced drain may finish even if no other zone can take the calls of a multi-zone service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub forced: bool,
-    /// Zones that the user has accepted to be offline, or unable to follow.
+    /// Zones that were offline or did not support drains when the user forced the drain. The drain does not wait for them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub without: BTreeSet<String>,
     /// In a drill, how long the zone stays drained.
@@ -118,17 +118,17 @@ pub struct Record {
     /// Why a drill has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The calls before the first step, and during each finished one.
+    /// Call statistics for the time before the first step, and for each finished step.
     pub report: Vec<Period>,
 }
 
 impl Record {
-    /// Whether the leader must watch it.
+    /// Whether the drain or undrain is running or paused. The leader must then supervise it.
     pub fn is_active(&self) -> bool {
         self.is_running() || self.phase == Phase::Paused
     }
 
-    /// Whether a next step follows without a person.
+    /// Whether the next step begins automatically, without a user's action.
     pub fn is_running(&self) -> bool {
         matches!(self.phase, Phase::Draining | Phase::Undraining) || (self.phase == Phase::Drained && self.drill.is_some())
     }
@@ -167,7 +167,7 @@ impl Record {
         }
     }
 
-    /// Goes to the goal at once.
+    /// Skips all remaining steps and sets the final state of the drain or undrain.
     pub(super) fn finish(&mut self, why: &str, now: Timestamp) {
         (self.shift.percent, self.step_started) = (self.goal.percent(), now.rfc3339());
         (self.phase, self.message) = match (self.goal, self.drill, &self.problem) {
@@ -206,7 +206,8 @@ impl Record {
         }
     }
 
-    /// Returns the op that stores this record, if the stored one is still that of `view`. It is deleted with its Zone.
+    /// Returns the store operation that writes this record. The operation fails if the stored record has changed since `view` was read. The
+    /// record is deleted together with its Zone.
     pub fn put(&self, zone: &str, view: &View) -> Option<Op> {
         let key = drain::key(zone)?;
         Some(Op::Put(Put {
@@ -249,16 +250,16 @@ impl Drain {
     }
 }
 
-/// The answer of `GET /zones/{name}/_drain`.
+/// The response to `GET /zones/{name}/_drain`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
     pub zone: String,
     #[serde(flatten)]
     pub record: Record,
-    /// Whether a next step follows without a person.
+    /// Whether the next step begins automatically, without a user's action.
     pub running: bool,
-    /// A message for each zone whose callers may not follow the current step.
+    /// One message for each zone whose proxies may not be applying the current step.
     pub not_following: Vec<String>,
 }
 
@@ -269,7 +270,7 @@ impl Status {
             (status.zone, status.record.message) = (zone.to_owned(), "it has never been drained".to_owned());
             return status;
         };
-        // A connected zone stores the last step a moment after it was taken.
+        // After the drain has ended, do not report a zone that is only behind. Every connected zone needs a moment to store the last step.
         let is_relevant = |lag: Lag| drain.record.is_active() || (drain.record.shift.percent > 0 && lag != Lag::Behind);
         let lagging = zones::lagging(catalog, drain.resource.mod_revision).filter(|(_, lag)| is_relevant(*lag));
         Self {

@@ -18,7 +18,8 @@ const BAKE: Duration = Duration::from_secs(60);
 const EXTRA_LATENCY: Duration = Duration::from_millis(200);
 /// Limits of the bake time. Sidecars report their calls every 2 s at best.
 const BAKE_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(3600);
-/// Limits of a drill. Zones keep per-minute data, which a new leader needs for the baseline, for one day.
+/// Minimum and maximum duration of a drill. A new leader needs the zones' per-minute traffic data for the baseline, and zones keep that
+/// data for only one day.
 const DRILL_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(12 * 3600);
 const EXTRA_LATENCY_LIMITS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(60);
 
@@ -26,11 +27,11 @@ const EXTRA_LATENCY_LIMITS: RangeInclusive<Duration> = Duration::ZERO..=Duration
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Request {
-    /// Only answer with the plan.
+    /// Return the plan, and do not start the drain.
     pub dry_run: bool,
     /// How long each step is watched.
     pub bake: Option<GoDuration>,
-    /// How much longer a call may take before the gate for slow calls counts it.
+    /// The latency that a call may gain before the gate for slow calls counts the call as slow.
     pub extra_latency: Option<GoDuration>,
     /// Gates that must not stop the drain.
     pub ignore: Option<BTreeSet<Gate>>,
@@ -39,11 +40,11 @@ pub struct Request {
     pub drill: Option<GoDuration>,
     /// Move all calls at once, without steps and gates.
     pub now: bool,
-    /// Accept the obstacles of the plan.
+    /// Proceed even if the plan lists obstacles.
     pub force: bool,
 }
 
-/// The answer of `POST /zones/{name}/_drain` and `_undrain`.
+/// The response to `POST /zones/{name}/_drain` and `_undrain`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Answer {
@@ -59,7 +60,7 @@ pub struct Answer {
 pub enum Refusal {
     /// The request must be corrected.
     Invalid(Violations),
-    /// The state of the zones is in the way. The text says how to continue.
+    /// The current state of the zones does not allow the request. The text says how to continue.
     Conflict(String),
 }
 
@@ -127,7 +128,8 @@ impl Request {
         Ok(Some(self.start(stored, Goal::Undrain, catalog, now)))
     }
 
-    /// A request for the goal that is being approached watches the current step again, and keeps the settings that it does not name.
+    /// Returns the record that starts moving calls towards `goal`. If `record` is already active with the same goal, its current step is
+    /// watched again, and settings that the request omits keep their values.
     fn start(&self, mut record: Record, goal: Goal, catalog: &Catalog, now: Timestamp) -> Record {
         let continues = record.is_active() && record.goal == goal;
         if !continues {

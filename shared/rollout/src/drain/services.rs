@@ -25,19 +25,19 @@ use ursa_traffic::{Callee, Caller, Edge};
 use super::{Drain, Goal};
 use crate::scope::{callee, insight};
 
-/// Maximum number of gateways of one zone that report "not ready". Every zone stores their names.
+/// Maximum number of gateways of one zone that a drain marks as "not ready". The limit exists because every zone stores their names.
 const MAX_GATEWAYS: usize = 200;
 
-/// A service of several zones, of which the drained zone is one.
+/// A multi-zone service that also runs in the drained zone.
 #[derive(Clone, Debug)]
 pub(super) struct Spanning {
     pub(super) mesh: String,
     pub(super) name: String,
     /// The ready instances in the drained zone.
     pub(super) instances: usize,
-    /// The other zones that can take its calls, with their ready instances.
+    /// The other zones that can take the service's calls, each with its number of ready instances.
     pub(super) takers: BTreeMap<String, usize>,
-    /// Why each remaining zone cannot take its calls.
+    /// One message for each other zone that cannot take the service's calls, with the reason.
     pub(super) unable: BTreeSet<String>,
 }
 
@@ -45,13 +45,13 @@ pub(super) struct Spanning {
 #[derive(Debug, Default)]
 pub(super) struct Services {
     pub(super) spanning: Vec<Spanning>,
-    /// The index in `spanning`, by the mesh and by each name under which the service is called.
+    /// Maps a mesh and a name that callers use for a service to the service's index in `spanning`.
     called_as: BTreeMap<(String, Callee), usize>,
-    /// The zone's services with ready instances that belong to no service of several zones.
+    /// The zone's services that have ready instances and are not part of a multi-zone service.
     pub(super) alone: Vec<Arc<Resource>>,
-    /// The zone's gateways by mesh and workload, each with whether another zone can take its clients.
+    /// The zone's gateways, by mesh and workload. The value is `true` if another zone can take the gateway's clients.
     pub(super) gateways: BTreeMap<(String, String), bool>,
-    /// The proxies of these gateways in all zones, as callers.
+    /// The workloads of the gateways in `gateways`, in all zones. They identify the gateways' calls in the traffic statistics.
     pub(super) gateway_callers: BTreeSet<Caller>,
 }
 
@@ -67,7 +67,7 @@ pub(super) fn display_name(service: &Resource) -> String {
     }
 }
 
-/// The number of ready instances. A zone that lists none counts as one.
+/// The number of ready instances of a service. If the service's zone lists no instances, the result is 1.
 fn ready_instances(service: &Resource) -> usize {
     match service.spec::<MeshService>() {
         Ok(spec) if spec.state == ServiceState::Available => instances::from_labels(&service.labels).len().max(1),
@@ -138,7 +138,7 @@ impl Services {
                 };
                 service.unable.insert(format!("{other} {why}"));
             }
-            // Services that have joined by a label are also called under their own names.
+            // If a label joined the services into a multi-zone service, callers also reach it under the name of each member.
             let joined = own.iter().chain(&others).filter(|_| Group::of_generated(multi).is_some());
             for name in joined.map(|member| callee(member)).chain([callee(multi)]) {
                 self.called_as.insert((mesh.to_owned(), name), self.spanning.len());
@@ -189,12 +189,13 @@ impl Services {
         leaving.map(|(gateway, _)| gateway.clone()).collect()
     }
 
-    /// The names under which the services of several zones are called.
+    /// The names that callers use for the multi-zone services.
     pub(super) fn callees(&self) -> impl Iterator<Item = &Callee> {
         self.called_as.keys().map(|(_, callee)| callee)
     }
 
-    /// Returns the index in `spanning` of the service that an edge calls. A call that names the service of another zone always goes to that zone.
+    /// Returns the index in `spanning` of the service that an edge calls. Returns `None` if the edge names a zone other than the caller's,
+    /// because such calls cannot move.
     pub(super) fn index_of(&self, edge: &Edge) -> Option<usize> {
         let index = self.called_as.get(&(edge.mesh.clone(), edge.to.without_port())).copied();
         index.filter(|_| edge.to.zone.is_empty() || edge.to.zone == edge.from.zone)

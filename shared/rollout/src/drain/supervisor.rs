@@ -1,8 +1,8 @@
 //! Decides the next step of one drain. Only the leader has a supervisor.
 //!
-//! In: the stored drain, the catalog, the zones' traffic, the time. Out: the next [`Record`], or none.
-//! Invariants: a step passes only after all zones have stored it and one supervisor has watched it for the whole bake time. A drain ends only after
-//! the calls were seen to leave. A running drain that cannot continue pauses, and a drill then brings its calls back instead.
+//! It reads the stored drain, the catalog, the zones' traffic and the time, and returns the next [`Record`] if a step is due. Invariants: a
+//! step passes only after all zones have stored it and one supervisor has watched it for the whole bake time. A drain ends only after the
+//! statistics show that the calls have left the zone. If a drain cannot continue, it pauses; a drill moves its calls back instead.
 
 use std::collections::BTreeSet;
 
@@ -24,17 +24,21 @@ use crate::{
 
 /// Maximum seconds for which a step waits for a zone, or for an obstacle to end.
 const MAX_WAIT_SECONDS: u64 = 60;
-/// Seconds after a first finding from which later calls must confirm it. A restart of one instance fails calls only briefly.
+/// Delay in seconds after a gate first fails. Only calls after this delay can confirm the failure, because a restart of one instance fails
+/// calls only briefly.
 const CONFIRM_AFTER: u64 = 2;
 /// Maximum seconds between two checks of the calls.
 const LONGEST_PAUSE: u64 = 5;
-/// Seconds after which zones without a baseline are asked again.
+/// Seconds before the baseline is requested again from zones that have not reported it.
 const BASELINE_AGAIN: u64 = 30;
-/// Limits, in seconds, of the newest calls that must show that the zone is empty. Sidecars report every 2 to 30 s.
+/// Minimum and maximum length, in seconds, of the final sample that must show that the drained zone gets no more calls. Sidecars report
+/// every 2 to 30 s.
 const LAST_CALLS: (u64, u64) = (4, 30);
-/// A caller has left the zone if less than this share of its attempts goes there. Single retries may use it as the last resort.
+/// A caller has left the drained zone if less than this share of its attempts goes there. The share is not zero, because a few retries may
+/// use that zone as a last resort.
 const LEFT_BELOW: f64 = 0.05;
-/// Seconds at the start of a step that its report leaves out, because sidecars still report calls from before it.
+/// Seconds at the start of a step that are left out of the step's statistics. During that time, sidecars still report calls that were made
+/// before the step.
 const REPORT_DELAY: u64 = 3;
 /// Maximum number of zones in one period of a report.
 const REPORTED_ZONES: usize = 8;
@@ -42,23 +46,23 @@ const REPORTED_ZONES: usize = 8;
 /// Watches one drain on the leader and decides its next step. It holds only state that a new leader can rebuild.
 #[derive(Debug, Default)]
 pub struct Supervisor {
-    /// The start of the drain or undrain that the baseline belongs to.
+    /// The start time of the drain or undrain that `baseline` belongs to.
     started: String,
     baseline: Baseline,
     baseline_asked: Option<Timestamp>,
     step: StepWatch,
 }
 
-/// The revision and the times by which a supervisor watches the drain's current step.
+/// The supervisor's state for the drain's current step: the step's revision and its timers.
 #[derive(Debug, Default)]
 struct StepWatch {
     /// The revision that stored the step.
     revision: u64,
     first_look: Timestamp,
     last_look: Timestamp,
-    /// When all zones were first seen to have the step.
+    /// When the supervisor first saw that all zones had stored the step.
     since: Option<Timestamp>,
-    /// Calls after this time must confirm a finding.
+    /// After a gate has failed: the time from which new calls must confirm the failure.
     confirm_from: Option<Timestamp>,
 }
 
@@ -91,7 +95,7 @@ impl Supervisor {
         if lag.is_none() {
             self.step.since.get_or_insert(now);
         }
-        // Seconds since the step was due to end, if it is.
+        // Seconds since the step should have ended, or `None` if its end is not due yet.
         let overdue = match (record.phase, record.drill, self.step.since) {
             (Phase::Paused, ..) => None,
             (Phase::Drained, Some(time), _) => seconds(record.step_started(), now).checked_sub(time.0.as_secs()),
@@ -146,7 +150,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns what got worse. Calls that the draining zone itself fails are left out: a zone is often drained because it fails.
+    /// Returns the gates' findings for the calls in `sample`. Failures inside the draining zone are ignored, because a zone is often
+    /// drained for that very reason.
     fn findings(&self, check: &Check<'_>, mut sample: Sample) -> Vec<Finding> {
         let Drain { zone, record, .. } = check.drain;
         let is_fault_of_zone = |edge: &Edge, counts: &Counts| {
@@ -167,7 +172,7 @@ impl Supervisor {
         comparison.findings_with_allowance(&gates, record.extra_latency.0)
     }
 
-    /// Returns the text of a finding that later calls have confirmed.
+    /// Checks whether newer calls fail the same gate as one of `findings`. If so, returns that finding's text.
     async fn confirm(&mut self, check: &Check<'_>, findings: &[Finding]) -> Option<String> {
         let blaming: Vec<&Finding> = findings.iter().filter(|finding| finding.blames_rollout).collect();
         if blaming.is_empty() {
@@ -210,7 +215,8 @@ impl Supervisor {
     }
 }
 
-/// Returns why the zones do not follow the current step yet. An undrain does not wait for other zones that cannot follow, because they do no harm.
+/// Returns a message about the zones that have not applied the current step yet. An undrain does not wait for other zones that are offline
+/// or do not support drains, because they do no harm.
 fn lag(drain: &Drain, catalog: &Catalog) -> Option<String> {
     let matters = |(zone, lag): &(&str, Lag)| match (lag, drain.record.goal) {
         (Lag::Behind, _) => true,
@@ -262,8 +268,8 @@ impl Check<'_> {
         Some(format!("zone {} reported no traffic statistics: {}", missing.zone, missing.reason))
     }
 
-    /// In the last step of a drain, returns the calls that should have left the zone and still go there. Callers use a drained zone as their last
-    /// resort, so without this check a drain could end although no other zone serves them.
+    /// In the last step of a drain, returns a message if calls still go to the drained zone. Callers use a drained zone as their last
+    /// resort. Without this check, a drain could end although no other zone serves those calls.
     async fn remaining_calls(&self) -> Option<String> {
         let Drain { zone, record, .. } = self.drain;
         if record.goal != Goal::Drain || record.shift.percent < DRAINED {
@@ -322,7 +328,7 @@ impl Check<'_> {
         Some(record)
     }
 
-    /// Stops at an obstacle. A drill does not wait for a person.
+    /// Pauses the drain because of an obstacle. A drill does not wait for a user: it fails, and its calls move back.
     fn stop(&self, mut record: Record, why: &str) -> Record {
         if record.drill.is_some() && record.goal == Goal::Drain {
             record.problem = Some(why.to_owned());

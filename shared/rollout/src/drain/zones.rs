@@ -1,13 +1,13 @@
-//! Which zones follow a drain. Each zone moves the calls of its own proxies, so a drain needs all of them.
+//! Finds the zones that do not apply a drain's step. Each zone redirects the calls of its own proxies, so a drain needs all zones.
 
 use ursa_model::{Kind, ResourceKey, kind::zone_insight::ZoneInsight};
 use ursa_state::Catalog;
 
-/// Why a zone's callers may not follow a step.
+/// Why a zone's proxies may not be applying a step of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lag {
     Offline,
-    /// The zone runs Kuma or an older Ursa, or its node of the global control plane is older.
+    /// The zone does not support drains: it runs Kuma or an older Ursa, or it is connected to an older node of the global control plane.
     Unable,
     /// The zone is connected, and has not stored the step yet.
     Behind,
@@ -34,7 +34,7 @@ pub(super) fn is_online(catalog: &Catalog, zone: &str) -> bool {
     insight(catalog, zone).is_online()
 }
 
-/// Lists the zones that do not follow a step that was stored at `revision`. With revision 0, no zone is [`Lag::Behind`].
+/// Lists the zones that do not apply the step that was stored at `revision`. With revision 0, no zone is [`Lag::Behind`].
 pub(super) fn lagging(catalog: &Catalog, revision: u64) -> impl Iterator<Item = (&str, Lag)> {
     let history = catalog.durable.history_id().to_string();
     catalog.durable.list(Kind::Zone).filter_map(move |zone| {

@@ -16,7 +16,7 @@ fn rotation() -> CaRotation {
     }
 }
 
-/// Each zone has made its new CA, and has all new roots.
+/// Returns reports in which each zone has created its new CA and has all new root certificates.
 fn prepared() -> Survey<ZoneAuthorities> {
     let zone = |name: &str| ZoneAuthorities {
         zone: name.to_owned(),

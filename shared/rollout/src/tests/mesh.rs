@@ -24,7 +24,8 @@ const SERVICES: [&str; 2] = ["payments", "search"];
 const PORT: &str = "main";
 const BEGIN: u64 = 1_800_000_000;
 
-/// The behaviour of an edge's calls: calls per second, the shares that fail and that are refused, and the usual latency in milliseconds.
+/// The behaviour of an edge's calls: calls per second, the share of failed calls, the share of refused calls, and the usual latency in
+/// milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Calls {
     pub(super) rate: f64,
@@ -50,10 +51,10 @@ pub(super) struct Mesh {
     /// The counts of each second so far.
     seconds: Vec<Vec<(Edge, Counts)>>,
     pub(super) supervisor: Supervisor,
-    /// The behaviour of calls without the changes. `changed` is that of calls to `payments` with them.
+    /// The behaviour of calls through unchanged proxies. The field `changed` describes the calls to `payments` through changed proxies.
     pub(super) usual: Calls,
     pub(super) changed: Calls,
-    /// The sidecars count outcomes.
+    /// Whether the sidecars count the outcome of each call.
     pub(super) has_outcomes: bool,
     pub(super) offline: BTreeSet<&'static str>,
     /// The number of calls that the changes made worse. `all` counts all calls since the rollout began.
@@ -175,7 +176,7 @@ impl Mesh {
         self.observe(of_zone(zone, Kind::Dataplane, name, workload), json!({"networking": networking}));
     }
 
-    /// Sets the newest stream of a proxy.
+    /// Reports `stream` as the newest xDS stream of a proxy.
     pub(super) fn connect(&self, zone: &str, proxy: &str, stream: Value) {
         self.observe(
             of_zone(zone, Kind::DataplaneInsight, proxy, proxy),

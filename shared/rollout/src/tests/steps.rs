@@ -82,7 +82,7 @@ fn a_new_leader_watches_the_whole_wave_and_compares_with_the_time_before_it() {
     mesh.pass(290);
     assert_eq!(mesh.status().wave, 1);
 
-    // Each leader is replaced before it can confirm a finding. This goes on for longer than the period of a baseline.
+    // Each leader is replaced before it can confirm a failed gate. This continues for longer than the length of a baseline.
     mesh.changed.failed = 0.5;
     for _ in 0..320 {
         mesh.supervisor = Supervisor::default();

@@ -51,8 +51,8 @@ impl Layer {
         cover(&self.values, below);
     }
 
-    /// Removes the value at `path`, or at the closest parent key that is not a group. Returns a description of the value's source, or `None` if this
-    /// layer does not have the value.
+    /// Removes the value at `path`. If a parent key holds a plain value instead of nested keys, removes that value. Returns a description
+    /// of the value's source, or `None` if this layer does not have the value.
     pub(super) fn remove(&mut self, path: &[String]) -> Option<String> {
         let depth = remove(&mut self.values, path)?;
         Some(match &self.source {
@@ -67,7 +67,7 @@ impl Layer {
     }
 }
 
-/// Removes the keys whose value is null, and the groups that contain only such keys.
+/// Removes the keys whose value is null, and the maps that contain only such keys.
 fn drop_unset(values: &mut Map<String, Value>) {
     values.retain(|_, value| match value {
         Value::Object(inner) if !inner.is_empty() => {
@@ -98,7 +98,7 @@ fn remove(values: &mut Map<String, Value>, path: &[String]) -> Option<usize> {
     }
 }
 
-/// Parses a config file. An empty one is an empty group.
+/// Parses a config file. An empty file gives an empty map.
 pub(super) fn parse_yaml(text: &str) -> Result<Map<String, Value>, String> {
     match document::from_yaml(text)? {
         Value::Null => Ok(Map::new()),

@@ -1,4 +1,4 @@
-//! Precedence, unknown keys, secrets, and the texts of error messages.
+//! Tests precedence, unknown keys, secrets, and the texts of error messages.
 use super::*;
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -208,7 +208,7 @@ fn what_kubernetes_tells_of_its_services_is_no_configuration() {
     assert_eq!(problems(loaded("", &[("URSA_GLOBAL_PORT", "5682")], Flags::default())).len(), 1);
 }
 
-/// Phrases of libraries and names of Rust types, which users do not know and messages must not contain.
+/// Phrases from libraries and names of Rust types. Error messages must not contain them, because users do not know them.
 const FOREIGN: [&str; 16] = [
     "DuplicateKeyPolicy",
     "from_str",

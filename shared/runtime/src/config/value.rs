@@ -1,7 +1,7 @@
 //! Reads a tree of values, from the merged configuration or the JSON body of a request, into a struct.
 //!
-//! The error is the first problem: which key it concerns, and what would be right, in terms of what the user wrote. It never contains phrases of
-//! serde or names of Rust types.
+//! The error describes the first problem: which key is wrong, and what a correct value looks like. It uses the user's terms, and never
+//! contains phrases of serde or names of Rust types.
 //!
 //! A scalar is converted to the type that the field needs, with or without quotes, because variables of the environment are always text. Only text
 //! fields require text, since a number does not preserve how it was written (`2.10`, `007`).
@@ -164,7 +164,7 @@ impl Reader {
         let items = match self.0 {
             Value::Array(items) => items,
             Value::Null => Vec::new(),
-            // A list needs no brackets: one item works alone, and an environment variable may separate several with commas.
+            // A list may be written without brackets: as a single item, or as comma-separated items in an environment variable.
             Value::String(text) => {
                 let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
                 items.map(Value::from).collect()
@@ -344,7 +344,7 @@ impl<'de> SeqAccess<'de> for Items {
     }
 }
 
-/// The remaining keys of a group, and the value of the key that was read last.
+/// The remaining entries of a map, and the value of the key that was read last.
 struct Entries {
     left: serde_json::map::IntoIter,
     value: Option<(String, Value)>,

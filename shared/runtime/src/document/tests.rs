@@ -1,4 +1,4 @@
-//! Mistakes that people make in documents, and what they are told. No message may contain phrases of a parser.
+//! Tests the error messages for common mistakes in documents. No message may contain phrases of a parser.
 use super::*;
 use serde_json::{Value, json};
 

@@ -47,7 +47,7 @@ pub fn all_from_yaml(text: &str) -> Result<Vec<Value>, String> {
         .collect()
 }
 
-/// Refuses a document that is one string only because a no-break space follows its key.
+/// Rejects a document that was parsed as a single string only because it has a no-break space after a key.
 fn without_pasted_marks(text: &str, value: Value) -> Result<Value, String> {
     match value.is_string().then(|| pasted_mark(text)).flatten() {
         Some(why) => Err(why),
@@ -55,7 +55,8 @@ fn without_pasted_marks(text: &str, value: Value) -> Result<Value, String> {
     }
 }
 
-/// Describes the first artifact of copying from a web page or a chat: a Markdown fence, or a no-break space where YAML needs a space.
+/// Describes the first trace of copy and paste from a web page or a chat: a Markdown code fence, or a no-break space where YAML needs a
+/// normal space.
 fn pasted_mark(text: &str) -> Option<String> {
     text.lines().zip(1..).find_map(|(line, number)| {
         let rest = line.trim_start_matches([' ', '-']);

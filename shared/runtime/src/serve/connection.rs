@@ -49,9 +49,9 @@ pub(super) struct Server {
     pub(super) app: Router,
     pub(super) limits: Limits,
     pub(super) tasks: Tasks,
-    /// Cancelled when the server should end: running requests finish, new ones are refused.
+    /// Cancelled when the server begins to shut down. Running requests may finish, and new requests are rejected.
     pub(super) draining: CancellationToken,
-    /// Cancelled when the drain time is over: requests that still run are cut.
+    /// Cancelled when the drain timeout expires. Requests that are still running are aborted.
     pub(super) kill: CancellationToken,
 }
 
@@ -300,7 +300,7 @@ fn is_grpc(headers: &http::HeaderMap) -> bool {
         .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The answer to a request whose handler panicked. It reveals nothing about the cause.
+/// The response to a request whose handler panicked. It reveals nothing about the cause.
 fn internal_error(grpc: bool) -> Response {
     /// gRPC code INTERNAL.
     const INTERNAL: HeaderValue = HeaderValue::from_static("13");

@@ -1,9 +1,11 @@
-//! Reads and discards what a handler left unread of a request's body, before the answer is sent.
+//! Reads and discards the part of a request body that the handler left unread, before the response is sent.
 //!
-//! Otherwise clients may miss the answer: if it arrives before the upload has ended, the HTTP/2 stream is reset afterwards (RFC 9113, 8.1), and curl
-//! 7.88 reports the reset instead of the answer. On HTTP/1.1, closing a connection with unread bytes can have the same effect.
+//! Otherwise clients may miss the response. If it arrives before the upload has ended, the HTTP/2 stream is reset afterwards (RFC 9113,
+//! 8.1), and curl 7.88 reports the reset instead of the response. On HTTP/1.1, closing a connection with unread bytes can have the same
+//! effect.
 //!
-//! Discarding is limited in bytes and time. It never happens while the handler still reads, since a gRPC stream continues after its answer has begun.
+//! Discarding is limited in bytes and time. It never happens while the handler still reads, since a gRPC stream continues after its
+//! response has begun.
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -25,7 +27,7 @@ const BEFORE_ANSWER_TIME: Duration = Duration::from_secs(1);
 /// Timeout for discarding the rest of the body after the response.
 const AFTER_ANSWER_TIME: Duration = Duration::from_secs(10);
 
-/// Receives a body that the handler drops before its end.
+/// Holds the unread rest of a request body, if the handler drops the body before its end.
 pub(super) struct Leftover(Arc<Mutex<Option<Incoming>>>);
 
 /// The body as the app sees it.

@@ -1,4 +1,4 @@
-//! Real sockets on port 0: protocols, limits, panics, draining.
+//! Tests the server on real sockets: protocols, limits, panics and graceful shutdown.
 use super::*;
 use crate::tls::{self, ServerTls};
 use axum::body::{Body, Bytes};
@@ -30,7 +30,8 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (tasks, metrics) = (Tasks::new(), limits.metrics.clone());
-        // Use the token of the process, as the programs do. Its cancellation must begin the drain, and must not cut connections.
+        // Use the root cancellation token, as the programs do. Cancelling it must begin a graceful shutdown, and must not abort
+        // connections.
         let cancel = tasks.cancel_token();
         let (owner, stop) = (tasks.clone(), cancel.clone());
         let config = tls.server_config(&["h2", "http/1.1"]);
@@ -375,14 +376,14 @@ async fn localhost_reaches_who_listens_everywhere_by_either_family() {
         let client = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         let (_, addr) = listener.accept().await.unwrap();
         assert_eq!(canonical(addr), client.local_addr().unwrap());
-        // A container may have a kernel with IPv6 and no address of it.
+        // In a container, the kernel may support IPv6 although no IPv6 address is configured.
         if std::net::TcpListener::bind("[::1]:0").is_ok() {
             TcpStream::connect(("::1", port)).await.unwrap();
         }
     }
 }
 
-/// A minimal HTTP/2 client, in plaintext. A library's client would not show what happens to a stream after its answer.
+/// A minimal HTTP/2 client, in plaintext. A library's client would hide the frames that follow the response on a stream.
 struct Frames {
     stream: TcpStream,
 }
@@ -492,7 +493,7 @@ async fn a_client_that_waits_for_leave_is_answered_at_once() {
 
 #[tokio::test]
 async fn a_body_that_is_still_read_is_left_alone() {
-    // Answers at once and echoes the body as it comes, as a stream of gRPC does.
+    // The handler responds at once and echoes the body as it arrives, like a gRPC stream.
     let app = Router::new().route("/echo", axum::routing::post(|body: Body| async move { body }));
     let server = Server::start(app, Limits::default(), false).await;
     let mut client = Frames::connect(server.addr).await;
@@ -507,8 +508,8 @@ async fn a_body_that_is_still_read_is_left_alone() {
     }
 }
 
-/// curl up to 7.88 shows a reset that follows an answer instead of the answer. The tests above check the cause; this one checks the effect,
-/// and is skipped where there is no curl.
+/// If a stream is reset after the response, curl up to 7.88 shows the reset instead of the response. The tests above check the frames, and
+/// this test checks real curl. It is skipped if curl is not installed.
 #[tokio::test]
 async fn curl_sees_the_answer_to_an_upload_that_nobody_reads() {
     let server = Server::start(app(), Limits::default(), true).await;

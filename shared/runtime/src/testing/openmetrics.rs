@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-/// State while a family is read.
+/// The parser's state for one metric family.
 struct Family<'a> {
     name: &'a str,
     /// The kinds of descriptions, such as `# TYPE`, that the family has had so far.

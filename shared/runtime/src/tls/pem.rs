@@ -1,5 +1,6 @@
-//! Reads certificates and private keys from PEM files, also from files that an editor or a copy has changed. Messages are for the person
-//! who made the file. Nothing is skipped silently: a section is read wherever it is in the file, and a damaged one is an error.
+//! Reads certificates and private keys from PEM files, even if an editor or copy and paste has changed their layout. Error messages are
+//! written for the person who made the file. Nothing is skipped silently: a PEM section is read wherever it is in the file, and a damaged
+//! section is an error.
 use rustls::pki_types::pem::{Error, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 

@@ -31,7 +31,8 @@ pub fn reason(error: &(dyn StdError + 'static)) -> String {
 pub fn cause(error: &(dyn StdError + 'static)) -> Cause {
     match handshake(error) {
         Some(Error::InvalidCertificate(_)) => Cause::Certificate,
-        // A demand for a client certificate also means a wrong port, because only the peer port of a control plane requires one.
+        // If the server requires a client certificate, the port is wrong too. Only the port for connections between control plane nodes
+        // requires one.
         Some(
             Error::InvalidMessage(_)
             | Error::NoApplicationProtocol

@@ -1,4 +1,4 @@
-//! First start, restart, renewal, damaged and foreign files.
+//! Tests the TLS files: first start, restart, renewal, damaged files, and files of another CA.
 use super::*;
 use std::os::unix::fs::PermissionsExt;
 use time::Duration as Span;

@@ -1,4 +1,5 @@
-//! Decides which servers a client accepts: those whose certificate was signed by a given CA, and those whose certificate is itself given.
+//! Decides which servers a client accepts. The server's certificate must either be signed by a trusted CA, or be one of the trusted
+//! certificates itself.
 //!
 //! Name and validity are always checked. The second case exists because Kuma 2.14 makes one self-signed certificate at its first start that is both
 //! CA and server certificate. WebPKI refuses a CA as a server's certificate, although it is exactly what the operator configured (docs/guides/migrate-from-kuma.md).
@@ -21,7 +22,7 @@ struct PinnedOrSignedVerifier {
     names: Vec<ServerName<'static>>,
 }
 
-/// Accepts servers whose certificate was signed by one in `ca_pem`, or is itself in `ca_pem`.
+/// Creates a verifier. It accepts a server certificate that is signed by a CA in `ca_pem`, or that is itself in `ca_pem`.
 ///
 /// # Errors
 /// `ca_pem` holds no certificate, or one that cannot be a root.

@@ -15,7 +15,8 @@ use ursa_model::{Kind, Resource, ResourceKey};
 
 use crate::change::{GlobalRevision, HistoryId, Revision, RevisionChanges};
 
-/// Maximum size of a block's head or data, checked before they are read. It is large, because one revision may have deleted all resources.
+/// Maximum size of a block's head or data. The size is checked before the part is read. The limit is large, because one revision may have
+/// deleted all resources.
 const MAX_PART: u64 = 1 << 31;
 
 /// A block cannot be decoded. Files have checksums, so the cause is a bug or faulty memory.

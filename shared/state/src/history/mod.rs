@@ -85,7 +85,7 @@ pub(crate) struct History {
     /// The blocks, keyed by their last revision.
     blocks: RedBlackTreeMapSync<Revision, Arc<Block>>,
     packed: HistorySize,
-    /// Changes up to and including this revision are forgotten.
+    /// The history floor. The changes of this revision and of all earlier revisions have been discarded.
     floor: Revision,
 }
 
@@ -145,7 +145,7 @@ impl History {
         }
         match Block::of(&oldest) {
             Some(block) => self.insert_block(Arc::new(block)),
-            // Revisions that cannot be encoded are forgotten. A resource can always be encoded.
+            // If the revisions cannot be encoded, discard them. This is not expected, because a resource can always be encoded.
             None => self.forget(last),
         }
     }
@@ -223,7 +223,8 @@ impl History {
         self.blocks.values()
     }
 
-    /// Iterates over the runs that contain revisions after `after`, oldest first. The first block may also contain earlier revisions.
+    /// Iterates over the blocks and recent revisions that come after revision `after`, oldest first. The first block may also contain
+    /// earlier revisions.
     pub(crate) fn runs(&self, after: Revision) -> impl DoubleEndedIterator<Item = Run<'_>> {
         let after = after.max(self.floor);
         let blocks = self.blocks.range((Bound::Excluded(after), Bound::Unbounded));
@@ -232,7 +233,7 @@ impl History {
             .chain(self.recent_after(after).map(|changes| Run::Recent(changes)))
     }
 
-    /// Number of revisions kept. It may include up to one block of revisions below the floor, which cannot be read.
+    /// Number of stored revisions. The count may include up to one block of revisions that are already compacted and can no longer be read.
     pub(crate) fn revisions(&self) -> u64 {
         self.packed.revisions + self.recent.size() as u64
     }

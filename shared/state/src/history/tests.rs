@@ -28,7 +28,7 @@ type Content = BTreeMap<ResourceKey, Arc<Resource>>;
 #[derive(Default)]
 struct Model {
     states: Vec<(Revision, Timestamp, Option<GlobalRevision>, Content)>,
-    /// The newest floor that was asked for.
+    /// The highest revision up to which compaction was requested.
     compacted: Revision,
 }
 
@@ -129,7 +129,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
     let (past, newest) = (view.past(), view.revision());
     let anything = |_: &ResourceKey| true;
     let all = KeyFilter::Matching(&anything);
-    // Nothing is forgotten early.
+    // No revision is discarded earlier than the limits require.
     let kept = model.states.iter().filter(|(r, ..)| *r > past.oldest()).count() as u64;
     let asked = model.states.iter().filter(|(r, ..)| *r > model.compacted).count() as u64;
     prop_assert!(
@@ -162,7 +162,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
         if revision > past.oldest() {
             prop_assert_eq!((then.revision(), then.time()), (revision, time));
         }
-        // The global revision of a state below the floor is forgotten.
+        // For a state older than the compacted part of the history, the global revision may no longer be known.
         prop_assert!(then.global() == global || then.global().is_none() && revision <= newest);
         for key in all_keys() {
             prop_assert_eq!(past.get(&key, at).unwrap(), content.get(&key).cloned());
@@ -236,7 +236,7 @@ proptest! {
         compare(&model, &state)?;
     }
 
-    /// A replica that starts from a snapshot at any point ends with the same bytes, and the same past.
+    /// A replica that starts from a snapshot at any point ends with the same snapshot bytes and the same history as the original.
     #[test]
     fn history_survives_snapshots(script in prop::collection::vec(arb_command(), 1..50), every in 1..20usize) {
         let (_, plain) = play(&script, &mut |_, _| ());
@@ -262,7 +262,8 @@ proptest! {
         if cut { damaged.truncate(at) } else { damaged[at] ^= 0x55 }
         if let Ok(state) = State::read_snapshot(damaged.as_slice()) {
             prop_assert!(!cut);
-            // Only the caller's checksum finds this damage. Reading the history must still return.
+            // The decoder accepted the damaged snapshot; only the caller's checksum would detect it. Reading the history must still not
+            // panic or hang.
             let anything = |_: &ResourceKey| true;
             let past = state.view().past();
             let _ = past.log(past.oldest(), state.view().revision(), KeyFilter::Matching(&anything), false, 99);

@@ -1,8 +1,8 @@
 //! Replicates each zone's observed resources (its *copy*) between nodes. Decides which node holds a copy, which of two copies is newer, and
 //! which updates a node accepts.
 //!
-//! The (fence, version) of a copy only increases. If the node that serves the zone receives a copy with a larger position, it does not accept it.
-//! Instead it raises the position of its own copy above that one.
+//! The position of a copy, which is the pair (fence, version), only increases. The node that serves a zone never accepts another node's
+//! copy of that zone, even if it has a larger position. It raises the position of its own copy above the received one instead.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -11,7 +11,7 @@ use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 
 use super::{Authority, MAX_JOURNAL, MAX_JOURNAL_KEYS, Observation, ObservedView, Zone};
 
-/// The fencing token under which a node holds a copy. It grows whenever the holder changes.
+/// A fencing token for the node that writes a zone's observed resources. It grows whenever another node takes over the zone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Fence {
     pub epoch: u64,
@@ -19,7 +19,7 @@ pub struct Fence {
     pub node: u64,
 }
 
-/// The position of a copy. The copy with the larger position is the newer one.
+/// The position of a zone's replicated observed resources (its copy). Of two copies, the one with the larger position is newer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CopyAt {
     pub fence: Fence,
@@ -27,41 +27,42 @@ pub struct CopyAt {
     pub version: u64,
 }
 
-/// The node that keeps a copy up to date.
+/// The control plane node that keeps a zone's observed resources up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
     /// This node serves the zone, or was the last node that served it.
     Here,
-    /// Another node, which can be reached.
+    /// Another node serves the zone, and that node is reachable.
     Node(u64),
     /// No reachable node has held the copy since [`Copy::as_of`].
     Nobody,
 }
 
-/// The metadata of one zone's copy.
+/// The metadata of one zone's replicated observed resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Copy {
     pub at: CopyAt,
     pub holder: Holder,
-    /// When the copy was last confirmed. Only meaningful with [`Holder::Nobody`].
+    /// When the zone's resources were last known to be up to date. Only meaningful with [`Holder::Nobody`].
     pub as_of: Timestamp,
-    /// The batch in which this node took the copy over. A follower that is at an earlier batch needs a full copy.
+    /// The number of the batch in which this node took over the zone. Another node that has received only earlier batches needs a full
+    /// copy.
     pub(super) since: u64,
 }
 
-/// A message from one node to another about a zone's copy.
+/// A message that replicates a zone's observed resources from one control plane node to another.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Update {
     /// The complete content of the zone's copy.
     Full {
         zone: Zone,
         at: CopyAt,
-        /// Whether the sender is the holder. If not, the copy was last confirmed at `as_of`.
+        /// Whether the sender keeps this copy up to date. If not, the copy was last known to be current at `as_of`.
         held: bool,
         as_of: Timestamp,
         resources: Vec<Arc<Resource>>,
     },
-    /// What the holder changed between two versions: the newest state of each key that changed.
+    /// The changes between two versions of the copy: the newest state of each key that changed.
     Delta {
         zone: Zone,
         from: CopyAt,
@@ -69,7 +70,7 @@ pub enum Update {
         puts: Vec<Arc<Resource>>,
         deletes: Vec<ResourceKey>,
     },
-    /// The Zone was deleted. Remove copies up to this fence.
+    /// The Zone was deleted. The receiver removes its copy, unless the copy's fencing token is above `up_to`.
     Drop { zone: Zone, up_to: Fence },
 }
 
@@ -85,7 +86,7 @@ pub enum Merged {
 }
 
 impl ObservedView {
-    /// Every zone with its copy.
+    /// Iterates over all zones, each with the metadata of its observed resources.
     pub fn copies(&self) -> impl Iterator<Item = (&str, &Copy)> {
         self.copies.iter().map(|(zone, copy)| (zone.as_ref(), copy))
     }
@@ -243,7 +244,8 @@ pub(super) fn write(
     changed
 }
 
-/// Returns whether this node may write the zone's observations. Takes the copy over if this node has claimed the zone and is not yet the holder.
+/// Returns whether this node may write the zone's observations. If this node has claimed the zone but does not hold its copy yet, it
+/// becomes the holder.
 fn hold(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone) -> bool {
     let claimed = authority.claimed(zone);
     let (fence, since) = match (view.copies.get(zone).copied(), claimed) {
@@ -320,7 +322,7 @@ pub(super) fn merge(view: &mut ObservedView, node: u64, authority: &dyn Authorit
             }
             let holder = match current {
                 _ if held => Holder::Node(from),
-                // The update is newer, and comes from the same holder, which is reachable.
+                // The fencing token is unchanged, so the copy still has the same holder.
                 Some(current) if current.at.fence == at.fence => current.holder,
                 _ => Holder::Nobody,
             };
@@ -405,8 +407,8 @@ fn confirm(view: &mut ObservedView, zone: Zone, current: Copy, at: CopyAt, by: O
     Merged::Taken
 }
 
-/// Keeps the local copy if this node serves the zone, by raising its position above `at`. Returns whether it did so. The other node's copy only
-/// looks newer: that node does not know of the takeover yet, or its clock is ahead.
+/// If this node serves the zone, keeps the local copy and raises its position above `at`. Returns whether it did so. The other node's copy
+/// only looks newer: that node does not know yet that this node has taken over, or its clock is ahead.
 fn keep_mine(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone, current: Copy, at: CopyAt) -> bool {
     if current.holder != Holder::Here || at.fence == current.at.fence || authority.claimed(zone).is_none() {
         return false;

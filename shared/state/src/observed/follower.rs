@@ -15,7 +15,7 @@ use super::{CopyAt, Holder, ObservedView, Update, Zone};
 pub struct Follower {
     node: u64,
     sent: BTreeMap<Zone, CopyAt>,
-    /// The sequence of the last view that was sent.
+    /// The sequence number of the last view that was sent.
     sequence: Option<u64>,
 }
 
@@ -29,8 +29,8 @@ impl Follower {
         }
     }
 
-    /// Returns the updates that bring the other node up to `view`. The first call sends all copies except those that the other node holds. Later
-    /// calls send only copies that this node or no node holds, because other holders send their own.
+    /// Returns the updates that bring the other node up to `view`. The first call sends the copies of all zones, except those that the
+    /// other node holds itself. Later calls skip copies that a third node holds, because that node sends its own updates.
     pub fn updates(&mut self, view: &ObservedView, now: Timestamp) -> Vec<Update> {
         let mut updates = Vec::new();
         let last = self.sequence.replace(view.sequence);

@@ -45,7 +45,7 @@ impl ReaderViews {
         }
         self.view = newest.clone();
         for (stored, shown) in self.zones.iter().flat_map(|zone| &zone.replaced) {
-            // Another zone may have taken the key.
+            // Replace the resource only if it is still the stored one. Another zone may have written a resource with the same key since.
             if newest.get(&stored.key).is_some_and(|now| Arc::ptr_eq(now, stored)) {
                 self.view.objects.insert_mut(shown.key.clone(), shown.clone());
             }
@@ -81,7 +81,7 @@ impl ObservedView {
         };
         match copy.holder {
             Holder::Here | Holder::Node(_) if open => None,
-            // A zone that has only begun to connect has no subscription, and nothing that could be outdated.
+            // For a zone that has only begun to connect, this gives `None`: it has no subscription yet, and no data that could be outdated.
             Holder::Here | Holder::Node(_) => closed(),
             Holder::Nobody if open => Some(copy.as_of),
             Holder::Nobody => Some(closed().unwrap_or(copy.as_of)),

@@ -296,7 +296,7 @@ const NODES: usize = 3;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A zone's stream begins at a node; the others do not know.
+    /// A zone opens a stream to a node. The other nodes are not told.
     Connect(usize, usize),
     Learn(usize),
     Put(usize, usize, u8, u32),
@@ -304,7 +304,7 @@ enum Step {
     /// A node sends its pending updates to another node.
     Send(usize, usize),
     Deliver(usize, usize),
-    /// A connection ends; what was on the way is lost. The receiver may or may not notice.
+    /// A connection breaks, and the messages in flight are lost. The receiver may or may not notice.
     Cut(usize, usize, bool),
     /// A process is killed and starts with an old checkpoint, or none.
     Restart(usize, bool),
@@ -478,7 +478,8 @@ proptest! {
             world.play(step);
         }
         ZONES.iter().for_each(|zone| world.learn(zone));
-        // Expect the content of the node with the newest stream. Write there once first, which makes that node the holder of the copy.
+        // Every node must end with the content of the node that has the zone's newest stream. First write once on that node, which makes it
+        // the holder of the copy.
         let mut wanted = BTreeMap::new();
         for (zone, n) in world.truth.clone() {
             world.nodes[n].0.apply(Timestamp(world.clock), [put(zone, "last", 1)]);

@@ -135,7 +135,7 @@ impl Past<'_> {
                 }
             }
         }
-        // The changes of revisions at or below the floor are forgotten, so do not return such a revision.
+        // The changes of revisions up to and including `oldest()` have been compacted, so do not return such a revision.
         Ok(newest.filter(|revision| *revision > self.oldest()))
     }
 

@@ -107,7 +107,7 @@ fn operation(is_new: bool, gone: bool) -> Operation {
 
 pub(super) type Flow = Result<ControlFlow<()>, Damaged>;
 
-/// Calls `each` for every revision of one run.
+/// Calls `each` for every revision in one part of the history, which is either a packed block or one recent revision.
 pub(super) fn visit(
     run: &Run<'_>,
     wanted: KeyFilter<'_>,

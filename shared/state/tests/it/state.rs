@@ -200,14 +200,14 @@ fn an_earlier_picture_knows_its_global_revision() {
     for then in &views {
         assert_eq!(node.state.view().at(then.revision()).unwrap().global(), then.global());
     }
-    // History without a global revision does not override the stored one.
+    // After compaction, the remaining history has no global revision. The view must still report the stored global revision.
     node.run(Command::Compact {
         floor: views[2].revision(),
     });
     assert_eq!(node.state.view().at(views[2].revision()).unwrap().global(), Some(mark(42)));
 }
 
-/// A request id is still known after the store has committed more requests than the minimum number that it remembers.
+/// A retried request is still recognized after more than `MIN_REQUESTS` other requests have been committed.
 #[test]
 fn a_request_that_is_sent_again_is_known_after_many_others_and_after_a_restart() {
     let mut node = Node::new();
@@ -220,7 +220,7 @@ fn a_request_that_is_sent_again_is_known_after_many_others_and_after_a_restart()
     let bytes = snapshot(&node.state);
     let mut again = State::read_snapshot(bytes.as_slice()).unwrap();
     assert_eq!(again.apply(node.index + 1, &Command::Change(repeat)), first);
-    // Each replica forgets the request at the same entry, wherever its state came from.
+    // All replicas forget the request at the same log entry, whether they applied the whole log or started from a snapshot.
     for index in node.index + 2..node.index + 60 {
         let late = Changeset::atomic(
             RequestId(u128::from(index)),
@@ -327,7 +327,7 @@ fn snapshot(state: &State) -> Vec<u8> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Replay from any snapshot gives the same state, byte for byte, and every kept revision reads as it was.
+    /// Replay from any snapshot gives the same state, byte for byte. Every retained revision can be read with its original content.
     #[test]
     fn replicas_agree_and_history_is_true(script in prop::collection::vec(arb_command(), 1..40), cut in 0..40usize) {
         let mut node = Node::new();
@@ -347,7 +347,7 @@ proptest! {
         }
         let (mut replica, from) = replica.unwrap();
         for (i, command) in script.iter().enumerate() {
-            // Entries at or below the snapshot come again after a restart and must change nothing.
+            // After a restart, entries that the snapshot already covers are applied again. They must change nothing.
             replica.apply(2 + i as u64, command);
             let _ = from;
         }

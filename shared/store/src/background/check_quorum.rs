@@ -4,31 +4,34 @@
 //! The rules use no clock and no I/O:
 //! - The leader is muted after one and a half leases without a response from a majority. The condition must last for several ticks, so that
 //!   a pause of this process is not mistaken for unreachable members.
-//! - It stays muted for as long as the others need to elect a new leader, even if they answer hellos in the meantime.
-//! - When it is unmuted, it gets as much time for a response as a newly elected leader.
+//! - The leader stays muted for as long as the other members need to elect a new leader, even if they respond to hello messages in the
+//!   meantime.
+//! - After the leader is unmuted, it gets as much time to receive responses as a newly elected leader.
 //!
-//! With the default timings, the next write succeeds 0.8 s after the leader has lost its majority. `tests/group/faults.rs` tests this for a
-//! leader that gets no responses, responses only to hellos, or late responses.
+//! With the default timings, the next write succeeds 0.8 s after the leader has lost its majority. `tests/group/faults.rs` tests three
+//! cases: the leader gets no responses, gets responses only to hello messages, or gets late responses.
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::raft::Timings;
 
-/// Number of consecutive ticks at which the last response of a majority must be older than a lease before the leader is muted. A tick is
-/// one heartbeat period.
+/// The leader stops acting as leader only after this many consecutive ticks at which the last response from a majority was older than the
+/// lease. A tick is one heartbeat period.
 const STALE_TICKS: u32 = 3;
-/// Heartbeat periods that the others need to vote and commit a new leader's first entry, after their leases and election timeouts have passed.
+/// Number of heartbeat periods that the other members need to elect a new leader and commit its first entry. The time counts from the end
+/// of their leases and election timeouts.
 const VOTES: u32 = 3;
 
 /// Timeouts, derived from [`Timings`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
-    /// The leader's lease. After this time without a response from a majority, the leader accepts no writes, so muting it loses nothing.
+    /// The leader's lease. After this time without a response from a majority, the leader accepts no writes, so nothing is lost if it stops
+    /// acting as leader.
     lease: Duration,
-    /// The leader is muted after this time without a response from a majority.
+    /// After this time without a response from a majority, the leader stops acting as leader (it is muted).
     timeout: Duration,
-    /// Minimum time for which a leader stays muted.
+    /// Minimum time for which a muted leader sends no leader messages.
     mute_for: Duration,
 }
 
@@ -54,7 +57,7 @@ pub(super) struct TickState {
     pub(super) age: Duration,
     /// Whether the node has started a leadership transfer. It then accepts no writes, even if a majority responds.
     pub(super) handed_over: bool,
-    /// Whether a majority responds to hellos. These responses do not renew the leader's lease.
+    /// Whether a majority responds to hello messages. These responses do not renew the leader's lease.
     pub(super) answered: bool,
 }
 
@@ -64,7 +67,7 @@ pub(super) enum Action {
     Nothing,
     /// Stop sending leader messages, and ask the other members to elect a new leader.
     Mute,
-    /// Send a hello to the others.
+    /// Send a hello message to the other members.
     Probe,
     Unmute,
 }
@@ -165,7 +168,7 @@ mod tests {
             self.check_quorum.tick(&self.limits, seen)
         }
 
-        /// Ticks without Raft responses until the check returns `action`. Returns how long that took.
+        /// Advances tick by tick, without Raft responses, until the check returns `action`. Returns how long that took.
         fn until(&mut self, action: Action, answered: bool) -> Duration {
             let begin = self.now;
             for _ in 0..1000 {
@@ -218,8 +221,8 @@ mod tests {
         assert_eq!(leader.tick(true, true), Action::Unmute);
     }
 
-    /// Without this grace period, a leader whose responses come slightly late would be muted again at every tick. If its log is the
-    /// longest, no other node could be elected either.
+    /// An unmuted leader gets a grace period. Otherwise a leader whose responses come slightly late would be muted again at every tick. If
+    /// its log is the longest, no other node could be elected either.
     #[test]
     fn an_unmuted_leader_gets_time_for_an_answer() {
         let mut leader = Leader::elected();

@@ -32,8 +32,8 @@ pub(super) enum Action {
 /// Decides, once per heartbeat period, whether openraft's clock must run or can be stopped.
 #[derive(Debug)]
 pub(super) struct Clock {
-    /// The clock runs after this long without contact: one and a half heartbeat periods. Even with one more period until the next check, this
-    /// is less than the shortest election timeout of three periods.
+    /// The clock is started after this long without contact: 1.5 heartbeat periods. The next check may come one period later, which is
+    /// still before the shortest election timeout of three periods.
     late: Duration,
     last_entry: Option<u64>,
 }
@@ -48,8 +48,8 @@ impl Clock {
 
     pub(super) fn next(&mut self, role: Role) -> Action {
         match role {
-            // A busy leader keeps the clock running. An explicitly requested heartbeat would wait in the queue behind proposals, but a tick
-            // does not.
+            // A busy leader keeps the clock running. A heartbeat that is requested explicitly would wait in a queue behind proposals, but a
+            // clock tick does not wait there.
             Role::Leader { last_entry, unanswered } => {
                 let is_idle = std::mem::replace(&mut self.last_entry, last_entry) == last_entry;
                 if is_idle && unanswered < self.late {

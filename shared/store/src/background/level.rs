@@ -13,10 +13,11 @@ use crate::net::Peers;
 use crate::raft::members;
 use crate::store::{Inner, Store};
 
-/// Interval between checks. A new leader or a new announcement also triggers a check, but a member can start or stop responding without
-/// either.
+/// Interval between checks of the members' feature levels. A new leader or a new announcement also triggers a check. The timer is needed
+/// because no event tells when a member starts or stops responding.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// A member's announced levels are ignored after this long without a response, because it may have restarted with another version.
+/// If a member has not responded for this long, the feature levels that it announced are ignored. It may have restarted with another
+/// version.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// Raises the feature level whenever possible, until the store closes.

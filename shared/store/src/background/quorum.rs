@@ -1,6 +1,6 @@
-//! Tracks the leader's contact with a majority. When contact is lost, the leader is muted, so that the others can elect a new one
-//! ([`super::check_quorum`] decides when). This module also starts and stops openraft's clock ([`super::clock`]), and adapts the clock's
-//! speed to the round-trip times. The loop never waits for the calls that it makes.
+//! Tracks the leader's contact with a majority. When contact is lost, the leader stops acting as leader (it is muted), so that the other
+//! members can elect a new one. [`super::check_quorum`] decides when. This module also starts and stops openraft's clock
+//! ([`super::clock`]), and adapts the clock's speed to the round-trip times. Its loop never waits for the calls that it makes.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -33,7 +33,7 @@ struct TickSample {
     committing_after: Option<u64>,
 }
 
-/// Records the last contact with a majority, and mutes a leader that nobody answers.
+/// Records the last contact with a majority. If a majority does not respond, makes this node stop acting as leader.
 pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationToken) {
     let shared = peers.shared.clone();
     let base = shared.clock.timings();
@@ -43,7 +43,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
     let mut check_quorum = CheckQuorum::Follower;
     let mut clock = Clock::new(timings.heartbeat);
     let mut led = None;
-    // Running calls (hellos and leadership transfers). A result of `true` is an answered hello.
+    // The calls in flight: hello messages and leadership transfers. A call returns `true` if it was a hello that got a response.
     let mut calls: FuturesUnordered<BoxFuture<'static, bool>> = FuturesUnordered::new();
     let mut answered = 0;
     loop {
@@ -167,21 +167,21 @@ fn set_clock(store: &Store, action: clock::Action) {
     let runs = match action {
         clock::Action::Run => true,
         clock::Action::Stop => false,
-        // If the queue of the core is full, the clock sends the heartbeat.
+        // Request one heartbeat. If the Raft core's queue is full, start the clock instead, which then sends the heartbeat.
         clock::Action::Heartbeat => raft.trigger().heartbeat().now_or_never().is_none(),
     };
     raft.runtime_config().tick(runs);
 }
 
-/// Builds the message that tells the others to drop the muted leader's lease, and tells `next` to start an election at once. If the message
-/// is lost, the others start an election after their timeouts.
+/// Builds the leadership transfer message. It tells the other members to ignore this leader's lease, and tells `next` to start an election
+/// at once. If the message is lost, the members start an election after their timeouts.
 fn transfer_message(me: u64, term: u64, next: u64) -> bytes::Bytes {
     let from = log::Vote {
         term,
         node_id: me,
         committed: true,
     };
-    // Leave out the last entry, so that a member can become leader without this leader's uncommitted entries.
+    // Do not name this node's last log entry, so that a member can become leader without having this leader's uncommitted entries.
     wire::encode(&Transfer {
         from,
         to: next,

@@ -1,5 +1,5 @@
 //! A copy-on-write layer over a disk. Writes stay in memory and are dropped at the end. Use it to inspect a data folder without changing
-//! it. Opening a folder normally writes to it, to truncate a torn tail and to count the start.
+//! it. Opening a folder normally writes to it: it truncates an incomplete last write, and increments the folder's start count.
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use ursa_state::State;
 use super::{Error, Head};
 use crate::Store;
 
-/// The exported state. It keeps that revision in memory, sharing everything that has not changed since with the running store.
+/// The state of the store at the exported revision. It keeps that revision in memory, and shares all unchanged data with the running store.
 pub struct Export {
     pub head: Head,
     state: State,

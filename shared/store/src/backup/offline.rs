@@ -1,6 +1,6 @@
 //! Turns a data folder without a running store into the first node of a new history, after a restore or a recovery.
 //!
-//! The switch happens in a single atomic rename: before it the folder belongs to the old history, and after it to the new one. The
+//! The switch happens in a single atomic rename. Before the rename the folder belongs to the old history, and after it to the new one. The
 //! remaining steps are done here or when the store is next opened. So a power loss at any step leaves either the old folder or the new one
 //! (`a_recovered_node_is_the_old_one_or_the_new_one_whenever_the_power_goes` in `backup/tests.rs`).
 //!
@@ -41,8 +41,8 @@ impl SoleMember {
     }
 }
 
-/// Turns the folder into a group of one that continues from `state` in a new history. `term` is a term that the old group has reached. Returns the
-/// new state.
+/// Turns the folder into a single-node Raft group that continues from `state` in a new history. `term` is a Raft term that the old group
+/// has reached. Returns the new state.
 pub(super) async fn start_new_history(
     disk: &Arc<dyn Disk>,
     (snapshots, log): (&Arc<Snapshots>, &Log<Entry>),
@@ -72,8 +72,8 @@ pub(super) async fn start_new_history(
     };
     let state = state.begin_anew(&anew);
     save(disk, snapshots, &member, first, &state).await?;
-    // From here on the folder belongs to the new history. The remaining steps write a second snapshot generation, and a log that starts
-    // after the first snapshot.
+    // From here on the folder belongs to the new history. The remaining steps write a second snapshot, and a log that starts after the
+    // first snapshot.
     log.purge(first).await?;
     let (sender, written) = tokio::sync::oneshot::channel();
     log.append(
@@ -135,8 +135,8 @@ async fn save(
     failed.map_or(Ok(()), Err)
 }
 
-/// Completes an interrupted change of history. If the newest snapshot belongs to another history than the folder and names its origin, the
-/// folder gets a new id and forgets the other members. Blocks on the disk.
+/// Completes an interrupted restore or recovery. This is needed if the newest snapshot has a different history id than the folder, and
+/// records an origin. The folder then gets a new id, and its list of the other members is deleted. Blocks on the disk.
 pub(crate) fn settle(disk: &dyn Disk, folder: &mut Folder, state: Option<&State>) -> Result<(), OpenError> {
     let Some(state) = state else { return Ok(()) };
     let other = folder.history().is_some_and(|known| known != state.history_id());

@@ -39,7 +39,7 @@ const ANSWER: std::time::Duration = std::time::Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StateSummary {
     pub revision: u64,
-    /// Time of its newest change.
+    /// Time of the newest change in the state.
     pub changed: Timestamp,
     pub resources: usize,
 }
@@ -62,10 +62,11 @@ pub struct Survey {
     pub node: u64,
     pub history: HistoryId,
     pub term: u64,
-    /// The newest entry in the log. `committed` is the newest entry that this folder knows to be committed.
+    /// The newest entry in the log. The next field, `committed`, is the newest entry that this node knew to be committed.
     pub last: Option<EntryId>,
     pub committed: Option<EntryId>,
-    /// The committed state. The entries after it may or may not have been acknowledged; a recovery treats them as committed.
+    /// The state after the last entry that is known to be committed. Later entries may or may not have been acknowledged to clients. A
+    /// recovery treats them as committed.
     pub sure: StateSummary,
     pub all: StateSummary,
     /// Number of uncommitted changesets.
@@ -202,8 +203,8 @@ async fn opened(config: &StoreConfig, disk: &Arc<dyn Disk>) -> Result<Stored, Op
     })?
 }
 
-/// Returns the folder to recover from, which is the one that would win an election. Its log contains everything that a majority of these
-/// nodes has acknowledged. Returns `None` if the folders belong to different histories.
+/// Returns the folder to recover from, which is the one whose node would win an election. Its log contains every entry that a majority of
+/// these nodes has acknowledged. Returns `None` if the folders belong to different histories.
 pub fn best(surveys: &[Survey]) -> Option<&Survey> {
     let first = surveys.first()?;
     if surveys.iter().any(|other| other.history != first.history) {
@@ -215,8 +216,8 @@ pub fn best(surveys: &[Survey]) -> Option<&Survey> {
         .max_by_key(|survey| survey.last.map(|last| (last.term, last.index)))
 }
 
-/// Makes the folder of `config` a group of one, in a new history that continues with every entry in its log. Returns the new history and
-/// its origin.
+/// Turns the data folder of `config` into a single-node Raft group. The group gets a new history, which includes every entry in the
+/// folder's log. Returns the new history and its origin.
 ///
 /// # Errors
 /// See [`RecoverError`].

@@ -47,14 +47,14 @@ impl From<OpenError> for RestoreError {
     }
 }
 
-/// Resources that belong to the old group of nodes: its join tokens and the nodes that left it.
+/// Keys of the resources that describe only the old Raft group: its join tokens, and the list of nodes that left it.
 pub(super) fn of_the_group() -> Vec<ResourceKey> {
     ResourceKey::new(Kind::Config, "", crate::store::members::LEDGER)
         .into_iter()
         .collect()
 }
 
-/// Address of this node; empty in a group of one.
+/// Address of this node. It is empty in a single-node group.
 pub(super) fn own_address(config: &StoreConfig) -> Result<String, String> {
     let Some(cluster) = &config.cluster else {
         return Ok(String::new());

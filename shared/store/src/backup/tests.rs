@@ -428,7 +428,7 @@ async fn what_is_made_of_a_state_is_closed_to_programs_that_do_not_know_its_leve
     let disk = SimDisk::new(8);
     restore::restore(&knows, &shared(&disk), &head, &state, NOW).await.unwrap();
     assert_eq!(noted(&disk).as_ref(), Some(&text));
-    // Repeat the check with a folder that has the level only in its log.
+    // Repeat the check after deleting the `level` file, so that only the log records the feature level.
     disk.remove(&Path::new(DIR).join("level")).unwrap();
     let error = recover::recover(&config(), &shared(&disk), NOW).await.unwrap_err();
     assert!(error.to_string().contains("gone to feature level 2"), "{error}");

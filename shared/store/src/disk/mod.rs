@@ -1,7 +1,7 @@
-//! File access of the log and the snapshots as a trait, so that tests can replace the disk and lose power.
+//! A trait for the file access of the log and the snapshots, so that tests can replace the disk and simulate a power loss.
 //!
-//! Callers rely only on this: bytes survive a power loss after `sync_data`, and names (created, renamed, removed) after `sync_dir` of their
-//! folder. Until then the system may write them in any order. See fsync(2) and rename(2).
+//! Callers rely on only two guarantees. File content survives a power loss after `sync_data`. Creating, renaming or removing a file
+//! survives it after `sync_dir` of the file's folder. Until then the system may write the changes in any order. See fsync(2) and rename(2).
 mod real;
 #[cfg(any(test, feature = "testing"))]
 mod sim;
@@ -20,8 +20,8 @@ pub use real::RealDisk;
 #[cfg(any(test, feature = "testing"))]
 pub use sim::SimDisk;
 
-/// Nice value of threads that do background work, see nice(2). When it competes with a busy thread, such a thread gets about a quarter of a
-/// CPU.
+/// Nice value of threads that do background work, see nice(2). Such a thread gets about a quarter of a CPU when it competes with a busy
+/// thread.
 const BACKGROUND_NICE: i32 = 5;
 
 /// A file system. Calls block, so tasks use [`run`].
@@ -70,14 +70,14 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// `NotFound`, or the file cannot be removed.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in `dir` durable.
+    /// Syncs the directory `dir`, so that files that were created, renamed or removed in it stay that way after a power loss.
     ///
     /// # Errors
-    /// After an error, it is unknown which names are durable.
+    /// After an error, it is unknown which changes of the directory are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Whether calls may block on a device. If not, callers do the work without extra threads, so that a paused test clock does not advance
-    /// meanwhile.
+    /// Whether calls may block on a real device. If not, callers run them without extra threads. A paused test clock would otherwise
+    /// advance while a thread works.
     fn waits(&self) -> bool {
         true
     }
@@ -143,8 +143,8 @@ pub trait DiskFile: Debug + Send + Sync {
     fn sync_data(&self) -> io::Result<()>;
 }
 
-/// Whether the error means that the disk is full or read-only, which an operator can fix. If a write, a file creation or a preallocation
-/// failed this way, the existing data is still valid. A sync that failed this way must be treated like any other failed sync.
+/// Whether the error means that the disk is full or read-only, which an operator can fix. After such an error from a write, a file creation
+/// or a preallocation, the existing data is still valid. This does not apply to a sync: treat every failed sync as fatal.
 pub fn is_refusal(error: &io::Error) -> bool {
     matches!(
         error.kind(),

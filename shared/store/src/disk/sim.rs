@@ -36,11 +36,12 @@ struct State {
     inodes: BTreeMap<u64, Inode>,
     dirs: BTreeMap<PathBuf, Dir>,
     next_inode: u64,
-    /// Number of calls so far that change or sync something.
+    /// Number of calls so far that have written to the disk or synced it.
     ops: u64,
     /// The number of the call during which the power fails. That call and all later ones fail.
     off_at: Option<u64>,
-    /// Number of syncs until one fails and drops the data that it should have written.
+    /// If set: the number of syncs until one fails, and the error that it returns. The failed sync loses the data that it should have
+    /// written.
     fail_sync_in: Option<(u64, ErrorKind)>,
     syncs: u64,
     /// Duration of a sync of the log.
@@ -52,7 +53,7 @@ struct State {
 #[derive(Debug, Default)]
 struct Inode {
     live: Vec<u8>,
-    /// End of the preallocated space, independent of the length.
+    /// The offset at which the file's preallocated space ends. It is independent of the file's length.
     taken: u64,
     durable: Vec<u8>,
     pending: Vec<FileOp>,
@@ -96,7 +97,7 @@ fn power_is_off() -> io::Error {
 enum Fate {
     AllLost,
     AllKept,
-    /// This many operations survive. The next one is torn.
+    /// This many of the unsynced operations survive. The next one is written only partly.
     Prefix(usize),
     /// Every operation, and every sector of it, survives or is lost independently.
     Subset,
@@ -124,7 +125,7 @@ impl SimDisk {
         }
     }
 
-    /// Number of calls so far that change or sync something.
+    /// Number of calls so far that have written to the disk or synced it.
     pub fn ops(&self) -> u64 {
         self.state.lock().ops
     }
@@ -134,7 +135,7 @@ impl SimDisk {
         self.state.lock().syncs
     }
 
-    /// Turns the machine off during the `n`-th changing call from now (0 is the next one). That call and all later ones fail.
+    /// Cuts the power during the `n`-th write or sync call from now (0 is the next one). That call and all later ones fail.
     pub fn power_off_in(&self, n: u64) {
         let mut state = self.state.lock();
         state.off_at = Some(state.ops + n);
@@ -155,8 +156,9 @@ impl SimDisk {
         self.state.lock().sync_time = Some(times);
     }
 
-    /// Makes the disk refuse new data, or with `None` accept it again. With `StorageFull` and `QuotaExceeded`, preallocated space can still
-    /// be written, and other writes may be done partly. With `ReadOnlyFilesystem` nothing can be changed.
+    /// Makes the disk reject new data with the error `why`, or accept data again if `why` is `None`. With `StorageFull` and
+    /// `QuotaExceeded`, preallocated space can still be written, and other writes may succeed partly. With `ReadOnlyFilesystem` nothing can
+    /// be changed.
     pub fn refuse(&self, why: Option<ErrorKind>) {
         self.state.lock().refuses = why;
     }
@@ -250,7 +252,7 @@ impl State {
         self.off_at.is_none_or(|at| self.ops <= at)
     }
 
-    /// Fails if the power is off, or fails during this call. Use it for calls that cannot take partial effect.
+    /// Returns an error if the power is off or is lost during this call. Use it for calls that cannot take partial effect.
     fn powered(&self) -> io::Result<()> {
         match self.power() {
             Power::On => Ok(()),
@@ -436,7 +438,7 @@ impl Disk for SimDisk {
         state.inodes.insert(inode, Inode::default());
         let power = state.power();
         state.writable()?;
-        // A full disk may still have room for a name.
+        // A full disk may still have room for a directory entry, so fail only at random.
         if let Some(why) = state.refuses
             && state.rng.random()
         {
@@ -583,7 +585,7 @@ impl DiskFile for SimFile {
         if let Some((n, error)) = state.fail_sync_in {
             state.fail_sync_in = n.checked_sub(1).map(|n| (n, error));
             if n == 0 {
-                // The system marks the pages clean: reads still return them, but they are not on the disk.
+                // After a failed sync, the kernel marks the pages clean. Reads still return them, but they are never written to the disk.
                 state.inode(self.inode)?.pending.clear();
                 return Err(io::Error::new(error, "input/output error"));
             }

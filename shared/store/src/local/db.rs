@@ -4,7 +4,7 @@
 //! m            the layout, and the key that the values are sealed with
 //! <table> key  crc32c (4 bytes, over key and content) and the content, sealed for its key
 //! ```
-//! When a database is filled from another one, `m` is written last, so that an incomplete copy counts as damaged.
+//! When a database is copied from another one, the metadata entry `m` is written last. So an incomplete copy is detected as damaged.
 use std::io;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -37,9 +37,9 @@ pub enum Table {
     Events = b'e',
     /// Single values by name, such as the revision up to which changes were reported as events.
     Marks = b'p',
-    /// The metadata of the saved copy of each zone's observed state.
+    /// For each zone: the metadata of its saved observed resources.
     Copies = b'c',
-    /// The resources in the saved copies of the zones' observed state.
+    /// The saved observed resources of all zones.
     Observed = b'o',
     /// In a zone: the traffic statistics of its proxies, by minute and by hour.
     Traffic = b't',
@@ -143,9 +143,9 @@ impl Db {
         })
     }
 
-    /// Copies the intact values of a possibly damaged database to a new database at `path`. It copies the events first, newest first, and then
-    /// the observed state and the traffic until `deadline`. The saved copies of zones are valid only if every row could be read. Returns the new
-    /// database and the number of events.
+    /// Copies the intact values of a possibly damaged database to a new database at `path`. It first copies the events, newest first. Then
+    /// it copies the observed state and the traffic statistics until `deadline`. The zones' saved observed state is valid only if every row
+    /// could be read. Returns the new database and the number of events.
     pub(super) fn rescue(from: &Path, path: &Path, keys: &Keys, deadline: Deadline) -> Result<(Self, usize), Error> {
         guarded(|| {
             let db = start(from)?;
@@ -174,7 +174,7 @@ impl Db {
         let (mut batch, mut bytes) = (Batch::default(), 0);
         let (mut count, mut whole) = (0, true);
         for item in self.db.scan_prefix([table as u8]).rev() {
-            // sled repeats its errors forever, so stop at the first one.
+            // After one error, sled's iterator returns errors forever, so stop at the first one.
             let Ok((key, value)) = item else {
                 whole = false;
                 break;
@@ -261,7 +261,7 @@ impl Db {
         found.map(|stored| self.opened(&key, &stored)).transpose()
     }
 
-    /// Passes the values with keys from `first` to `last`, both included, to `see`, in order or backwards, until `see` returns `Break`.
+    /// Calls `see` for each value whose key is in `first..=last`, in ascending or descending key order, until `see` returns `Break`.
     pub(crate) fn scan(
         &self,
         table: Table,
@@ -319,7 +319,7 @@ impl Db {
     }
 }
 
-/// The data key that encrypts the values of a database, according to its `m` entry.
+/// The data key that encrypts the values of a database. `meta` is the database's metadata entry.
 fn sealed_with(meta: &[u8], keys: &Keys) -> Result<Option<Arc<DataKey>>, Error> {
     let damaged = |error: &dyn std::fmt::Display| Error::Damaged(error.to_string());
     let meta: Meta = serde_json::from_slice(unframe(META, meta)?).map_err(|error| damaged(&error))?;

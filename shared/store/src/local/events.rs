@@ -1,7 +1,7 @@
 //! Stores events in the node's local database. Events are written as they are reported, read by id, and deleted by age and total size.
 //!
-//! Ids grow in the order in which events become readable, so a reader that has read up to one id misses nothing before it. An event that is
-//! repeated within [`REPEAT_WINDOW`] is stored once, with a count, and gets a new, highest id.
+//! Ids grow in the order in which events become readable. So a reader that has read up to some id has missed no event with a lower id. An
+//! event that is repeated within [`REPEAT_WINDOW`] is stored once, with a count, and gets a new id that is the highest so far.
 use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const IDLE_PERIODS: u32 = 60;
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Maximum number of concurrent reads. Each read may scan all events.
 const READERS: usize = 4;
-/// Name of the mark that stores the newest revision whose changes were recorded as events.
+/// Key of the entry in `Table::Marks` that stores the newest revision whose changes were recorded as events.
 const RECORDED_REVISION: &[u8] = b"revision";
 const ALL: (&[u8], &[u8]) = (&[0; 8], &[u8::MAX; 8]);
 
@@ -80,7 +80,7 @@ struct Writer {
     bytes: u64,
     /// The newest revision whose changes were recorded.
     told: u64,
-    /// Events of the last hour, by the hash that is equal for repeated events.
+    /// The events of the last hour, by their deduplication hash.
     recent: HashMap<u64, Recent>,
 }
 
@@ -215,7 +215,8 @@ impl EventLog {
                         waiting.push(report);
                     }
                 } else {
-                    // Reporters never wait. Reports that do not fit into the queue meanwhile are counted as lost.
+                    // Wait until the disk accepts writes. Reporters are not blocked meanwhile: reports that do not fit into the queue are
+                    // counted as lost.
                     tokio::select! {
                         biased;
                         () = cancel.cancelled() => {}
@@ -337,7 +338,7 @@ impl EventLog {
         limit: usize,
     ) -> Result<(Vec<Event>, Option<u64>), Error> {
         let _place = self.0.readers.acquire().await.map_err(|_| Error::Closed)?;
-        // The id of an event is never smaller than its time.
+        // An event's id is never smaller than its time in microseconds, so the scan can start at the id that corresponds to `since`.
         let first = first.max(filter.since.map_or(0, |since| since.0.saturating_mul(1000)));
         if first > last {
             return Ok((Vec::new(), None));

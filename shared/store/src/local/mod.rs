@@ -1,5 +1,5 @@
-//! The node's own database, in sled, for data that may be lost and that the other nodes do not need: events ([`events`]), the observed
-//! state of zones, and the past of a zone's traffic. Nothing that was acknowledged is stored here.
+//! The node's local database, in sled. It holds data that may be lost and that the other nodes do not need: events ([`events`]), the
+//! observed state of zones, and the history of a zone's traffic. No acknowledged write is stored here.
 //!
 //! Writes to the store never wait for this database. sled's `flush` does not sync, so a power loss can silently destroy any part of it. The database
 //! is therefore reused only after a clean close or within the same boot of the machine, and only if every value is intact. Otherwise the intact
@@ -63,7 +63,7 @@ const OP_TIMEOUT: Duration = Duration::from_secs(10);
 const FULL_SCAN_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Timeout for reading a database that may be damaged. Reading 64 MiB takes a second.
 const RESCUE: Duration = Duration::from_secs(30);
-/// Time limit for rescuing the observed state. The zones send the rest again.
+/// Time limit for copying the observed state out of a damaged database. The zones resend whatever was not copied.
 const RESCUE_COPY_LIMIT: Duration = Duration::from_secs(10);
 
 /// A key and its value.
@@ -164,7 +164,7 @@ impl Local {
                 return Ok(db);
             }
         }
-        // A rescue that took too long may still write, so its folder's name is not used again.
+        // Always pick a new folder name, because an earlier copy attempt that timed out may still be writing to its folder.
         let next = marks::next(dir);
         marks::wipe(dir, boot_id)?;
         Db::open(&next, &self.0.keys)
@@ -324,7 +324,7 @@ impl Local {
     /// Waits until the disk accepts writes.
     pub(crate) async fn has_room(&self) {
         let mut refused = self.0.refused.clone();
-        // This wait fails only when the log has ended, and then there is nothing to wait for.
+        // This wait fails only after the Raft log has shut down, and then there is nothing to wait for.
         let _ = refused.wait_for(Option::is_none).await;
     }
 
@@ -357,7 +357,7 @@ impl Local {
         let local = self.clone();
         let asked = tokio::task::spawn_blocking(move || match &*local.0.state.read() {
             State::Open(db) => db.key_id() != local.0.keys.active_id(),
-            // There are databases that could not be opened or deleted.
+            // No database is open, but old ones that could not be opened or deleted may still be on disk with an old key.
             State::Without => local.0.keys.active_id().is_some() && !marks::databases(&local.0.dir).is_empty(),
             State::Closed => false,
         });
@@ -442,7 +442,7 @@ impl Local {
     }
 }
 
-/// Hashes these texts into a database key, so that they cannot be read on the disk.
+/// Hashes these texts into a database key, so that they do not appear in plaintext on the disk.
 pub fn digest(parts: &[&str]) -> [u8; 16] {
     let mut hash = Sha256::new();
     for part in parts {

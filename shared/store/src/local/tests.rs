@@ -101,7 +101,7 @@ async fn any_damage_costs_the_content_and_nothing_else() {
             assert_eq!(value, format!("value {n}").into_bytes(), "round {round}");
         }
         noticed += local.emptied();
-        // sled forgets what it wrote after the damage; what is left can be read.
+        // sled drops everything that it wrote after the damaged position. The remaining events must be readable.
         let events = all(&EventLog::new(local.clone(), 7, KEEP)).await;
         assert!(events.is_sorted_by(|a, b| a.id > b.id), "round {round}");
         put(&local, 200..210).await;

@@ -14,7 +14,7 @@ pub enum Error {
         path: PathBuf,
         source: io::Error,
     },
-    /// Durable bytes were changed. Repairing by guesswork could lose acknowledged entries, so the node stays down.
+    /// Bytes that had been synced to disk have changed. Repairing by guesswork could lose acknowledged entries, so the node does not start.
     #[error(
         "{} is damaged at offset {offset}: {reason}. This node must not guess what was there: restore the file, or remove this \
          node's data folder and let it rejoin from the others or from a backup",
@@ -29,7 +29,7 @@ pub enum Error {
         found: u32,
         known: u32,
     },
-    /// The file is intact, but the key that it was encrypted with is missing, or it was moved from another place.
+    /// The file is intact but cannot be decrypted. Either its key is missing, or the file was moved here from another place.
     #[error("{} cannot be decrypted", path.display())]
     Key { path: PathBuf, source: crate::seal::Error },
     /// A file between two others is missing.
@@ -62,7 +62,8 @@ pub enum Failure {
 pub struct Refused {
     /// Text of the system error.
     pub reason: String,
-    /// Whether the preallocated space is used up, or nearly so. New jobs then wait, and so do all jobs queued behind them.
+    /// Whether the log's preallocated space is used up, or nearly so. New writes then wait, and so do all writes that are queued behind
+    /// them.
     pub closed: bool,
 }
 

@@ -17,7 +17,8 @@ use crate::defects::{self, Defect};
 use crate::disk::{self, Disk};
 use crate::seal::Keys;
 
-/// A callback that runs once the job is durable, or when it is certain that it never will be. It runs on the writer's thread and must not block.
+/// A callback that runs once a write to the log is durable, or once it is certain that the write will never be durable. It runs on the
+/// writer's thread and must not block.
 pub type Done = Box<dyn FnOnce(Result<(), Failure>) + Send>;
 
 /// A value that the log keeps alive until its writer has ended. An example is the data folder's lock, which keeps other processes out while the
@@ -77,7 +78,7 @@ impl<E> std::fmt::Debug for Log<E> {
 
 impl<E: Item> Log<E> {
     /// Opens the log in `dir`, and creates it if it is missing. Entries are encrypted with `keys`. Blocks on the disk. `guard` is dropped
-    /// when nothing can be written any more: with [`Log::close`], or some time after the last handle is dropped.
+    /// once the writer has stopped. That happens in [`Log::close`], or some time after the last handle is dropped.
     ///
     /// # Errors
     /// See [`Error`]. A torn tail (an incomplete last write) is repaired and is not an error.
@@ -190,7 +191,7 @@ impl<E: Item> Log<E> {
     /// Closes the log and marks it as cleanly closed. Later writes are refused, but reads still work.
     ///
     /// # Errors
-    /// An earlier write had failed, or the mark could not be written.
+    /// An earlier write had failed, or the close record could not be written.
     pub async fn close(&self) -> Result<(), Error> {
         self.submit_and_wait(Op::Close).await?;
         if let Queue::Thread(_, ended) = &self.queue {
@@ -286,7 +287,7 @@ impl<E: Item> Log<E> {
             Queue::Thread(sender, _) => {
                 let closed = |_| self.memory.lock().failed().unwrap_or(Failure::Disk("its writer ended".to_owned()));
                 let permit = sender.reserve().await.map_err(closed)?;
-                // Memory and queue are changed under one lock, so both have the same order.
+                // The in-memory index and the writer's queue are changed under one lock, so both see the jobs in the same order.
                 let mut memory = self.memory.lock();
                 admit(&mut memory, &op)?;
                 let early = defects::on(Defect::AnswerBeforeSync) && matches!(op, Op::Append(_));
@@ -301,7 +302,7 @@ impl<E: Item> Log<E> {
         }
     }
 
-    /// Submits a batch that is written with one sync. Only for disks that never wait.
+    /// Submits several jobs that are written with one sync. Use it only with simulated disks that never block.
     pub(super) fn submit_batch(&self, jobs: Vec<Job<E>>) -> Result<(), Error> {
         let Queue::Inline(writer) = &self.queue else { return Ok(()) };
         let mut writer = writer.lock();

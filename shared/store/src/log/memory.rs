@@ -42,13 +42,13 @@ pub(super) struct Memory<E> {
     pub vote: Option<Vote>,
     pub committed: Option<EntryId>,
     pub purged: Option<EntryId>,
-    /// Index of the first slot.
+    /// The log index of the first entry in `slots`.
     first: u64,
     slots: VecDeque<Slot<E>>,
-    /// The entry before the first slot.
+    /// The id of the entry that precedes the first entry in `slots`.
     base: Option<EntryId>,
     pub files: BTreeMap<u64, SegmentFile>,
-    /// Slots before this index do not cache their entry. They keep only its position on disk.
+    /// Entries with a lower log index are not cached in memory. Only their position on disk is kept.
     cached_from: u64,
     cached_bytes: usize,
     cache_limit: usize,
@@ -121,7 +121,7 @@ impl<E> Memory<E> {
         self.last().map_or(Ok(()), |last| follows(id, last))
     }
 
-    /// Whether these entries could be added one after the other.
+    /// Checks that these entries can be appended in this order, without a gap.
     pub(super) fn check_run(&self, ids: &[EntryId]) -> Result<(), Error> {
         ids.first().map_or(Ok(()), |first| self.may_follow(*first))?;
         ids.windows(2).try_for_each(|pair| match pair {
@@ -169,7 +169,7 @@ impl<E> Memory<E> {
         self.settle();
     }
 
-    /// Resets the index of the first slot if the log has become empty.
+    /// If the log has become empty, resets the log index at which `slots` starts.
     fn settle(&mut self) {
         if self.slots.is_empty() {
             self.first = self.base.map_or(0, |id| id.index + 1);
@@ -182,7 +182,7 @@ impl<E> Memory<E> {
         }
     }
 
-    /// Whether no entry is missing between the purged one and the first slot.
+    /// Whether the first stored entry directly follows the last purged entry, without a gap.
     pub(super) fn is_whole(&self) -> bool {
         self.base.map(|id| id.index) <= self.purged.map(|id| id.index)
     }
@@ -362,7 +362,7 @@ mod tests {
 
     #[test]
     fn at_open_the_base_may_be_ahead_of_what_is_known_to_be_purged() {
-        // Files with the entries up to 10 were removed. The purge mark that allowed it comes later in the log.
+        // The files with the entries up to 10 were deleted. The purge record that allowed the deletion comes later in the log.
         let mut memory: Memory<()> = Memory::new(Some(id(1, 10)), 0);
         memory.purged = None;
         assert!(!memory.is_whole());

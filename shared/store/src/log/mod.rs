@@ -4,7 +4,7 @@
 //!   in which they were submitted. `tests.rs` here and `tests/crash.rs` of the store drop unsynced writes at random points and open the log
 //!   again.
 //! - **After a failed write or sync nothing more is written or reported as durable**, because the page cache can no longer be trusted.
-//! - **A full or read-only disk does not stop the node.** The disk refuses a batch before any of it is synced, so earlier data stays valid.
+//! - **A full or read-only disk does not stop the node.** The disk rejects a batch before any of it is synced, so earlier data stays valid.
 //!   Submitted jobs wait, in order, until they can be written at the same offset ([`room`]). The callers stop submitting entries meanwhile.
 //! - **Only a torn tail is repaired.** An incomplete write at the end, left by a power loss, is truncated when the log is opened. Damage
 //!   anywhere else is an error that names the file and the offset. "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018)
@@ -76,9 +76,9 @@ pub struct Options {
     /// A batch is written once it reaches this many encoded bytes, even if more jobs are waiting. This limits the delay of its first job.
     /// The default is 4 MiB.
     pub batch_bytes: usize,
-    /// Bytes that are preallocated for when the disk becomes full. The default is 16 MiB. Half of that is enough for a whole batch, the
-    /// largest job (a changeset or an append from another node, 3 MiB), and 1 MiB of votes and marks. So writes that are in progress when
-    /// the disk fills up can still complete.
+    /// Bytes that are preallocated, so that writes in progress can complete when the disk becomes full. The default is 16 MiB. Half of that
+    /// is enough for three things together: a whole batch, the largest job (a changeset or an append from another node, 3 MiB), and 1 MiB
+    /// of votes and other small records.
     pub room_bytes: u64,
 }
 

@@ -9,9 +9,9 @@
 //! 14 zero     2
 //! 16 durable  8  this file was synced up to here when the record was written
 //! ```
-//! `durable` tells a torn tail from damage: everything before the `durable` of a valid record was on disk. If it is unreadable now,
-//! acknowledged data is lost. The seed of the checksum makes a record valid only at its own place, so swapped files and misdirected writes
-//! are noticed.
+//! The field `durable` distinguishes an incomplete last write from damage. All bytes before that offset were on disk when the record was
+//! written. If they are unreadable now, acknowledged data is lost. The checksum's seed depends on the record's position, so swapped files
+//! and misdirected writes are detected.
 use crate::defects::{self, Defect};
 use crate::log::{EntryId, Vote};
 
@@ -70,7 +70,8 @@ pub(crate) struct Record<'a> {
 /// Why there is no valid record at an offset.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Invalid {
-    /// The data is too short or has a wrong magic or checksum: it was never written, torn, or damaged.
+    /// The data is too short, or has a wrong magic number or checksum. The record was never written, was written only partly, or is
+    /// damaged.
     NotARecord(&'static str),
     /// The record is intact, but has a layout or kind that this program does not know.
     Newer { what: &'static str, found: u32, known: u32 },
@@ -244,8 +245,8 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
         .map_or(0, |b| u64::from_le_bytes(*b))
 }
 
-/// Looks for a valid record after `from` which proves that the bytes at `from` were once durable. Returns the offset of the first such
-/// record.
+/// Looks for a valid record after offset `from` whose `durable` field proves that the bytes at `from` had been synced. Returns the offset
+/// of the first such record.
 pub(crate) fn proof_of_durability(file: &[u8], seq: u64, from: usize) -> Option<usize> {
     let mut at = from.next_multiple_of(ALIGN);
     while at + HEADER <= file.len() {
@@ -257,8 +258,8 @@ pub(crate) fn proof_of_durability(file: &[u8], seq: u64, from: usize) -> Option<
                     at += record.size;
                     continue;
                 }
-                // This record is intact, but was written by a newer version. Its `durable` field cannot be read, so treat it as a proof to
-                // be safe.
+                // This record is intact, but was written by a newer version, so its `durable` field cannot be read. To be safe, assume that
+                // the bytes at `from` had been synced.
                 Err(Invalid::Newer { .. } | Invalid::Malformed(_)) => return Some(at),
                 Err(Invalid::NotARecord(_)) => {}
             }

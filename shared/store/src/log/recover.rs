@@ -1,4 +1,4 @@
-//! Opens the log: reads and checks every record, rebuilds the index, cuts a torn tail, and refuses damage.
+//! Opens the log: reads and checks every record, rebuilds the index, and truncates an incomplete last write. Any other damage is an error.
 //!
 //! Only bytes that were never reported as durable are truncated. All recovered entries are on disk afterwards: data that the previous
 //! process may have left only in the page cache is written and synced again.
@@ -33,8 +33,8 @@ struct Scan<'a, E> {
     keys: &'a Keys,
     /// Encryption of the current file.
     sealing: Option<Sealing>,
-    /// The number of the previous file, and the offset at which its records end. For a re-encrypted file, this is the offset from before
-    /// the rewrite.
+    /// The number of the previous file, and the offset at which its records end. If that file was re-encrypted, this is the offset in the
+    /// original file.
     previous: Option<(u64, u64)>,
 }
 
@@ -143,8 +143,8 @@ fn create<E: Item>(disk: &Arc<dyn Disk>, dir: &Path, options: Options, keys: &Ke
     Ok(writer)
 }
 
-/// Truncates the file after the last valid record, rewrites the data that is not proven to be on disk, and syncs. The rewrite is needed
-/// because a page can be readable without being on disk, after a failed sync or a killed process. A sync alone would not write such a page.
+/// Truncates the file after the last valid record, rewrites the data that may not be on disk yet, and syncs. After a failed sync or a
+/// killed process, a page can be readable without being on disk. A sync alone would not write such a page, so it must be rewritten.
 fn make_durable(disk: &dyn Disk, dir: &Path, good: &ValidPrefix) -> io::Result<()> {
     if good.len > good.end {
         good.file.set_len(good.end)?;
@@ -228,7 +228,7 @@ impl<E: Item> Scan<'_, E> {
         })
     }
 
-    /// Returns the length that the next file's head should state for this file. For a re-encrypted file, that is the length of the
+    /// Returns the length of this file as the next file's head record must state it. For a re-encrypted file, that is the length of the
     /// original.
     fn known_end(&self, end: u64, path: &Path) -> Result<u64, Error> {
         match self.sealing.and_then(|sealing| sealing.instead) {
@@ -242,8 +242,8 @@ impl<E: Item> Scan<'_, E> {
         }
     }
 
-    /// Reads the records of one file. Returns the offset at which the valid records end, and the offset up to which they prove that the
-    /// file was synced.
+    /// Reads the records of one file. Returns two offsets: the end of the valid records, and the end of the part that is known to have been
+    /// synced.
     fn records(&mut self, bytes: &[u8], seq: u64, newest: bool, path: &Path) -> Result<(u64, u64), Error> {
         self.newest_in.insert(seq, None);
         let mut at = segment::HEADER;
@@ -277,8 +277,8 @@ impl<E: Item> Scan<'_, E> {
                     });
                 }
                 Err(Invalid::Malformed(reason)) => return Err(damaged(path, at, reason.to_owned())),
-                // The rest is preallocated space. The file was trimmed, but a failed sync may have undone that. The head of the next file
-                // states where this file ends.
+                // The rest of the file is unused preallocated space. The writer removed that space, but a failed sync may have undone the
+                // removal. The head record of the next file states where this file really ends.
                 Err(Invalid::NotARecord(_)) if !newest && bytes.iter().skip(at).all(|byte| *byte == 0) => break,
                 Err(Invalid::NotARecord(reason)) if !newest => {
                     return Err(damaged(
@@ -395,8 +395,8 @@ fn damaged(path: &Path, offset: usize, reason: String) -> Error {
     }
 }
 
-/// Returns the range of consecutive file numbers that ends with the last number. A gap means either that older files were purged, or that a
-/// file is missing. The newest purge record tells which.
+/// Returns the range of consecutive file numbers that ends with the last number. A gap before that range means either that older files were
+/// purged, or that a file is missing. The newest purge record shows which case it is.
 fn run_of(numbers: &[u64]) -> std::ops::RangeInclusive<u64> {
     let last = numbers.last().copied().unwrap_or(1);
     let mut first = last;

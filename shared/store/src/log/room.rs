@@ -1,9 +1,9 @@
 //! Preallocated space of the log. It makes syncs cheaper and shows early that the disk is full.
 //!
-//! Some space is always preallocated after the last record. When the disk is full, votes and marks still fit there, so the node can still
-//! follow, vote and purge. Only entries need more space, and the callers stop submitting them. On a file system that cannot preallocate, or
-//! does not guarantee the space, the write itself fails instead. `tests/full.rs` here refuses writes at random points, also with power
-//! losses.
+//! Some space is always preallocated after the last record. When the disk is full, votes and the records for commits and purges still fit
+//! there, so the node can still follow, vote and purge. Only entries need more space, and the callers stop submitting them. On a file
+//! system that cannot preallocate, or does not guarantee the space, the write itself fails instead. `tests/full.rs` here rejects writes at
+//! random points, also with power losses.
 use std::io;
 use std::sync::Arc;
 
@@ -33,9 +33,9 @@ impl<E: Item> Writer<E> {
         }
     }
 
-    /// Whether at least half of the preallocated space is left. Entries may use the first half, so that a follower with a full disk keeps
-    /// up for as long as possible. The second half is for a batch that was already submitted, so that it does not block a vote that is
-    /// queued behind it.
+    /// Whether at least half of the preallocated space is left. New entries may use the first half, so that a follower with a full disk
+    /// keeps up for as long as possible. The second half is reserved for a batch that was already submitted. Otherwise that batch could
+    /// block a vote that is queued behind it.
     pub(super) fn has_room(&self) -> bool {
         self.current.written + self.room() / 2 <= self.current.reserved
     }

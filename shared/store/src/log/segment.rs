@@ -6,8 +6,8 @@
 //! 12 crc32c       4   over the other 20 bytes
 //! 16 number       8
 //! ```
-//! The head repeats the state from earlier files, so that these can be deleted. It also has the length of the previous file, so that a file
-//! that was cut at the end of a record is noticed.
+//! The head record repeats the state from earlier files, so that those files can be deleted. It also has the length of the previous file.
+//! That reveals a previous file that was truncated exactly at the end of a record.
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ impl Head {
         postcard::to_stdvec(self).expect("plain integers always encode")
     }
 
-    /// The head, and the encryption of the file if there is any.
+    /// Decodes the head record, and the file's encryption metadata if the file is encrypted.
     pub(super) fn decode(bytes: &[u8]) -> Option<(Self, Option<Sealing>)> {
         match postcard::take_from_bytes(bytes) {
             Ok((head, [])) => Some((head, None)),
@@ -99,7 +99,7 @@ pub(super) enum Header {
     /// The header is too short or damaged.
     Bad,
     Newer(u32),
-    /// The header is intact, but has the number of another file.
+    /// The header is intact, but contains the segment number of another file.
     Number(u64),
 }
 

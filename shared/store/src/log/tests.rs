@@ -80,7 +80,7 @@ struct Model {
     entries: BTreeMap<u64, Text>,
 }
 
-/// One durable effect.
+/// One change that a job makes to the log once it is durable.
 #[derive(Clone, Debug)]
 enum Effect {
     Entry(Text),
@@ -128,7 +128,7 @@ impl Model {
     }
 }
 
-/// One process of the node: what was submitted, and how much of it was acknowledged.
+/// One run of the node, from start to crash: the jobs that it submitted, and how many of them were acknowledged.
 struct Life<'a> {
     rng: &'a mut StdRng,
     log: Log<Text>,
@@ -206,7 +206,7 @@ impl Life<'_> {
             }
             _ => {
                 let Some(committed) = self.committed else { return self.op() };
-                // Sometimes a snapshot from the leader replaces more than the log holds.
+                // Sometimes simulate a snapshot from the leader that is newer than the last entry of the log.
                 let ahead = self.rng.random_range(0..10) == 0;
                 let upto = if ahead {
                     id(self.term, last.map_or(0, |id| id.index) + 5)
@@ -228,7 +228,7 @@ impl Life<'_> {
     }
 }
 
-/// Checks that `found` is the result of `before` and some prefix of `effects` with at least `acknowledged` of them.
+/// Checks that `found` equals `before` with a prefix of `effects` applied. The prefix must have at least `acknowledged` elements.
 fn check(before: Model, effects: &[Effect], acknowledged: usize, found: &Model, context: &str) {
     let (sure, perhaps) = effects.split_at(acknowledged);
     let mut expected = before;
@@ -339,7 +339,8 @@ fn after_a_failed_sync_nothing_is_acknowledged_and_the_next_start_trusts_no_page
         assert_eq!(*life.acknowledged.lock(), acknowledged);
         assert!(acknowledged < failed);
         let effects = life.effects;
-        // The process restarts on the same machine and reads pages that are not on disk. What it reports from then on must be durable.
+        // The process restarts on the same machine, so it can read cached pages that are not on disk. Everything that it reports from then
+        // on must be durable.
         let disk = disk.process_kill();
         let seen = Model::of(&open(&disk).unwrap());
         let disk = disk.power_loss();
@@ -391,8 +392,8 @@ fn damage_is_named_by_file_and_offset() {
         disk.damage(path, |bytes| bytes[at] ^= 1 << rng.random_range(0..8)).unwrap();
         let unproven = *path == files.last().unwrap().0 && at as u64 >= proven(bytes, files.len() as u64);
         match open(&disk.power_loss()) {
-            // Damage in the last batch looks like a torn write. Here that batch holds only the close mark and perhaps a head, so no data is
-            // lost.
+            // Damage in the last batch looks like an incomplete write. Here that batch holds only the close record and perhaps a head
+            // record, so no data is lost.
             Ok(log) => {
                 assert!(unproven, "byte {at} of {} was damaged and nobody noticed", path.display());
                 assert_eq!(Model::of(&log), model);

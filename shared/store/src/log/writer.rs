@@ -26,7 +26,7 @@ use crate::seal::{DataKey, Keys};
 pub(super) enum Op<E> {
     Append(Vec<E>),
     Vote(Vote),
-    /// Records the commit mark. It causes no sync, because a node learns again from the leader what is committed.
+    /// Records the newest committed entry. It causes no sync, because after a crash the node learns the commit index from the leader again.
     Committed(EntryId),
     Truncate(Option<EntryId>),
     Purge(EntryId),
@@ -73,7 +73,7 @@ impl From<io::Error> for WriteError {
     }
 }
 
-/// Classifies the error of a call that takes space or changes names. Never use it for a sync.
+/// Classifies the error of a call that needs disk space, or that creates, renames or removes a file. Never use it for a sync.
 pub(super) fn refused_or_failed(error: io::Error) -> WriteError {
     if disk::is_refusal(&error) {
         WriteError::Refused(error)
@@ -105,7 +105,7 @@ pub(super) struct Current {
     pub durable: u64,
     /// Length of the file. Everything after `written` is zeros.
     pub reserved: u64,
-    /// Whether the file's name is durable.
+    /// Whether the file's directory entry has been synced.
     pub named: bool,
 }
 
@@ -117,12 +117,12 @@ pub(super) struct Writer<E> {
     pub keys: Keys,
     pub memory: Arc<Mutex<Memory<E>>>,
     pub current: Current,
-    /// The state after all records so far. It becomes the head of the next file.
+    /// The log's state after all records so far. It becomes the head record of the next file.
     pub head: Head,
     /// Highest index in each file; `None` if it has no entry.
     pub newest_in: BTreeMap<u64, Option<u64>>,
     pub buf: Vec<u8>,
-    /// Jobs that were not answered yet.
+    /// Jobs whose callbacks have not run yet.
     pub waiting: Vec<Job<E>>,
     /// The batch in the buffer, if it was not written yet.
     pub batch: Option<Batch>,
@@ -153,7 +153,7 @@ impl<E: Item> Writer<E> {
                 Err(WriteError::Refused(error)) if !self.waiting.iter().any(|job| matches!(job.op, Op::Close)) => {
                     return self.publish_disk_state(Some(error.to_string()));
                 }
-                // The log is being closed, so nobody would try again.
+                // The log is being closed, so the rejected write would never be retried. Treat it as a failure.
                 Err(WriteError::Refused(error)) => (
                     "the log is closed while the disk refuses writes: what was not written is lost, and was never acknowledged",
                     error,
@@ -183,7 +183,7 @@ impl<E: Item> Writer<E> {
         }
     }
 
-    /// Answers the jobs of a batch that was written.
+    /// Runs the callbacks of the jobs in a batch that was written.
     fn finish(&mut self, batch: &Batch) {
         if batch.closes {
             // Mark the log as closed before the callback runs, so that the caller finds it closed.
@@ -289,8 +289,8 @@ impl<E: Item> Writer<E> {
         let mut committed = None;
         for job in jobs {
             match &job.op {
-                // Write only the newest commit mark, and write it after the entries. A mark must never refer to an entry that comes later
-                // in the file.
+                // Write only the newest commit record, and write it after the entries. A commit record must never refer to an entry that
+                // comes later in the file.
                 Op::Committed(id) => committed = committed.max(Some(*id)),
                 Op::Append(entries) => {
                     for entry in entries {
@@ -315,7 +315,7 @@ impl<E: Item> Writer<E> {
                     batch.purges = true;
                     batch.sync = true;
                 }
-                // The name of the new file becomes durable with its first sync.
+                // Request a sync, because the new file's directory entry becomes durable only with the file's first sync.
                 Op::Roll => batch.sync = true,
                 Op::Retry | Op::Replace(_) => {}
                 Op::Close => {
@@ -415,7 +415,7 @@ impl<E: Item> Writer<E> {
         self.sync()
     }
 
-    /// Deletes files that are not needed according to the synced purge mark. If that fails, the next open does it.
+    /// Deletes the files that the last synced purge record has made obsolete. If that fails, they are deleted when the log is next opened.
     fn remove_old(&mut self) {
         let old: Vec<u64> = self.newest_in.range(..self.head.first_segment).map(|(seq, _)| *seq).collect();
         for seq in old {

@@ -1,9 +1,9 @@
-//! Tracks how much of its log each member has acknowledged to the group. A member that restarts with less is refused, because the group may have
-//! relied on those entries.
+//! Tracks how much of the log each member has acknowledged. A member that restarts with a shorter log is rejected, because the group may
+//! have relied on the missing entries.
 //!
-//! Each node records what it has confirmed (`raft::confirmed`), and refuses to start with less. This module is a second check, for example
-//! for when that record was lost together with the log. A leader knows what each follower has acknowledged. It stores that index when it
-//! loses contact with the follower, and sends it with every hello.
+//! Each node records what it has acknowledged (`raft::confirmed`), and does not start with a shorter log. This module is a second check,
+//! for example in case that record was lost together with the log. A leader knows which index each follower has acknowledged. It stores
+//! that index when it loses contact with the follower, and sends it with every hello message.
 //!
 //! - An index counts only if the member acknowledged it itself and the group has committed it. Raft never truncates such entries.
 //! - A follower with a shortened log never causes the leader to stop.
@@ -39,11 +39,11 @@ impl AckedIndex {
 
 #[derive(Debug, Default)]
 struct Member {
-    /// The newest entry that the member acknowledged to this node, with the vote under which this node was the leader.
+    /// The newest entry that the member acknowledged to this node, and the Raft vote that made this node the leader at that time.
     acked: Option<(Vote, EntryId)>,
     settled: Option<AckedIndex>,
-    /// Set if a process of the member lacks entries that the member had acknowledged. Holds the process's instance id and the refusal to
-    /// send it.
+    /// Set if the member has restarted without entries that it had acknowledged. Holds the instance id of the member's process, and the
+    /// error to send to that process.
     lacks: Option<(Uuid, Refusal)>,
 }
 
@@ -71,8 +71,8 @@ impl AckedIndexes {
         members.get(&node)?.acked.filter(|(by, _)| *by == vote).map(|(_, upto)| upto)
     }
 
-    /// Records that `node`, in the process with `instance_id`, acknowledged the entries up to `upto` to the leader with this vote. That leader has
-    /// committed up to `committed`.
+    /// Records that the process `instance_id` of `node` has acknowledged the entries up to `upto`. `vote` identifies the leader that got
+    /// the acknowledgement, and `committed` is that leader's newest committed entry.
     pub(crate) fn ack(&self, node: u64, instance_id: Uuid, vote: Vote, upto: EntryId, committed: Option<EntryId>) {
         let mut members = self.members.lock();
         let member = members.entry(node).or_default();
@@ -83,7 +83,8 @@ impl AckedIndexes {
         member.settle(instance_id, vote, committed);
     }
 
-    /// Returns the newest entry that `node` has acknowledged and that is committed, given that the leader has committed up to `committed`.
+    /// Returns the newest entry that `node` has acknowledged and that is also committed. `committed` is the leader's newest committed
+    /// entry.
     pub(crate) fn settled(&self, node: u64, instance_id: Uuid, vote: Vote, committed: Option<EntryId>) -> Option<AckedIndex> {
         let mut members = self.members.lock();
         let member = members.get_mut(&node)?;
@@ -124,8 +125,8 @@ impl AckedIndexes {
             return Err(refusal.clone());
         }
         match (member.settled, end) {
-            // Compare only with acknowledgements of earlier processes. The current process acknowledged its entries after it reported
-            // `end`.
+            // Compare only with entries that an earlier process of the member acknowledged. The current process reported `end` at its
+            // start, and may have acknowledged more entries since.
             (Some(settled), Some(end)) if settled.instance_id != instance_id && end < Some(settled.id()) => Err(Refusal::Shortened {
                 node,
                 had: settled.index,
@@ -149,7 +150,7 @@ impl Member {
 }
 
 impl Shared {
-    /// The instance id under which `node` is known.
+    /// The instance id that this node has recorded for the process of member `node`.
     fn boot_of(&self, node: u64) -> Uuid {
         self.known
             .instance_of(node)
@@ -172,7 +173,8 @@ impl Shared {
         }
     }
 
-    /// Handles a follower that lacks `prev`, although it had acknowledged that entry to this leader. Its messages are refused from then on.
+    /// Handles a follower that lacks the entry `prev`, although it had acknowledged that entry to this leader. The follower's messages are
+    /// rejected from then on.
     pub(crate) fn found_short(&self, node: u64, had: EntryId, prev: EntryId) -> Refusal {
         let refusal = Refusal::Shortened {
             node,
@@ -217,7 +219,7 @@ mod tests {
         assert_eq!(acked.check(3, instance_id(2), Some(None)), short(7, None));
         // Uncommitted entries may have been truncated on purpose.
         assert_eq!(acked.check(3, instance_id(2), Some(Some(id(2, 7)))), Ok(()));
-        // A program that does not report the end of its log is accepted as before.
+        // An older version does not report the end of its log. It is accepted without this check.
         assert_eq!(acked.check(3, instance_id(2), None), Ok(()));
         // The leader has committed more entries in the meantime.
         assert_eq!(acked.settled(3, instance_id(1), VOTE, Some(id(2, 12))).unwrap().index, 9);

@@ -1,12 +1,12 @@
 //! Admission: how a node with a new data folder enters the group, before it votes or acknowledges anything. A node that has lost its old folder
 //! must never take part again, no matter which members are reachable.
 //!
-//! Every member durably records the id of each data folder that it hears of. In a group of N nodes, a node is admitted only under one of
-//! these conditions:
-//! - N - N/2 other members have recorded its folder, and know no other folder for this node. At least N/2 others would have recorded any
-//!   earlier folder, so one of the responding members would have reported it.
-//! - N/2 other members have recorded its folder, and no member that responded holds any data. Then a majority, including this node, is
-//!   empty. So no majority can have acknowledged anything, and the group is being founded. Founding therefore needs only a majority.
+//! Every member durably records the id of each data folder that another node presents to it. In a group of N nodes, a node is admitted only
+//! under one of these conditions:
+//! - N - N/2 other members have recorded the node's folder, and know no other folder for that node. An earlier folder would have been
+//!   recorded by at least N/2 other members, so one of the responding members would have reported it.
+//! - N/2 other members have recorded the node's folder, and no member that responded holds any data. Then a majority, including this node,
+//!   is empty. So no majority can have acknowledged anything, and the group is being founded. Founding therefore needs only a majority.
 //!
 //! Only in the second case does the node write the initial membership itself. If any member holds data, the node gets the log from that
 //! member. So when a group of one is extended, the new nodes join it instead of founding a second group.
@@ -35,12 +35,12 @@ use crate::codec::MemberAddress;
 use crate::disk;
 use crate::store::{FirstStart, Inner, Store};
 
-/// Timeout of a hello. It is scaled up when the members are far apart.
+/// Timeout of a hello request. It is increased when the round-trip time between the members is long.
 const HELLO_WAIT: Duration = Duration::from_secs(1);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(300));
 
-/// Whether a node may be admitted to a group of `members` nodes. `noted` lists the members that recorded its folder, and whether each holds data.
-/// `founds` tells whether this node may found a group.
+/// Whether a node may be admitted to a group of `members` nodes. `noted` lists the members that have recorded the node's data folder, and
+/// whether each of them holds data. `founds` tells whether the node may found a group.
 fn may_enter(members: usize, noted: &BTreeMap<u64, bool>, founds: bool) -> bool {
     let half = members / 2;
     noted.len() >= members - half || founds && is_new(noted) && noted.len() >= half
@@ -209,7 +209,8 @@ mod tests {
         assert!(!enters(2, &[]) && enters(2, &[founded]));
     }
 
-    /// If a node is admitted twice, at least one member takes part both times and detects it. The exception is when a majority has no data.
+    /// If a node is admitted twice, at least one member is involved in both admissions and detects the second one. The only exception is a
+    /// group in which a majority has no data.
     #[test]
     fn any_two_admissions_share_a_member() {
         for members in 2..=7_usize {

@@ -3,7 +3,8 @@
 //!
 //! - A call that gets no response ends the stream, so a response is never matched to the wrong call
 //!   (`an_answer_on_an_append_stream_belongs_to_its_call` in `tests/group/usual.rs`).
-//! - The first call needs no more round trips than later ones. Otherwise it would miss its deadline again and again on a slow link.
+//! - The first call on a stream needs no more round trips than later calls. Otherwise, on a slow link, the first call of every new stream
+//!   would time out.
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -46,7 +47,7 @@ impl AppendStream {
             Self::Unary => return self.ask_unary(client, call).await,
         }
         let (calls, sent) = mpsc::channel(1);
-        // Queued before the stream is opened, so that it is sent in the same packet.
+        // Queue the call before the stream is opened, so that both are sent in the same packet.
         calls.try_send(call.clone()).map_err(|_| ended())?;
         match client.appends(ReceiverStream::new(sent)).await {
             Ok(answers) => {
@@ -65,8 +66,8 @@ impl AppendStream {
     }
 
     async fn ask_unary(&mut self, mut client: RaftClient<Channel>, call: Call) -> Result<Response<Answer>, Status> {
-        // Set the state before the call, so that it is kept if the call times out. Probing for stream support again would make the next
-        // call just as slow.
+        // Switch to unary calls before sending, so that the choice is kept if this call times out. Otherwise the next call would probe for
+        // stream support again, and be just as slow.
         *self = Self::Unary;
         let answer = client.append(call).await;
         if answer.is_err() {

@@ -26,7 +26,7 @@ impl ApplyLag {
         }
     }
 
-    /// Time since the oldest missing entry was committed. Zero if a read would be answered at once.
+    /// How long this node has been behind the leader's commit index. It is zero if this node could answer a read at once.
     pub(crate) fn since(&self, applied: u64) -> Duration {
         let mark = *self.0.lock();
         mark.filter(|mark| mark.index > applied)

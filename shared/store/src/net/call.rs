@@ -5,7 +5,7 @@ use tonic::{Code, Status};
 
 use super::Refusal;
 
-/// Purpose of a connection. Each class has its own, made when it is first used.
+/// The purpose of a connection to another member. Each class has its own connection, which is opened on first use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConnectionClass {
     /// Heartbeats, votes, leadership transfers.
@@ -49,8 +49,8 @@ pub(crate) enum CallError {
     /// The other side refused the call before it did anything.
     #[error(transparent)]
     Refused(Refusal),
-    /// A response arrived but cannot be used, because its sender is not the known node or it cannot be decoded. The call may have had its
-    /// effect.
+    /// A response arrived but cannot be used: it cannot be decoded, or its sender's identity differs from the one recorded for that member.
+    /// The call may have had its effect.
     #[error("invalid response: {0}")]
     InvalidResponse(Refusal),
 }

@@ -34,7 +34,7 @@ struct Connection {
     /// The gRPC channel, created on first use. The simulation never creates one.
     channel: Option<Channel>,
     progress: Progress,
-    /// The start of the first call that timed out since the last answer.
+    /// The start time of the first call that has timed out since the last response.
     unanswered_since: Option<Instant>,
 }
 
@@ -100,7 +100,7 @@ impl Connections {
     fn open(&self, node: u64, class: ConnectionClass, progress: Progress) -> Channel {
         let dial = self.dial.clone();
         let (interval, timeout) = if is_bulk(class) { BULK_PINGS } else { PINGS };
-        // The name is not used. The connector chooses the address and does TLS itself.
+        // The host name in this URI is a placeholder. The connector chooses the address and does TLS itself.
         Endpoint::from_static("http://ursa-node")
             .http2_keep_alive_interval(interval)
             .keep_alive_timeout(timeout)

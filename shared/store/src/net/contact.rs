@@ -1,5 +1,6 @@
 //! Tracks when this node was last in contact with a majority. A leader learns this from acknowledgements, and a follower from the leader's
-//! messages. The recorded time is never later than the real one, because a follower subtracts the age of the leader's own contact.
+//! messages. The recorded time is never too late, because a follower subtracts the time since the leader's own last contact with a
+//! majority.
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -13,12 +14,13 @@ impl QuorumContact {
     /// The value for a single-node group, which is always in contact with its majority.
     pub(crate) const ALWAYS: Self = Self(None);
 
-    /// Time since the contact; zero in a group of one. Before the first contact it counts from the start of the store.
+    /// Time since the last contact with a majority. It is zero in a single-node group. Before the first contact, it counts from the start
+    /// of the store.
     pub fn age(&self) -> Duration {
         self.0.map_or(Duration::ZERO, |at| at.elapsed())
     }
 
-    /// Time of the contact; `None` in a group of one.
+    /// Time of the last contact with a majority, or `None` in a single-node group.
     pub fn at(&self) -> Option<Instant> {
         self.0
     }

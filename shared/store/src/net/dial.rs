@@ -1,5 +1,5 @@
-//! Connects to one member: finds its address, opens a TCP connection and does the TLS handshake. Connecting fails unless the requested node
-//! responds, and each step has a deadline. A configuration mistake is remembered until a connection succeeds.
+//! Connects to one member: finds its address, opens a TCP connection and does the TLS handshake. Connecting fails if a different node
+//! responds at the address. Each step has a deadline. A configuration mistake is remembered until a connection succeeds.
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(super) struct Dialer {
     /// Addresses from `dial` in the configuration, which override all others.
     detours: BTreeMap<u64, String>,
     states: Mutex<BTreeMap<u64, State>>,
-    /// Limits repeated log lines, because some calls may be refused while others are answered.
+    /// Limits repeated log lines. `State::told` is not enough, because a member may reject some calls while it responds to others.
     said: Throttle,
 }
 

@@ -17,7 +17,7 @@ pub(crate) struct Disks {
     place: String,
     own: watch::Receiver<Option<Refused>>,
     others: watch::Sender<BTreeMap<u64, String>>,
-    /// Other members that accept no entries at all.
+    /// The other members that currently reject all log entries because of their disks.
     closed: Mutex<BTreeSet<u64>>,
 }
 
@@ -38,14 +38,14 @@ impl Disks {
         own.as_ref().map(|own| format!("{}: {}", self.place, own.reason))
     }
 
-    /// Returns the reason if this node accepts no entries. Entries are refused because they would wait for the disk, and block the votes
-    /// queued behind them.
+    /// Returns the reason if this node currently rejects log entries because of its disk. Accepted entries would wait for the disk, and
+    /// block the votes that are queued behind them.
     pub(crate) fn closed(&self) -> Option<String> {
         let closed = self.own.borrow().as_ref().is_some_and(|own| own.closed);
         if closed { self.own() } else { None }
     }
 
-    /// Returns the reason if another member accepts no entries.
+    /// Returns the reason if member `node` currently rejects all log entries because of its disk.
     pub(crate) fn closed_of(&self, node: u64) -> Option<String> {
         let closed = self.closed.lock().contains(&node);
         if closed { self.of(node) } else { None }

@@ -1,5 +1,5 @@
-//! Faults on the links between nodes, for tests: calls that never arrive, and answers that are lost, late or damaged. A call that is held
-//! back ends at its own deadline, as on a network that drops packets.
+//! Injects faults on the links between nodes, for tests: requests that never arrive, and responses that are lost, late or damaged. A
+//! dropped call fails only at its own deadline, as on a network that drops packets.
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -22,9 +22,9 @@ pub enum Cut {
     Answers,
     /// Responses to a leader's appends are lost, and so are its leadership transfer requests. All other calls work.
     Appends,
-    /// Nothing is lost, but answers are delayed by this time.
+    /// Nothing is lost, but responses are delayed by this time.
     Late(Duration),
-    /// Answers arrive without the id of their sender.
+    /// Responses arrive without the id of their sender.
     Nameless,
 }
 
@@ -32,7 +32,7 @@ pub enum Cut {
 #[derive(Debug)]
 pub(crate) struct Faults {
     cuts: watch::Sender<BTreeMap<u64, Cut>>,
-    /// Do not report where the log ended at startup, as older versions do not.
+    /// Simulates an older version, which does not report where its log ended at startup.
     pub(crate) hides_log_end: AtomicBool,
     /// Respond like an older version that does not support append streams ([`super::append_stream`]).
     pub(crate) knows_no_append_streams: AtomicBool,
@@ -103,7 +103,7 @@ impl Faults {
         }
     }
 
-    /// Returns when an answer of `node` may be delivered. A lost answer stays lost.
+    /// Returns when a response from `node` may be delivered. If the response is lost, it never returns, even after the fault is removed.
     pub(crate) async fn answer(&self, node: u64, method: Method, answer: &mut Result<Response<peer::Answer>, Status>) {
         match self.of(node) {
             None => {}

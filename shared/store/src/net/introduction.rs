@@ -1,10 +1,10 @@
 //! Introduces a newly started process of this node to the other members, and handles members that do not recognise it.
 //!
-//! This node durably stores the instance id under which a member knew it, before that member may record the new process.
+//! A member may record this node's new process only after this node has durably stored the instance id that the member knew before.
 //!
-//! An admitted node is evicted in two cases. Either a member presents an instance id that this folder does not know, or more than half of
-//! the others report a different identity for the node. A single report is not enough, because the reporting member may itself run on an
-//! old copy of its folder.
+//! An admitted node is evicted in two cases. Either a member knows it by an instance id that is not recorded in its data folder, or more
+//! than half of the other members report a different identity for it. In the second case a single report is not enough, because the
+//! reporting member may itself run on an old copy of its folder.
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ pub(super) fn instance_ids(past: &peer::Past) -> Result<Vec<Uuid>, Refusal> {
 }
 
 impl Shared {
-    /// The instance ids that are sent to `node`.
+    /// The list of this node's own instance ids that is sent to member `node`.
     pub(super) fn past_for(&self, node: u64) -> peer::Past {
         let instance_ids = self.known.possible(node);
         peer::Past {
@@ -38,8 +38,8 @@ impl Shared {
         }
     }
 
-    /// If the refusal asks for an introduction, stores the instance id under which `node` knows this node. `node` will then accept the next
-    /// call.
+    /// Handles a rejection from member `node`. If the member asks this node to introduce its new process, stores the instance id that the
+    /// member knew before. The member will then accept the next call.
     pub(super) async fn introduced(&self, node: u64, refusal: Refusal) -> Refusal {
         if let Refusal::Introduce { node: it, known } = &refusal
             && *it == self.node
@@ -50,10 +50,11 @@ impl Shared {
         refusal
     }
 
-    /// Checks that the caller knows this node under a valid identity. After a successful return, the caller may record the current process.
+    /// Checks the identity that the calling member has recorded for this node. If the check succeeds, the member may record this node's
+    /// current process.
     ///
     /// # Errors
-    /// The caller knows another folder, or a process that this folder has no record of.
+    /// The calling member has recorded another data folder for this node, or a process that this node's folder has no record of.
     pub(super) async fn check_known_as(&self, call: &peer::Call) -> Result<(), Refusal> {
         let caller = call.from.as_ref().map(|sender| sender.node).unwrap_or_default();
         if !call.to_folder.is_empty() && Uuid::from_bytes(sixteen(&call.to_folder)?) != self.me.folder {
@@ -72,7 +73,8 @@ impl Shared {
         match known {
             Some(known) if !possible.is_empty() && !possible.contains(&known) => {
                 if self.known.was_ours(known) {
-                    // The caller once knew a later process of this node, so it is the caller that runs on an old copy of its folder.
+                    // The calling member knows an outdated process of this node, although it once knew a later one. So that member runs on
+                    // an old copy of its data folder.
                     return Err(Refusal::OlderCopy { node: caller });
                 }
                 let refusal = Refusal::OlderCopy { node: self.node };
@@ -84,8 +86,9 @@ impl Shared {
         self.known.introduce(caller, known, self.me.instance_id).await
     }
 
-    /// Handles a refusal from member `by` that concerns this node's identity. A node that is not admitted yet stops at once if the member
-    /// knows it with another folder. An admitted node treats a single such refusal as a mistake of that member.
+    /// Handles a rejection from member `by` that concerns this node's identity. If this node is not admitted yet and the member has
+    /// recorded another data folder for it, this node stops at once. An admitted node treats a single such rejection as a mistake of that
+    /// member.
     pub(super) fn told_of_me(&self, by: u64, refusal: &Refusal) {
         if !refusal.evicts(self.node) {
             return;
@@ -98,7 +101,8 @@ impl Shared {
             return;
         }
         if matches!(refusal, Refusal::Shortened { .. } | Refusal::Level { .. }) {
-            // One report is enough here. A member on an old copy of its folder can only know a lower index or level, never a higher one.
+            // One report is enough here. A member that runs on an old copy of its folder can report a log index or feature level that is
+            // too low, but never one that is too high.
             self.evict(refusal);
             return;
         }

@@ -4,12 +4,12 @@
 //!
 //! - A member's messages are accepted only after its folder id was durably recorded here.
 //! - A recorded folder id is never replaced.
-//! - A new process on a folder is recorded only if that folder knows the previously recorded process.
+//! - A member's new process is recorded only if the member's folder lists the instance id of the previously recorded process.
 //!
 //! Each process picks a random instance id. Counting starts is not enough, because a copy of a folder continues the count like the original.
 //!
-//! This node stores two things for each member: the member's instance id, and the list of its own instance ids that the member may know.
-//! The list is short, because a new process is introduced first:
+//! This node stores two things for each member: the member's instance id, and a list of this node's own instance ids that the member may
+//! have recorded. The list is short, because a new process of this node is introduced in three steps:
 //! 1. The member responds with [`Refusal::Introduce`] and the id that it knows.
 //! 2. This node stores that id and its current one.
 //! 3. The member records the new id.
@@ -17,8 +17,8 @@
 //! The list grows only when a process dies between steps 2 and 3. A process that dies earlier leaves no trace on either side, so a node in
 //! a crash loop is never refused. When the list exceeds [`MAX_POSSIBLE`] ids, the oldest are dropped.
 //!
-//! If a member knows this node by an id that this folder never had, this node runs on an old copy of its folder. If the id is in
-//! `node.json` but was replaced long ago, the member runs on an old copy of its own folder.
+//! If a member knows this node by an instance id that this node's folder never had, then this node runs on an old copy of its folder. If
+//! the id is in `node.json` but was replaced long ago, then the member runs on an old copy of its own folder.
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -42,7 +42,8 @@ const MAX_KNOWN: usize = 1024;
 /// Maximum number of this node's instance ids that are stored for one member. Normally there are two.
 pub(crate) const MAX_POSSIBLE: usize = 16;
 
-/// One process of a node: its data folder, how often that was opened, and the random id of the process.
+/// Identifies one process of a node: the id of its data folder, the number of times that the folder was opened, and the random id of the
+/// process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Instance {
     pub(crate) folder: Uuid,
@@ -55,7 +56,7 @@ pub(crate) struct Instance {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PresentedIdentity {
     pub(crate) instance: Instance,
-    /// The instance ids under which this node may know the member. `None` if the member runs an older version that does not store them.
+    /// The member's instance ids that this node may have recorded. `None` if the member runs an older version that does not store them.
     pub(crate) past: Option<Vec<Uuid>>,
 }
 
@@ -63,7 +64,7 @@ pub(crate) struct PresentedIdentity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RecordedIdentity {
     instance: Instance,
-    /// Whether the member stores the instance ids under which others may know it.
+    /// Whether the member's version stores which of its instance ids the other members may have recorded.
     keeps: bool,
 }
 
@@ -72,9 +73,9 @@ struct RecordedIdentity {
 #[serde(try_from = "StoredEntry", into = "StoredEntry")]
 struct Entry {
     met: Option<RecordedIdentity>,
-    /// This node's instance ids that the member may know, oldest first.
+    /// This node's instance ids that the member may have recorded, oldest first.
     ours: Vec<Uuid>,
-    /// The part of its log that the member has acknowledged.
+    /// The newest committed log entry that the member has acknowledged.
     acked: Option<AckedIndex>,
 }
 
@@ -137,7 +138,7 @@ enum IdentityCheck {
     Same,
     /// The member is new, or runs a later process on the same folder. Its identity must be recorded.
     Note,
-    /// Like `Note`, but the member must first store the instance id under which this node knows it.
+    /// Like `Note`, but the member must first store the instance id that this node has recorded for it so far.
     Introduce,
     OtherFolder,
     OlderCopy,
@@ -145,7 +146,7 @@ enum IdentityCheck {
 }
 
 fn judge(known: Option<&RecordedIdentity>, found: &PresentedIdentity) -> IdentityCheck {
-    // A program that does not store instance ids cannot be asked for an introduction.
+    // An older version that does not store instance ids cannot introduce its new process.
     let later = match &found.past {
         Some(past) if !past.contains(&found.instance.instance_id) => IdentityCheck::Introduce,
         _ => IdentityCheck::Note,
@@ -174,8 +175,8 @@ fn judge(known: Option<&RecordedIdentity>, found: &PresentedIdentity) -> Identit
     }
 }
 
-/// Computes the new list of this node's instance ids that a member may know. `known` is the id that the member reported, and `instance_id`
-/// is the id that is about to be introduced to it.
+/// Computes the new list of this node's instance ids that a member may have recorded. `known` is the id that the member reported, and
+/// `instance_id` is the id that this node is about to introduce to the member.
 fn possible(before: &[Uuid], known: Option<Uuid>, instance_id: Uuid) -> Vec<Uuid> {
     let since = known.and_then(|known| before.iter().position(|at| *at == known)).unwrap_or(0);
     let mut after: Vec<Uuid> = before.get(since..).unwrap_or_default().to_vec();
@@ -187,7 +188,7 @@ fn possible(before: &[Uuid], known: Option<Uuid>, instance_id: Uuid) -> Vec<Uuid
     if !after.contains(&instance_id) {
         after.push(instance_id);
     }
-    // The reported id is always kept.
+    // Always keep `known`, the id that the member reported.
     let first = usize::from(known.is_some());
     let excess = after.len().saturating_sub(MAX_POSSIBLE);
     after.drain(first..first + excess);
@@ -205,7 +206,7 @@ pub(crate) enum IfMissing {
     Fail,
 }
 
-/// The known members.
+/// The recorded identities of the other members.
 #[derive(Debug)]
 pub(crate) struct KnownPeers {
     /// The id of this node.
@@ -216,7 +217,8 @@ pub(crate) struct KnownPeers {
     /// Instance ids of this node, from `node.json`.
     instance_ids: Vec<Uuid>,
     entries: Arc<Mutex<BTreeMap<u64, Entry>>>,
-    /// Held while the file is written, also when the caller has given up waiting, so that only one write runs at a time.
+    /// Ensures that only one write of the file runs at a time. It stays locked until the write ends, even if the caller has stopped
+    /// waiting.
     writing: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -269,7 +271,7 @@ impl KnownPeers {
         self.entries.lock().get(&node)?.met.map(|met| met.instance)
     }
 
-    /// Returns this node's instance ids that `node` may know.
+    /// Returns this node's instance ids that member `node` may have recorded.
     pub(crate) fn possible(&self, node: u64) -> Vec<Uuid> {
         self.entries.lock().get(&node).map(|entry| entry.ours.clone()).unwrap_or_default()
     }
@@ -279,10 +281,11 @@ impl KnownPeers {
         self.instance_ids.contains(&instance_id)
     }
 
-    /// Checks that `node` is the known member, in any of its processes.
+    /// Checks that the identity `found` matches the identity recorded for member `node`. A later process on the same data folder also
+    /// matches.
     ///
     /// # Errors
-    /// The presented identity is not that of the known member.
+    /// The presented identity does not match the recorded one.
     pub(crate) fn recognise(&self, node: u64, found: &PresentedIdentity) -> Result<(), Refusal> {
         match self.admit(node, found) {
             Ok(_) | Err(Refusal::Introduce { .. }) => Ok(()),
@@ -293,7 +296,7 @@ impl KnownPeers {
     /// Checks the identity of `node`, and durably records it if it is new.
     ///
     /// # Errors
-    /// The identity is not that of the known member, or it cannot be stored.
+    /// The identity does not match the one recorded for the member, or it cannot be stored.
     pub(crate) async fn meet(&self, node: u64, found: PresentedIdentity) -> Result<(), Refusal> {
         if self.admit(node, &found)? {
             return Ok(());
@@ -309,7 +312,7 @@ impl KnownPeers {
         self.change(writing, node, |entry| entry.met = Some(met)).await
     }
 
-    /// Stores that `node`, which knew this node as `known`, may know it as `instance_id` from now on. Durable on return.
+    /// Stores that member `node` has recorded this node's instance id `known`, and may record `instance_id` from now on. Durable on return.
     ///
     /// # Errors
     /// `peers.json` cannot be written.
@@ -323,7 +326,7 @@ impl KnownPeers {
         self.change(writing, node, |entry| entry.ours = after).await
     }
 
-    /// What each member is known to have acknowledged.
+    /// Returns the newest committed log entry that each member is known to have acknowledged.
     pub(crate) fn acked(&self) -> BTreeMap<u64, AckedIndex> {
         let entries = self.entries.lock();
         entries.iter().filter_map(|(node, entry)| Some((*node, entry.acked?))).collect()

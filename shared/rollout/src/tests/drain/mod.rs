@@ -25,7 +25,7 @@ fn state(record: &Record) -> (Phase, u8) {
     (record.phase, record.shift.percent)
 }
 
-/// Starts a drain, and lets it reach a step. Without a drill, the steps of an undrain follow a finished drain.
+/// Starts a drain, and runs it until it reaches `step`. If the drain finishes first, starts an undrain and runs that until `step`.
 fn in_step(step: (Phase, u8), mut request: Value) -> Zones {
     let mut zones = Zones::new();
     request["bake"] = json!("15s");
@@ -180,7 +180,7 @@ fn a_lost_zone_or_network_in_any_step_pauses_or_ends_as_told() {
     let steps = DRILL.into_iter().filter(|step| step.0 != Phase::Drained);
     let faults = [("east", true), ("east", false), ("west", true), ("west", false)];
     for (step, (zone, is_offline)) in steps.flat_map(|step| faults.map(|fault| (step, fault))) {
-        // The fault comes before the zone has the step, or while the step is watched.
+        // Inject the fault either before the zone has stored the step, or during the step's bake time.
         for seconds in [0, 5] {
             let (mut zones, case) = (in_step(step, json!({})), format!("{step:?}, {zone}, {is_offline}, {seconds}"));
             let goal = zones.record().goal;

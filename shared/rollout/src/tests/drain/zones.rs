@@ -30,24 +30,24 @@ pub(super) struct Zones {
     pub(super) supervisor: Supervisor,
     /// The global control plane has no leader.
     pub(super) is_leaderless: bool,
-    /// Zones whose control plane has ended.
+    /// Zones whose control plane has stopped.
     pub(super) offline: BTreeSet<&'static str>,
-    /// Zones that get nothing and answer nothing, although they still count as connected.
+    /// Zones that receive no updates and do not respond, although they still count as connected.
     pub(super) cut_off: BTreeSet<&'static str>,
-    /// Zones that do not know drains.
+    /// Zones that run an older version without support for drains.
     pub(super) older: BTreeSet<&'static str>,
     /// Zones whose instances fail every call.
     pub(super) failing: BTreeSet<&'static str>,
-    /// The callers in east find no other zone.
+    /// If set, the callers in zone east cannot reach any other zone.
     pub(super) is_stuck: bool,
     /// Milliseconds that a call to another zone takes.
     pub(super) far_latency: f64,
-    /// The revision and the per cent of east's drain that each zone has stored.
+    /// For each zone: the revision and the percentage of east's drain that the zone has stored.
     stored: BTreeMap<&'static str, (u64, u8)>,
 }
 
 impl Zones {
-    /// With six minutes of calls.
+    /// Creates the three zones, and simulates six minutes of calls.
     pub(super) fn new() -> Self {
         let mut zones = Self {
             state: State::default(),
@@ -103,7 +103,7 @@ impl Zones {
         }
     }
 
-    /// Whether the changeset is committed.
+    /// Applies a changeset. Returns whether it was committed.
     pub(super) fn apply(&mut self, ops: Vec<Op>) -> bool {
         let index = self.state.applied_index() + 1;
         let set = Changeset::atomic(RequestId(index.into()), self.now(), ops);
@@ -114,7 +114,7 @@ impl Zones {
         Plan::of(zone, &self.catalog(), Some(self)).now_or_never().unwrap()
     }
 
-    /// Sends a request, as the API takes it. `Err` is the text of a conflict.
+    /// Sends a drain or undrain request, given as the JSON body that the API accepts. `Err` is the text of a conflict.
     pub(super) fn ask(&mut self, zone: &str, goal: Goal, request: Value) -> Result<(), String> {
         let (request, catalog): (Request, _) = (serde_json::from_value(request).unwrap(), self.catalog());
         request.validate(goal).unwrap();
@@ -180,7 +180,7 @@ impl Zones {
         (Edge { mesh, from, to }, counts)
     }
 
-    /// Lets time pass, with a check of the leader each second.
+    /// Advances the simulated time. The leader checks the drain once per second.
     pub(super) fn pass(&mut self, seconds: u64) {
         let callee = |kind: Kind, zone: &str, name: &str| Callee {
             kind: kind.name().to_owned(),
@@ -210,7 +210,7 @@ impl Zones {
         }
     }
 
-    /// Lets time pass until the drain of east is as wanted, or has ended or paused.
+    /// Advances the simulated time until `is_wanted` accepts the drain of east, or until the drain has ended or paused.
     pub(super) fn until(&mut self, is_wanted: impl Fn(&Record) -> bool) -> Record {
         for _ in 0..3600 {
             let record = self.record();

@@ -93,7 +93,7 @@ fn a_disk_that_takes_nothing_is_waited_for() {
     assert!(waited > 50 && rolled > 50 && lost > 10, "{waited}, {rolled}, {lost}");
 }
 
-/// With preallocated space, a full disk is noticed before it keeps the node from voting and purging.
+/// Because of preallocated space, the node notices a full disk while it can still write votes and purge the log.
 #[test]
 fn a_full_disk_is_known_early_and_still_takes_votes_and_marks() {
     let disk = SimDisk::new(1);

@@ -116,7 +116,7 @@ fn files_of_another_ring_are_refused_and_left_alone() {
         assert!(source.to_string().contains("restore a backup"), "{source}");
         assert_eq!(files(&disk), before, "nothing is cut");
     }
-    // A torn tail is cut as usual. It contains no information about keys.
+    // An incomplete last write is truncated as usual. It does not affect the keys.
     let newest = before.keys().next_back().unwrap();
     let mut torn = before[newest].clone();
     // Behind the last record is preallocated space.
