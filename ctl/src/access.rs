@@ -53,8 +53,8 @@ pub struct InMesh {
     pub access: Access,
 }
 
-/// Sets `own` from a flag that was given before the subcommand. That flag overrides the environment variable, but not the same
-/// flag after the subcommand.
+/// Sets `own` to `early`, the value of a flag that was given before the subcommand. `early` overrides a value from the environment
+/// `variable`, but not a flag that was given after the subcommand.
 pub(crate) fn fill<T: AsRef<OsStr>>(own: &mut Option<T>, early: Option<T>, variable: &str) {
     let of_environment = std::env::var_os(variable);
     let is_flag = own.as_ref().is_some_and(|own| Some(own.as_ref()) != of_environment.as_deref());

@@ -73,7 +73,7 @@ impl Completion {
 /// The kind of value to complete for the last word of a command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum WordKind {
-    /// This program has no completions to add to the shell's.
+    /// `ursactl` adds no completions of its own, so the generated script completes the word.
     Nothing,
     Type,
     Name(String),

@@ -39,7 +39,7 @@ fn side_name(is_new: bool) -> &'static str {
     if is_new { "*** (another one)" } else { "***" }
 }
 
-/// Masks the data of a secret. The mask shows only whether the data has changed.
+/// Masks the data of a secret. The masked value shows only whether the data has changed.
 fn masked(resource: &Value, before: Option<&Value>, other: &str) -> Value {
     let mut resource = resource.clone();
     let is_secret = matches!(resource["type"].as_str(), Some("Secret" | "GlobalSecret"));

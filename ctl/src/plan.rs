@@ -3,7 +3,7 @@ use ursa_state::survey::{ProxyGroup, Survey, ZonePlan};
 
 use crate::terminal::{Colour, Paint, safe};
 
-/// Formats the field `plan` of the answer to `POST /changesets?plan=true`.
+/// Formats the `plan` field of the response to `POST /changesets?plan=true`.
 pub(crate) fn lines(plan: &Survey<ZonePlan>, paint: Paint) -> String {
     let mut out = String::new();
     for zone in &plan.zones {

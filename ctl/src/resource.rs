@@ -36,7 +36,8 @@ pub(crate) fn label<'a>(resource: &'a Value, name: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// Returns the resource without the fields that the control plane adds. A computed label is kept only if `beside` has it too.
+/// Returns the resource without the fields that the control plane adds. A `kuma.io/` label is kept only if the resource `beside` has that
+/// label too.
 pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
     let mut resource = resource.clone();
     let Some(map) = resource.as_object_mut() else { return resource };

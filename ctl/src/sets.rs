@@ -33,7 +33,7 @@ pub(crate) struct Set {
     prune_also: Vec<String>,
 }
 
-/// A member of a set that is not in the files.
+/// A resource that `--prune` deletes: it has the label of the `--set`, but is no longer in the files.
 pub(crate) struct Pruned {
     pub kind: Kind,
     pub stored: Value,
@@ -62,7 +62,7 @@ fn name(text: &str) -> std::result::Result<String, &'static str> {
 }
 
 impl Set {
-    /// Makes a document a member of the set. Warns if another set has applied its `stored` version.
+    /// Adds the `--set` label to a document. Warns if the `stored` version of the resource belongs to another set.
     pub(crate) fn claim(&self, document: &mut Document, stored: Option<&Value>) {
         let Some(name) = &self.name else { return };
         if let Some(other) = stored
@@ -81,8 +81,8 @@ impl Set {
         }
     }
 
-    /// Returns the resources that `--prune` deletes. It skips resources that another control plane owns, whose set label was
-    /// synced from there.
+    /// Returns the resources that `--prune` deletes. Resources that were synced from another control plane are skipped, even if they have
+    /// the set's label.
     pub(crate) fn pruned<'a>(&self, client: &mut Client, kinds: &Kinds, kept: impl Iterator<Item = &'a Document>) -> Result<Vec<Pruned>> {
         let Some(name) = self.name.as_ref().filter(|_| self.prune) else {
             return Ok(Vec::new());

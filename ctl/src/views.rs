@@ -62,7 +62,8 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     head
 }
 
-/// Whether a table shows the name that a resource has in its zone. A policy's could name another policy, which `delete` would then delete.
+/// Whether tables show this type's display name, which is the resource's name in its own zone. Policies are shown by stored name: the
+/// display name of one policy could be the stored name of another, and `delete` would then delete the wrong policy.
 fn has_display_name(kind: &Kind) -> bool {
     matches!(kind.name.as_str(), "Dataplane" | "MeshService" | "Workload")
 }

@@ -82,7 +82,7 @@ fn names(zones: &[ZoneState], which: impl Fn(&ZoneState) -> bool) -> Vec<&str> {
     zones.iter().filter(|zone| which(zone)).map(|zone| zone.name.as_str()).collect()
 }
 
-/// Prints which zones have the change, and which could not be waited for.
+/// Prints which zones have stored the change, and which zones the command could not wait for, such as offline zones.
 fn told(zones: &[ZoneState], revision: u64) {
     let applied = names(zones, |zone| zone.applied);
     note(&match applied.as_slice() {

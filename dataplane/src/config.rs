@@ -10,7 +10,7 @@ use ursa_runtime::config::{Error, Problems};
 
 use crate::transparent::STDIN;
 
-/// The only type of proxy that Kuma 3 knows; zone proxies are Dataplanes too.
+/// The only proxy type in Kuma 3, where zone proxies are Dataplanes too.
 const PROXY_TYPE: &str = "dataplane";
 /// Default file that lists the nameservers.
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -43,7 +43,7 @@ pub struct Config {
     pub dns_proxy_port: Option<u16>,
     /// File that lists the nameservers for names outside of the mesh. Default `/etc/resolv.conf`.
     pub resolv_conf: PathBuf,
-    /// Listen at the virtual IPs of services, which this machine must have. Default false.
+    /// Listen on the virtual IPs of services. These addresses must be assigned to this machine. Default false.
     pub bind_outbounds: bool,
     /// Let inbounds refuse ports that the Dataplane does not name. Default true.
     pub strict_inbound_ports: bool,
@@ -224,7 +224,7 @@ pub struct RunArgs {
     )]
     metrics_key_path: Option<String>,
 
-    // Kuma has these only as variables, so they are not shown among the flags.
+    // Kuma has these settings only as environment variables, so their flags are hidden from the help.
     #[arg(long, hide = true, env = "KUMA_DATAPLANE_RUNTIME_DYNAMIC_SYSTEM_CA_PATH")]
     system_ca_path: Option<String>,
 

@@ -21,7 +21,7 @@ fn main() -> ExitCode {
             println!("dataplane {}", ursa_runtime::version::TEXT);
             return ExitCode::SUCCESS;
         }
-        // Returns only if the process could not become Envoy.
+        // `run_guarded` replaces this process with Envoy, so it returns only on failure.
         Command::EnvoyGuard(guarded) => run_guarded(&guarded).into(),
     };
     eprintln!("error: {}", Chain(error.as_ref()));

@@ -1,4 +1,5 @@
-//! The template variables that a sidecar finds by itself. A container's address and name are not known before it starts, and its image has no shell.
+//! The `own.*` template variables, whose values the sidecar detects at startup. They are needed because a container's address and name are
+//! not known before it starts, and its image has no shell.
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -12,7 +13,7 @@ const ADDRESS: &str = "own.address";
 /// The first part of this machine's host name, in lower case.
 const HOSTNAME: &str = "own.hostname";
 
-/// The value of an own variable cannot be found.
+/// Error: the value of an `own.*` template variable cannot be detected.
 #[derive(Debug, thiserror::Error)]
 #[error("the value of {name} cannot be found; give it with --dataplane-var {name}=VALUE")]
 pub struct NotFound {
@@ -20,7 +21,7 @@ pub struct NotFound {
     source: io::Error,
 }
 
-/// Returns the variables of `config`, and those own variables that `template` uses and `config` lacks.
+/// Returns the template variables of `config`. Also adds each `own.*` variable that `template` uses and `config` does not set.
 pub(crate) fn add(template: &str, config: &Config) -> Result<BTreeMap<String, String>, NotFound> {
     let mut variables = config.dataplane_vars.clone();
     for name in [ADDRESS, HOSTNAME] {
@@ -40,7 +41,7 @@ fn hostname() -> io::Result<String> {
     Ok(name.trim().split('.').next().unwrap_or_default().to_ascii_lowercase())
 }
 
-/// Returns the source address of the route to the first control plane that has one.
+/// Returns the source address that this machine uses to reach a control plane. The first control plane with a route is used.
 fn address(control_planes: &[String]) -> io::Result<String> {
     let mut last = io::Error::other("no control plane is configured");
     for url in control_planes {

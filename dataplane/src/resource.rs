@@ -1,4 +1,5 @@
-//! Reads the Dataplane resource that a proxy brings along: a template with variables, whose values come from flags or from [`own_variables`].
+//! Reads the Dataplane resource that a proxy sends to its control plane. The resource is a template with variables, whose values come from
+//! flags or from [`own_variables`].
 //!
 //! `{{ name }}` has the same meaning as in kuma-dp, which renders Mustache. A variable without a value is an error. The schema is checked by the
 //! control plane.

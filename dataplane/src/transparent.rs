@@ -66,7 +66,7 @@ pub(crate) fn read(config: &Config) -> Result<Redirection, Error> {
     })
 }
 
-/// The settings that one configuration gives for one direction.
+/// The `enabled` and `port` settings that one configuration source sets for one kind of redirected traffic.
 #[derive(Clone, Copy, Debug, Default)]
 struct Given {
     enabled: Option<bool>,

@@ -253,7 +253,8 @@ async fn what_stands_around_a_token_does_not_reach_the_control_plane() {
     assert!(body.get("dataplaneTokenPath").is_none(), "Envoy would send the comment too");
 }
 
-/// The control plane refuses the stream of a running Envoy, because its token was revoked for instance. Only Envoy gets the reason.
+/// The control plane rejects the stream of a running Envoy, for example because the token was revoked. Only Envoy receives the reason, but
+/// `dataplane` must still report it.
 #[tokio::test]
 async fn why_a_running_proxy_is_refused_is_told_by_the_program() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {
@@ -382,8 +383,8 @@ async fn envoy_does_not_outlive_a_killed_program() {
     assert!(get(listen, "/").await.is_err());
 }
 
-/// The kernel does not end an Envoy that has file capabilities when the program ends. The test uses an Envoy that was never tied to a
-/// program.
+/// If Envoy has file capabilities, the kernel does not kill it when `dataplane` exits. To simulate this, the test starts an Envoy without
+/// `dataplane`.
 #[tokio::test]
 async fn an_envoy_that_was_left_behind_is_ended_by_the_next_start() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {

@@ -19,7 +19,8 @@ use ursa_sync::{KdsServer, Metrics, ServerConfig, ServerParts, TokenAuth};
 
 use crate::{config::Config, multi_zone};
 
-/// How often zones should report their state. The reports only update the displayed time; HTTP/2 keepalive detects dead connections.
+/// How often zones should send a health report. A report only updates the zone's displayed last-seen time. Dead connections are detected by
+/// HTTP/2 keepalive.
 const HEALTH_CHECK: Duration = Duration::from_secs(10);
 
 /// Runs the global control plane until it is told to stop. The API serves the files in `gui` to browsers.

@@ -68,7 +68,8 @@ fn wanted(view: &View) -> Corrections {
     wanted
 }
 
-/// Builds a group's resource, with the ports of all its services. The oldest service that has a port decides its protocol.
+/// Builds the MeshMultiZoneService for a group of services, with the ports of all of them. If several services have the same port, the
+/// oldest service decides the port's protocol.
 fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_out: &mut BTreeSet<(ResourceKey, String)>) -> Option<Put> {
     services.sort_by_key(|service| service.created);
     let is_exported = services.iter().any(|service| service.label(labels::EXPORTED) == Some("true"));
@@ -145,7 +146,8 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
                 true => drop(cancel.run_until_cancelled(store(&plane)).await),
                 false => backoff.reset(),
             }
-            // A follower also retries until it sees the corrections in the store, because it may become the leader.
+            // A follower also keeps retrying until the store has the expected resources, because it may become the leader and must then
+            // write them.
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return,
@@ -156,7 +158,7 @@ pub(crate) fn run(plane: Plane, events: Recorder, cancel: CancellationToken) -> 
     })
 }
 
-/// Writes the corrections, if this node is the leader.
+/// Writes the pending changes to the generated MeshMultiZoneServices, if this node is the leader.
 async fn store(plane: &Plane) {
     let Some((catalog, term)) = plane.provisional().await else { return };
     let ops = Vec::from_iter(wanted(&catalog.durable).ops.into_iter().take(AT_ONCE));
@@ -188,7 +190,7 @@ mod tests {
         })
     }
 
-    /// A service `web` that claims to be in namespace `shop`.
+    /// Builds a write of a service `web` whose multi-zone namespace label is `shop`. `namespace` is its real Kubernetes namespace.
     fn web(zone: &str, namespace: Option<&str>, ports: &[(u32, &str)]) -> Op {
         let mut labels = json!({labels::DISPLAY_NAME: "web", labels::ZONE: zone, MULTI_ZONE: "true", MULTI_ZONE_NAMESPACE: "shop"});
         if let Some(namespace) = namespace {

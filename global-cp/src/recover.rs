@@ -240,7 +240,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the survey of a cluster with the given voters and a non-voting member with id 6.
+    /// Builds the `Survey` of a data folder, for a cluster with the given voters and a non-voting member with id 6.
     fn survey(mine: u64, voters: &[u64]) -> Survey {
         Survey {
             dir: PathBuf::new(),

@@ -22,7 +22,7 @@ except urllib.error.HTTPError as error: print(error.code, error.read().decode())
 except Exception as error: print(0, error)
 ";
 
-/// A network namespace with what runs in it.
+/// A simulated machine: a network namespace and the processes that run in it.
 struct Machine {
     name: String,
     running: Vec<Child>,
@@ -255,7 +255,7 @@ fn token(zone: &Machine, data: &Path, workload: &str) -> String {
     ask(zone, data, "POST", "/tokens/dataplane", &body)
 }
 
-/// Sends a request to the zone's API as its administrator, and returns the answer.
+/// Sends a request to the zone's API as its administrator, and returns the response.
 fn ask(zone: &Machine, data: &Path, method: &str, path: &str, body: &Value) -> String {
     let script = "
 import ssl, sys, urllib.request

@@ -7,7 +7,7 @@ use ursa_test_kit::wait;
 use crate::outages::mesh::{Cell, Mesh, instance};
 use crate::outages::verdicts::items;
 
-/// The instances that have answered a cell's calls.
+/// Returns the names of the service instances that have responded to the calls of `cell`.
 fn answering(cell: &Cell) -> std::collections::BTreeSet<String> {
     cell.outcomes().into_iter().filter_map(|outcome| outcome.instance).collect()
 }

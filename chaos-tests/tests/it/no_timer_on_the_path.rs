@@ -232,7 +232,7 @@ impl Global {
     }
 }
 
-/// Runs the zone's end of GlobalToZoneSync, and applies the receiver's decisions to the zone's store.
+/// Runs the zone's side of the GlobalToZoneSync stream, and writes the changes that the receiver accepts to the zone's store.
 async fn sync_down(memory: Memory, channel: Channel) {
     let mut receiver = Receiver::new(receiver::Config {
         site: scope::Site::Zone,

@@ -1,5 +1,5 @@
-//! Tests destinations on demand with real sidecars: workload `web` in zone east calls services of zone west by name. The tests
-//! judge by the callers' results. Cluster IPs and Pod addresses are tested by `zone-cp/tests/it/build_on_demand.rs` and `make
+//! Tests on-demand loading of destinations with real sidecars: workload `web` in zone east calls services of zone west by name. The tests
+//! check the results that the callers get. Cluster IPs and Pod addresses are tested by `zone-cp/tests/it/build_on_demand.rs` and `make
 //! test-kubernetes`.
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Web {
         caller_at(mesh, self.resolve(mesh, service).await.unwrap(), column).await
     }
 
-    /// Returns the services that this instance has loaded, each with its cause.
+    /// Returns the services that this instance's sidecar has loaded, each with the reason why it was loaded.
     async fn services(self, mesh: &Mesh) -> Vec<String> {
         let path = format!("/meshes/default/dataplanes/{}/_destinations", self.name());
         let answer = mesh.clouds.zone("east").unwrap().get(&path).await.unwrap_or_default();

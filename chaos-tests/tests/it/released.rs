@@ -10,7 +10,7 @@ use ursa_harness::client::{Api, Target, Trust};
 use ursa_harness::processes::{Fleet, Spec};
 use ursa_test_kit::{network, patience};
 
-/// Kinds that are derived from what is connected at the moment.
+/// Resource kinds that describe the currently connected zones and proxies.
 const OBSERVED: [&str; 2] = ["ZoneInsight", "DataplaneInsight"];
 
 /// Starts `<name>-cp` on the old data folder from the test's archive, and checks that it still has all resources.

@@ -37,7 +37,7 @@ fn version(value: &str) -> Value {
     route
 }
 
-/// Waits until the callers of the three zones send these versions.
+/// Waits until the calls in the three zones carry the `wanted` versions in their `x-team` header.
 async fn zones_have(mesh: &Mesh, wanted: [&str; 3]) -> anyhow::Result<()> {
     let look = async || {
         let mut found = Vec::new();
@@ -88,7 +88,8 @@ async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
 
 async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
     let (api, _loads) = (mesh.global(), mesh.load(patience::scaled(SOON)));
-    // Test one gate of each kind: a denial trips a gate on calls, and a configuration that Envoy rejects trips a gate on proxies.
+    // Test both kinds of rollout gate. Denied calls fail a gate that checks calls, and a configuration that Envoy rejects fails a gate that
+    // checks proxies.
     for (number, reason) in [
         (2, "in west were refused"),
         (7, "Envoy refused the configuration of svc-0-0 in west"),

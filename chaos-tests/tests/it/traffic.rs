@@ -112,7 +112,7 @@ async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
     has(global, 1207).await?;
     tokio::time::timeout(patience::scaled(SOON), received.wait_for(|calls| *calls == Some(1200))).await??;
 
-    // Calls before, during and after the restart count once each.
+    // Each call must be counted exactly once, whether it is made before, during or after the control plane's restart.
     zone_cp.stop().await?;
     call(0, 30).await?;
     zone_cp.start_again().await?;

@@ -288,8 +288,9 @@ fn path_of(link: &str) -> Option<String> {
     uri.path_and_query().map(|path| path.as_str().to_owned())
 }
 
-/// Builds a TLS configuration that trusts the context's CA, or this machine's CAs if the context has none. With the context's CA,
-/// the certificate may name any node of the context, because a zone's standby nodes forward connections.
+/// Builds a TLS configuration that trusts the context's CA, or this machine's CAs if the context has none. With the context's CA, the
+/// server's certificate may be issued for any node of the context. This is needed because a zone's standby nodes forward connections to the
+/// active node.
 pub fn tls_config(context: &Context) -> Result<Arc<ClientConfig>> {
     if !context.ca.is_empty() {
         let names = context.addresses.iter().filter_map(|address| server_name(address).ok());

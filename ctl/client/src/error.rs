@@ -54,7 +54,7 @@ impl Error {
         self.exit
     }
 
-    /// Prefixes the message with what the command was working on.
+    /// Prefixes the error message with `what`, such as the resource that the command was working on.
     #[must_use]
     pub fn about(mut self, what: impl fmt::Display) -> Self {
         self.message = format!("{what}: {}", self.message);

@@ -180,7 +180,8 @@ pub(crate) fn names(workload: &Workload) -> File {
     File::new(format!("{WORKLOADS}/{}/names", workload.name), text, Reader::Proxies)
 }
 
-/// Returns the workload with the lowest slot. Its sidecar handles the machine's outbound connections and DNS queries.
+/// Returns the workload whose sidecar has the lowest index (`slot`). That sidecar handles the machine's outbound connections and DNS
+/// queries.
 pub(crate) fn first(workloads: &[Workload]) -> Option<&Workload> {
     workloads.iter().min_by_key(|workload| workload.slot)
 }

@@ -18,8 +18,8 @@ use crate::units::CONTROL_PLANE;
 /// Maximum number of addresses in a list: enough for a few nodes and their former addresses.
 const MAX_ADDRESSES: usize = 16;
 
-/// Asks the control plane that enrolled this machine for its nodes, and adds them to the record. `ca` is that control plane's CA.
-/// A failure is only printed, because the known nodes stay in use.
+/// Fetches the node addresses of the control plane that enrolled this machine, and adds them to `record`. `ca` is that control plane's CA.
+/// A failure is only printed, because the machine can keep using the addresses that it already has.
 pub(crate) fn learn(record: &mut Record, ca: &str) {
     if record.entrance.is_empty() {
         return;

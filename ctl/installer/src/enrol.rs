@@ -11,7 +11,7 @@ use ursa_ctl_client::error::{Error, Exit};
 use crate::stop::{InstallError, Result};
 use crate::token::Token;
 
-/// The control plane's answer to an enrolment: this machine's credentials and the addresses to use.
+/// The control plane's response to an enrolment: this machine's credentials and the addresses to use.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Admission {

@@ -15,7 +15,7 @@ pub(crate) const CREDENTIALS: &str = "/etc/ursa/credentials";
 pub(crate) const STATE: &str = "/var/lib/ursa";
 pub(crate) const ZONE_INGRESS: &str = "/etc/ursa/zone-ingress.yaml";
 
-/// The group of the service that may read a file, in addition to root.
+/// The Unix group that may read a file, in addition to root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reader {
     Root,

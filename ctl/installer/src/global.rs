@@ -58,7 +58,7 @@ fn check(record: &Record) -> Result<()> {
     Ok(())
 }
 
-/// Records `--advertised-address`. Without the flag, the recorded name stays.
+/// Saves `--advertised-address` in the installation record. Without the flag, the record keeps its current value.
 fn take_name(arguments: &Install, record: &mut Record) {
     if let Some(name) = &arguments.advertised_address {
         record.advertised.clone_from(name);

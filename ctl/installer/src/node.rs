@@ -2,8 +2,8 @@
 //! plane, all nodes serve requests.
 //!
 //! The first machine becomes node 1 when it invites the second. A node token contains the control plane's secrets: the CA key, an
-//! administrator's token and, for a zone, its token for the global control plane. Only one machine can join with a node token,
-//! but the token must be protected as well as the machines themselves.
+//! administrator's token and, for a zone, its token for the global control plane. So although only one machine can join with a node token,
+//! protect the token as carefully as the machines themselves.
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -127,7 +127,8 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
         become_first(&mut record, plane, &ca, &material)?;
     }
     let mut local = LocalClient::of(plane)?;
-    // Ask the control plane for its nodes. The record also lists machines that never joined, which may be invited again.
+    // Use the control plane's list of nodes. The local record also lists machines that were invited but never joined, and those may be
+    // invited again.
     if local.nodes()?.values().any(|node| *node == host_port(arguments.address, PORT)) {
         return Err(node_already());
     }

@@ -55,8 +55,8 @@ impl Plane {
         }
     }
 
-    /// Returns the path `given` if that file exists, as it does on a node that joined. Otherwise returns the path of the file
-    /// `made`, which the control plane generated on the first node.
+    /// Returns the path of a credential. A node that joined with a token has it at `given`. If that file does not exist, returns the path
+    /// of `made` in the data folder, where the control plane generates the credential on the first node.
     fn existing_path(self, given: String, made: &str) -> String {
         if Path::new(&given).exists() {
             given

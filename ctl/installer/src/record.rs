@@ -73,7 +73,7 @@ pub(crate) struct Record {
     /// The public host name of a global control plane, if it has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub advertised: String,
-    /// The relay of a hidden zone. Empty if other zones connect directly.
+    /// The zone that relays traffic to this zone, if other zones cannot connect to this zone directly. Empty otherwise.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub relay: String,
     /// The addresses at which this zone connects to its global control plane.
@@ -146,7 +146,7 @@ impl Record {
         self.workloads.iter().find(|workload| workload.name == name)
     }
 
-    /// Returns the lowest slot that no sidecar uses.
+    /// Returns the lowest sidecar index (`slot`) that is not in use on this machine.
     pub(crate) fn free_slot(&self) -> Option<u16> {
         (0..MAX_WORKLOADS).find(|slot| self.workloads.iter().all(|workload| workload.slot != *slot))
     }

@@ -105,7 +105,7 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
     }
     match LocalClient::of(plane).and_then(|mut local| local.remove_node(id)) {
         Ok(()) => Ok(()),
-        // The leader refused the removal. It has a better view than this node of which nodes respond.
+        // The leader rejected the removal. The leader knows better than this node which nodes are reachable.
         Err(why) if node::is_among_others() => refused(&format!(": {why}")),
         // Continue anyway: the last node has no group to leave, and a broken node cannot ask to be removed.
         Err(why) => {

@@ -20,13 +20,15 @@ pub(crate) const READY: Duration = Duration::from_secs(60);
 /// A service has failed if it exits this many times while starting.
 const MAX_START_FAILURES: u32 = 5;
 
-/// Waits until a service is ready. Fails if the service keeps exiting. A service that is only slow is left running and reported as late.
+/// Waits until a service is ready. Fails if the service keeps exiting. If the service is only slow, it is left running and the error says
+/// that it is not ready yet.
 pub(crate) fn ready(unit: &str, port: u16) -> Result<()> {
     if is_ready(port) {
         return Ok(());
     }
     eprintln!("Waiting until {unit} is ready");
-    // Count restarts from now on, because systemd does not reset the counter if a service is stopped while waiting to restart.
+    // Count only the restarts from now on. systemd's counter may include older ones: it is not reset if a service is stopped while it waits
+    // to restart.
     let counted = || property(unit, "NRestarts").parse::<u32>().unwrap_or_default();
     let before = counted();
     let restarts = || counted().saturating_sub(before);

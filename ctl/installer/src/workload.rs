@@ -390,7 +390,7 @@ mod tests {
         );
         let job = Service { only_calls: true, ..same };
         assert_eq!(choose(&record, "job", "default", &job, false).unwrap().ports, Vec::<u16>::new());
-        // A mistake must not overwrite later manual edits.
+        // Changing an existing workload needs `force`, so that a mistyped command cannot overwrite manual edits.
         assert!(choose(&record, "web", "default", &service(8081), false).is_err());
         assert_eq!(choose(&record, "web", "default", &service(8081), true).unwrap().slot, 0);
     }

@@ -76,7 +76,7 @@ impl Step {
         safe(&self.document.kind.title(&self.document.mesh, &self.document.name))
     }
 
-    /// The stored resource, without what the control plane adds.
+    /// Returns the stored resource without the fields that the control plane adds.
     fn present(&self) -> Option<Value> {
         self.before.as_ref().map(|before| written(before, Some(&self.document.value)))
     }
@@ -105,7 +105,7 @@ struct Steps {
     all: Vec<Step>,
     /// The resources that `--prune` deletes.
     pruned: Vec<Pruned>,
-    /// The result of a dry run. `None` if the control plane has no dry runs, or the user may not request one.
+    /// The result of a dry run. `None` if the control plane does not support dry runs, or the user may not request one.
     preview: Option<Result<Value>>,
 }
 
@@ -192,7 +192,7 @@ impl Apply {
             pruned,
             preview,
         } = steps(&mut client, &self.files, &self.set, &mesh, is_dry, self.waves.force)?;
-        // Without a dry run, the write itself reports the errors.
+        // Report the preview's errors and warnings only in a dry run. Otherwise the real write reports them.
         if let Some(preview) = preview.filter(|_| is_dry) {
             warnings(&preview?);
         }
@@ -260,7 +260,8 @@ impl Apply {
         }
     }
 
-    /// Writes resources atomically, in one revision. Returns `None` for a single resource, or if this control plane has no changesets.
+    /// Writes the resources atomically, in one changeset. Returns `None` without writing if a changeset is not needed, as for a single
+    /// resource, or if the control plane does not support changesets.
     fn together(&self, client: &mut Client, changes: &Changes<'_>) -> Result<Option<Answer>> {
         let only_puts = changes.delete.is_empty();
         let path = match &self.plan {
@@ -349,7 +350,7 @@ impl Step {
         self.outcome(client)
     }
 
-    /// Returns the status word and the diff of the resource after the write.
+    /// Returns the status to print after the write, such as `created` or `changed`, and the diff of the resource.
     fn outcome(&self, client: &mut Client) -> Result<(&'static str, String)> {
         let Some(before) = self.present() else {
             return Ok(("created", String::new()));

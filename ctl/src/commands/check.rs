@@ -177,7 +177,7 @@ impl Facts {
         own.map(|check| check.finding.clone()).collect()
     }
 
-    /// The overviews of a list, each with the display name of its resource.
+    /// Returns the display name and overview of each resource in the list at `path`.
     fn overviews(&self, path: &str) -> impl Iterator<Item = (&str, Overview)> {
         self.items(path)
             .iter()

@@ -109,7 +109,7 @@ impl Delete {
         let body = json!({"delete": references.collect::<Vec<_>>()});
         let others = match client.call(Method::POST, "/changesets?dryRun=true", Some(&body)) {
             Ok(answer) => others(items(&answer.body, "/changes"), targets),
-            // Skip the prompt. Either the control plane has no dry runs, or the deletion itself will report the error.
+            // Skip the prompt. Either the control plane does not support dry runs, or the deletion itself will report the error.
             Err(error) if matches!(error.exit(), Exit::Failed | Exit::NotFound | Exit::Denied) => None,
             Err(error) => return Err(error),
         };

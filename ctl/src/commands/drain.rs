@@ -18,7 +18,8 @@ use crate::wait::duration;
 
 /// Poll interval while a drain is followed.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Polls in a row that may find no control plane. The drain continues under a new leader.
+/// Maximum number of consecutive polls that may fail to reach the control plane. Some failures are tolerated, because the drain continues
+/// after a new leader is elected.
 const MAX_UNREACHABLE: u32 = 30;
 
 #[derive(Args, Clone, Debug)]
@@ -122,7 +123,7 @@ impl Steps {
     }
 
     fn start(&self, client: &mut Client, action: &str, request: &Value) -> Result<()> {
-        // No step follows `--now`, so the request itself waits for the zones.
+        // With `--now` there are no further steps to follow, so this request itself waits until the zones have the change.
         let wait = if self.now { "?wait=5s" } else { "" };
         let answer = self.post(client, &format!("{action}{wait}"), request)?;
         let zone = &self.zone;

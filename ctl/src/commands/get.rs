@@ -176,7 +176,7 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
         let mesh = if shown.all_meshes { "" } else { target.mesh.as_str() };
         match target.kind.name.as_str() {
             _ if !is_table || revision.is_some() => {}
-            // A lost proxy's labels are no longer known, so it cannot match a selector.
+            // Add lost proxies only if there is no label selector, because their labels are no longer known.
             "Dataplane" if target.name.is_none() && query.is_empty() => found.extend(lost_proxies(client, &target.kind.list(mesh))),
             kind => health::judge(client, kind, mesh, &mut found)?,
         }

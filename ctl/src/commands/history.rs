@@ -149,7 +149,8 @@ impl Rollback {
             note("Nothing was changed.");
             return Ok(());
         }
-        // Use the exact revision and history of the preview: a time could resolve to another revision by now.
+        // Send the exact revision and history id that the preview used. If the user gave a time, it could resolve to a different revision
+        // by now.
         body["to"] = json!(plan.to);
         body["history"] = json!(plan.history);
         body["dryRun"] = json!(false);

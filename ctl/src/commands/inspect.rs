@@ -83,8 +83,8 @@ impl Inspect {
         }
         let rules = client.get(&format!("{path}/_rules"))?;
         let layout = client.get(&format!("{path}/_layout"))?;
-        // This request fails if the proxy is offline, its zone is of an older version, or the user lacks access. The output then
-        // lists all services that the proxy may call, from the layout.
+        // This request fails if the proxy is offline, its zone runs an older version, or the user lacks access. In that case the output
+        // lists all services that the proxy may call, taken from the `_layout` response.
         let loaded = client.read_as::<Loaded>(&format!("{path}/_destinations")).ok();
         if self.json {
             return print_data(&as_json(&json!({"rules": rules, "layout": layout, "destinations": loaded}))?);
@@ -253,7 +253,8 @@ fn callers(rules: &Value) -> Table {
     table
 }
 
-/// Returns why a proxy that loads destinations on demand has loaded the service of `port`, or `None` if it has not loaded that service.
+/// Returns the reason why an on-demand proxy has loaded the service that `port` belongs to. Returns `None` if the proxy has not loaded that
+/// service.
 fn cause(loaded: &Loaded, port: &str) -> Option<&'static str> {
     // A port's KRI is its service's KRI, which ends in an underscore, followed by the section name.
     let service = loaded.items.iter().find(|service| port.starts_with(&service.kri))?;

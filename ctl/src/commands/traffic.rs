@@ -88,7 +88,7 @@ impl Traffic {
         let (picture, alarms) = ask(&mut client, &question)?;
         if self.json {
             let mut alarms = alarms["alarms"].clone();
-            // Copy each alarm's `changes` into its `cause`, because scripts also read them there.
+            // Copy each alarm's `changes` field into its `cause` object, because scripts also read the changes from there.
             for alarm in alarms
                 .as_array_mut()
                 .into_iter()
@@ -148,7 +148,7 @@ fn not_counted(error: Error) -> Error {
     }
 }
 
-/// Asks for the calls and the alarms, as JSON.
+/// Fetches the call statistics and the alarms, as JSON.
 fn ask(client: &mut Client, question: &ApiPaths) -> Result<(Value, Value)> {
     Ok((client.get(&question.traffic).map_err(not_counted)?, client.get(&question.alarms)?))
 }
@@ -224,7 +224,7 @@ fn over_time(history: &History, paint: Paint) -> String {
 
 /// Formats an alarm: what is wrong, since when, why, and what to do.
 fn sentence(incident: &Incident, paint: Paint) -> String {
-    // An earlier release sends the alarm without a description, so build the description here.
+    // A control plane of an earlier release sends the alarm without a description, so build the description here.
     let plain = incident
         .summary
         .is_empty()
@@ -261,7 +261,7 @@ fn rate(figures: &Figures) -> String {
 /// The headings of [`figures`].
 const FIGURES: [&str; 7] = ["CALLS/S", "FAILED", "REFUSED", "P50", "P95", "P99", "WHY"];
 
-/// Formats the figures of an edge or of a time step as table cells.
+/// Formats the statistics of one caller-service pair, or of one time interval, as table cells.
 fn figures(of: &Figures) -> [Cell; 7] {
     let share = |share: f64| match share >= RED_SHARE {
         true => Cell::from(percent(share)).colour(Colour::Red),

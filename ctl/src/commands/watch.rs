@@ -46,7 +46,7 @@ fn follow(client: &mut Client, path: &str, news: &SyncSender<Result<WatchEvent>>
                 listed.insert(key, resource);
                 return Ok(());
             }
-            // A mark with a total ends the initial list. Other marks only say that nothing has changed.
+            // A `mark` message with a `total` field ends the initial list. Other `mark` messages only report that nothing has changed.
             "mark" if message["total"].is_u64() => WatchEvent::Listed(std::mem::take(&mut listed)),
             "put" => {
                 let (key, resource) = resource();
@@ -154,7 +154,7 @@ impl<'a> Screen<'a> {
     fn list(&mut self, all: BTreeMap<Key, Value>) -> Result<()> {
         let gone: Vec<Key> = self.known.keys().filter(|key| !all.contains_key(*key)).cloned().collect();
         gone.iter().try_for_each(|key| self.delete(key))?;
-        // The columns cannot change later, so the first list decides whether there are namespaces.
+        // The columns cannot change later, so the first list decides whether the table has a namespace column.
         if !self.is_listed
             && all
                 .values()

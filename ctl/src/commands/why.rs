@@ -53,7 +53,7 @@ fn path(mesh: &str, caller: &str, service: &str) -> String {
     format!("/meshes/{}/_why/{}/{}", part(mesh), part(caller), part(service))
 }
 
-/// Asks the control plane about a call.
+/// Asks the control plane whether `caller` can call `service`, and returns its explanation.
 fn explain(client: &mut Client, mesh: &str, caller: &str, service: &str) -> Result<Value> {
     match client.find(&path(mesh, caller, service))? {
         Some(answer) => Ok(answer),

@@ -79,7 +79,7 @@ impl Zone {
             Self::Deletions(deletions) => return deletions.run(),
         };
         let context = enroll.access.resolve()?;
-        // List all known nodes, so that the machine can join while one is unreachable.
+        // List the addresses of all known nodes, so that the new machine can join even if one node is unreachable.
         let addresses = match enroll.reached_at.as_slice() {
             [] => context.addresses.iter().map(|address| format!("https://{address}")).collect(),
             given => given.to_vec(),
@@ -153,7 +153,7 @@ fn table(zones: &[Value], applied: &Applied, drains: &[drain::Status]) -> Table 
     table.without_empty()
 }
 
-/// The share of the zone's calls that go to other zones.
+/// Formats the percentage of a zone's calls that a drain has moved to other zones.
 fn drained(drain: &drain::Status) -> Cell {
     match (drain.record.shift.percent, drain.record.phase) {
         (percent, drain::Phase::Paused) => Cell::from(format!("{percent} %, paused")).colour(Colour::Yellow),

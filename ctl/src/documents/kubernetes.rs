@@ -4,13 +4,14 @@ use ursa_ctl_client::error::{Error, Result};
 use ursa_model::{Kind, kind::Encoding, labels};
 use ursa_runtime::document;
 
-/// The usual namespaces of a control plane. A policy there applies to the whole mesh, as one in the REST API does.
+/// The namespaces in which a control plane usually runs. A policy in such a namespace applies to the whole mesh, like a policy in the REST
+/// API.
 const SYSTEM: [&str; 2] = ["ursa-system", "kuma-system"];
 
 /// Converts a Kubernetes object into the equivalent REST API resource.
 ///
 /// # Errors
-/// Fails if the object is not in the group `kuma.io`, or is in a namespace that limits what it applies to.
+/// Fails if the object is not in the group `kuma.io`, or if its namespace restricts its scope.
 pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Map<String, Value>> {
     if object.remove("apiVersion").is_none_or(|version| version != "kuma.io/v1alpha1") {
         let told = document::for_kubernetes("`type`, `mesh`, `name`", "`spec` stays as it is");

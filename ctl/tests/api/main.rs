@@ -334,7 +334,7 @@ fn each_failure_has_its_exit_code_and_says_what_to_do() {
 fn a_write_whose_outcome_is_unknown_is_sent_again_with_the_same_id() {
     let bed = Bed::new();
     let file = bed.file("mesh.yaml", "type: Mesh\nname: default\n");
-    // The first two responses answer the requests for the types and for the stored resource.
+    // The first two responses are for the request that lists the types and the request that reads the stored resource.
     let first = [
         (StatusCode::OK, types()),
         (StatusCode::NOT_FOUND, json!({"title": "none"})),
@@ -402,7 +402,7 @@ fn an_editor_changes_a_resource() {
     let same = bed.run_with(&["edit", "mt", "a"], &[("EDITOR", "true")]);
     assert!(same.code == 0 && same.err.contains("Nothing was changed"), "{}", same.err);
     assert_eq!(bed.run_with(&["edit", "mt", "a"], &[("EDITOR", "false")]).code, 1);
-    // The user who gives up after a refusal learns why it was refused.
+    // If the user stops editing after the control plane has rejected the edit, the error must show the reason for the rejection.
     let refused = bed.run_with(&["edit", "mt", "a"], &[("EDITOR", "sed -i 's/idle: .*/bad: true/'")]);
     assert!(
         refused.code == 1 && refused.err.contains("spec.bad"),

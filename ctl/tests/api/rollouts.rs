@@ -1,9 +1,11 @@
-//! Tests `apply` and `diff` with the stored version of a resource while a rollout is changing it. `make manual` runs this against real control planes.
+//! Tests `apply` and `diff` with a file that equals the stored resource, while a rollout is changing that resource. `make manual` runs this
+//! against real control planes.
 use serde_json::json;
 
 use crate::{TIMEOUTS, bed::Bed};
 
-/// A control plane that has the resources of the returned file. A running rollout changes `b`, and an ended one has changed `c`.
+/// Returns a mock control plane and a file with the resources that it stores. A running rollout changes `b`, and a finished rollout has
+/// changed `c`.
 fn rolling_out() -> (Bed, String) {
     let bed = Bed::new();
     let file = bed.file("all.yaml", TIMEOUTS);

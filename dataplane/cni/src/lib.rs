@@ -1,5 +1,5 @@
-//! The CNI plugin: it passes the network namespace of a new Pod to the agent of its node (`dataplane cni-agent`), and waits until the agent has
-//! redirected the Pod. It changes no network itself and has no credentials.
+//! The CNI plugin. It passes the network namespace of a new Pod to the agent on the Kubernetes node (`dataplane cni-agent`), and waits
+//! until the agent has redirected the Pod's traffic. The plugin itself changes no network settings and has no credentials.
 //!
 //! Invariant: a Pod without the annotation [`ANNOTATION`] never depends on the agent.
 //! Source: <https://github.com/containernetworking/cni/blob/main/SPEC.md>.
@@ -126,7 +126,7 @@ fn ask_until_answered(socket: &str, request: &Value, netns: &File, seconds: u64)
     }
 }
 
-/// Sends one byte with the namespace's descriptor, then the request as JSON. The answer is `{"error": null}` or `{"error": "why"}`.
+/// Sends one byte with the namespace's file descriptor, then the request as JSON. The response is `{"error": null}` or `{"error": "why"}`.
 fn ask(socket: &str, request: &Value, netns: &File) -> io::Result<Option<String>> {
     let mut agent = UnixStream::connect(socket)?;
     agent.set_read_timeout(Some(ANSWER_WITHIN))?;

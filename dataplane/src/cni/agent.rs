@@ -1,7 +1,8 @@
-//! `dataplane cni-agent`: installs the plugin on its node, answers it, and repairs Pods that started without it.
+//! `dataplane cni-agent`: installs the CNI plugin on its Kubernetes node, handles the plugin's requests, and redirects Pods that started
+//! without the plugin.
 //!
-//! When the agent ends, it removes the plugin from the network configuration, and leaves the plugin's file. A runtime that still has the old
-//! configuration could neither start nor delete any Pod without that file.
+//! When the agent shuts down, it removes the plugin from the network configuration, but leaves the plugin's executable. A container runtime
+//! that still has the old configuration needs that executable to start or delete any Pod.
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs::File;
@@ -27,10 +28,10 @@ use super::Request;
 use super::chain::{NetworkConfigs, PLUGIN};
 use super::pod;
 
-/// How often the agent looks for waiting sidecars, and checks that the network plugin has not overwritten the configuration. A normal Pod start waits
-/// for neither check. Polling is needed because a waiting sidecar causes no event on the node.
+/// How often the agent looks for sidecars that wait for redirection, and checks that the cluster's network plugin has not overwritten the
+/// CNI configuration. Neither check delays a normal Pod start. Polling is needed because a waiting sidecar causes no event on the node.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Maximum number of Pods that are redirected at the same time. Each takes a few processes.
+/// Maximum number of Pods that are redirected at the same time. Each redirection starts a few processes.
 const AT_ONCE: usize = 4;
 /// Timeout for the plugin's request, which it sends as soon as it connects.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
@@ -102,7 +103,7 @@ impl AgentArgs {
             warnings: Throttle::default(),
         });
         if let (Some(bin_dir), Some(net_dir)) = (&self.bin_dir, &self.net_dir) {
-            // Listen and install first: the configuration may name the plugin only when it works.
+            // Listen and install the plugin first. The plugin must work before it is added to the network configuration.
             let listener = listen(&self.socket).map_err(|source| Error::Listen {
                 path: self.socket.clone(),
                 source,
@@ -178,7 +179,7 @@ struct Agent {
     tasks: Tasks,
     /// Limits how many Pods are redirected at once.
     turns: Semaphore,
-    /// Network namespaces whose sidecar is being queried. A Pod that responds slowly delays no other Pod.
+    /// Network namespaces whose sidecar is currently being queried. The queries run concurrently, so a slow Pod does not delay the others.
     asked: Mutex<BTreeSet<OsString>>,
     warnings: Throttle,
 }
@@ -294,7 +295,8 @@ fn is_namespace(file: &File) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|filesystem| filesystem.f_type == 0x6e73_6673)
 }
 
-/// Whether a network namespace has the name of a Pod's: `cni-UUID` with containerd, or `UUID` with CRI-O. The agent ignores other namespaces.
+/// Whether `name` looks like the name of a Pod's network namespace: `cni-UUID` with containerd, or `UUID` with CRI-O. The agent ignores
+/// other namespaces.
 fn is_of_pod(name: &str) -> bool {
     let parts = name.strip_prefix("cni-").unwrap_or(name).split('-');
     let lengths = parts.map(|part| part.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(part.len()));

@@ -4,7 +4,8 @@
 //! container runtime ──▶ ursa-cni ── socket of the node: the Pod's network namespace, a request ──▶ agent
 //! agent ── enters each Pod once a second, connects to @ursa-redirect ──▶ sidecar that waits ── the same request ──▶ agent
 //! ```
-//! The first way is the usual one. The second repairs Pods that started without the plugin, and serves nodes where it cannot be chained.
+//! The first path, through the CNI plugin, is the usual one. The second path repairs Pods that started without the plugin. It also serves
+//! nodes where the plugin cannot be added to the CNI chain.
 //!
 //! Invariants (`deploy/kubernetes/check-cni.sh` shows the first):
 //! - A sidecar is not ready before its Pod is redirected, so the application does not start before that either.
@@ -26,7 +27,8 @@ pub(crate) use waiting::wait_for_redirection;
 const SIDECAR_SOCKET: &str = "ursa-redirect";
 /// Maximum request size. Kubernetes limits the annotations of a Pod to 256 KiB.
 const MAX_REQUEST: u64 = 1024 * 1024;
-/// Flags of `transparent-proxy install` that a Pod may ask for. The others read or write files, and would do so with the agent's rights.
+/// Flags of `transparent-proxy install` that a Pod may request. The other flags are forbidden because they read or write files, and would
+/// do so with the agent's privileges.
 const ALLOWED_FLAGS: [&str; 17] = [
     "--capture-all",
     "--exclude-inbound-ips",

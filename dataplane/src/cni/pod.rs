@@ -19,7 +19,7 @@ const NODE: &str = "/proc/self/ns/net";
 /// Timeout for a sidecar's request, which it sends as soon as the agent connects.
 const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 
-/// The network namespace of a Pod, while the current thread is in it. Programs that the thread starts run there too.
+/// Proof that the current thread is in the network namespace of a Pod. Programs that the thread starts also run in that namespace.
 pub(super) struct Inside(());
 
 /// Runs `work` in a new thread that has entered `netns`. The thread ends afterwards, so no other work happens in that namespace.

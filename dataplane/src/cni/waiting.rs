@@ -1,4 +1,5 @@
-//! Keeps a sidecar unready until its Pod is redirected, and meanwhile tells the agent of the node how to redirect it.
+//! Keeps a sidecar unready until its Pod's traffic is redirected. While waiting, the sidecar tells the node's CNI agent which redirection
+//! the Pod needs.
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::linux::net::SocketAddrExt;
@@ -15,7 +16,8 @@ use ursa_runtime::{CancellationToken, OnExit, heartbeat};
 
 use super::{Request, SIDECAR_SOCKET};
 
-/// The address that the sidecar calls to test whether the rules are installed. They redirect it to the sidecar's resolver (`shared/redirect/src/ursa.nft`).
+/// The address that the sidecar connects to, to test whether the redirection rules are installed. The rules redirect this address to the
+/// sidecar's DNS resolver (`shared/redirect/src/ursa.nft`).
 const PROBE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(243, 255, 255, 254), 53);
 /// Interval and timeout of the probes. The sidecar has no permission to watch the rules, so it must poll.
 const PROBE_EVERY: Duration = Duration::from_millis(200);
@@ -72,7 +74,8 @@ async fn wait(request: &Request, cancel: &CancellationToken) -> bool {
     }
 }
 
-/// Sends the request to every client that connects. The request contains no secret.
+/// Sends the redirection request to every client that connects, normally the CNI agent. This is safe because the request contains no
+/// secret.
 async fn answer_agent(request: &Request) -> io::Result<()> {
     let text = serde_json::to_vec(request)?;
     let listener = net::UnixListener::bind_addr(&SocketAddr::from_abstract_name(SIDECAR_SOCKET)?)?;
@@ -86,7 +89,7 @@ async fn answer_agent(request: &Request) -> io::Result<()> {
 }
 
 async fn is_redirected() -> bool {
-    // Do not probe before the route over loopback exists, because the probe would leave the Pod.
+    // Do not probe before the loopback route for the probe's address exists. Without that route, the probe would leave the Pod.
     if !Machine::default().routed().iter().any(|range| range.starts_with("243.")) {
         return false;
     }

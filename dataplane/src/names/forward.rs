@@ -1,7 +1,7 @@
 //! Forwards queries unchanged to the nameservers of this machine, so that every record type works. Nothing is cached.
 //!
-//! Each UDP query has its own socket. A response must match both the socket's random port and the query's id.
-//! Invariant: a forwarded query that comes back, because this process's traffic is redirected too, is not forwarded again.
+//! Each UDP query has its own socket. A response must match both the socket's random port and the query's id. If this process's own traffic
+//! is redirected, a forwarded query can loop back to this resolver. Invariant: such a query is not forwarded again.
 use std::collections::HashSet;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -1,4 +1,5 @@
-//! Caches the latest names in the working folder, so that they resolve after a restart before a control plane is reachable.
+//! Caches the mesh's latest DNS names in the working folder. After a restart, the names then resolve even before a control plane is
+//! reachable.
 //!
 //! The file belongs to one proxy. Another proxy that uses the folder ignores it.
 use std::path::{Path, PathBuf};
@@ -44,7 +45,7 @@ impl NamesCache {
         }
     }
 
-    /// The names of the last run, if there are any. Blocks on the disk.
+    /// Reads the DNS names that the previous run of the proxy cached, if any. Does blocking disk I/O.
     pub(crate) fn read(&self) -> Option<Names> {
         let bytes = fs::read_bounded(&self.path, MAX_BYTES).ok()?;
         let content: Content<Names> = match serde_json::from_slice(&bytes) {

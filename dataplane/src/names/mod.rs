@@ -1,12 +1,13 @@
-//! Resolves the names of the mesh for the applications of this machine, from before Envoy's start until after its end.
+//! Resolves the mesh's DNS names for the applications on this machine. The resolver starts before Envoy and stops after Envoy has exited.
 //!
 //! ```text
 //! control plane ── POST /names ──▶ table ──▶ resolver at 127.0.0.1 and ::1 ◀── queries that were redirected here
 //!                                    │              └──▶ nameservers of resolv.conf: all other names
 //!                                    └──▶ names.json: for the next start
 //! ```
-//! A table is replaced as a whole and applies from the next query. It stays in use while the control plane is unreachable. With destinations on
-//! demand it has only the names that the workload calls, and the resolver asks the control plane for others.
+//! The table of names is replaced as a whole, and the next query uses the new table. It stays in use while the control plane is
+//! unreachable. If destinations are loaded on demand, the table has only the names that the workload calls, and the resolver asks the
+//! control plane for other names.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ use nameservers::Nameservers;
 use server::{Metrics, Resolver};
 use table::Table;
 
-/// How long the proxy waits for its first names, at least. After that it may become ready without them. Source: kuma-dp.
+/// Minimum time that the proxy waits for its first table of DNS names. After this time, the proxy may become ready without a table. Source:
+/// kuma-dp.
 const FIRST_TABLE: Duration = Duration::from_secs(15);
 /// Interval at which a slow Envoy is polled for readiness.
 const ASK_ENVOY_EVERY: Duration = Duration::from_secs(1);
@@ -118,8 +120,8 @@ async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: 
     };
     let patience = async {
         Deadline::after(FIRST_TABLE).passed().await;
-        // If there are no cached names, the application's first calls would fail. So keep waiting until the control plane declines, because it may
-        // just be slow.
+        // Without cached names, the application's first calls would fail. The control plane may just be slow, so keep waiting until it
+        // declines to send names.
         if waiting.lock().is_some() && publisher.table.borrow().is_none() {
             envoy_is_ready(&context.phases, &cancel).await;
             context.names.declined().await;

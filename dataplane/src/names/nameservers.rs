@@ -19,7 +19,7 @@ pub(crate) const PORT: u16 = 53;
 const MAX_BYTES: u64 = 1024 * 1024;
 /// Maximum number of nameservers. The C library uses only the first three.
 const MAX_NAMESERVERS: usize = 8;
-/// How long a nameserver is tried last after it did not respond.
+/// How long a nameserver stays at the end of the list after it has failed to respond.
 const DEMOTION_TIME: Duration = Duration::from_secs(30);
 
 /// The nameservers in `resolv.conf`, reloaded when the file changes.
@@ -38,7 +38,7 @@ struct State {
     list: Vec<Arc<Nameserver>>,
 }
 
-/// File metadata that shows a change without reading the file.
+/// File metadata that is compared to detect a change without reading the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileStamp {
     File {

@@ -79,7 +79,7 @@ pub(crate) struct Resolver {
     pub table: watch::Receiver<Option<Arc<Table>>>,
     /// Forwards queries for names that are not in the table.
     pub forward: Forward,
-    /// Finds the names that a partial table lacks.
+    /// Client that asks the zone control plane for names that are missing from a partial table.
     pub zone: Option<NamesFeed>,
     /// The resolver's metrics.
     pub metrics: Metrics,

@@ -1,8 +1,9 @@
 //! Answers DNS queries for the names of the mesh. This module does no I/O.
 //!
-//! - A name that exists never gets NXDOMAIN, for any record type. musl's resolver would give up on the name, although it has an address of the other
-//!   family.
-//! - Names below `mesh.local` are never forwarded, so that no client caches another server's NXDOMAIN. If the table is partial, the zone is asked for those that it lacks.
+//! - A name that exists never gets NXDOMAIN, for any record type. Otherwise musl's resolver would give up on a name that has only an IPv4
+//!   or only an IPv6 address.
+//! - Names below `mesh.local` are never forwarded, so that no client caches another server's NXDOMAIN. If the table is partial, missing
+//!   names are looked up at the zone control plane.
 //! - Queries for all other names go to the nameservers of this machine.
 //!
 //! Sources: RFC 1035, RFC 2308 (negative answers), RFC 6891 (EDNS), RFC 8020 (NXDOMAIN covers the names below).
@@ -31,7 +32,7 @@ pub(crate) struct Table {
     ttl: u32,
     names: HashMap<Name, Addresses>,
     records: usize,
-    /// Whether the zone has further names below `mesh.local` that this table lacks.
+    /// Whether the table is incomplete: the zone control plane has further names below `mesh.local`.
     is_partial: bool,
 }
 
@@ -48,7 +49,7 @@ pub(crate) enum Reply {
     Answer(Vec<u8>),
     /// Forward the query to the nameservers of this machine.
     PassOn,
-    /// Ask the zone for this hostname.
+    /// Ask the zone control plane for this hostname.
     LookUp(String),
     /// Drop the message: it is not a query.
     Ignore,
@@ -147,7 +148,7 @@ pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) 
     }
     let is_negative = matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
     if is_negative && response.answers.is_empty() {
-        // The SOA record sets the negative TTL. A name outside of our zone is treated as its own zone.
+        // The SOA record sets the negative TTL. A name outside `mesh.local` is treated as the root of its own DNS zone.
         response.add_authority(start_of(if in_zone { &ZONE } else { question.name() }));
     }
     encode(&response, limit)

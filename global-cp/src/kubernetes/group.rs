@@ -1,5 +1,5 @@
-//! The Secret `NAME-cluster`, with the CA and the founding state that all Pods share. The first Pod creates it. Like the volumes,
-//! the Secret remains after an uninstall.
+//! The Secret `NAME-cluster`, which all Pods share. It holds the CA and records which Pods founded the Raft group. The first Pod creates
+//! it. Like the volumes, the Secret remains after an uninstall.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ pub(super) struct Group {
 }
 
 impl Group {
-    /// Reads the Secret, and makes it if it is missing.
+    /// Reads the shared Secret, and creates it if it is missing.
     ///
     /// # Errors
     /// Fails if Kubernetes refuses a request or the Secret is damaged.

@@ -88,7 +88,7 @@ impl PodIdentity {
         format!("{}.{}.svc:{API}", self.set(), self.namespace)
     }
 
-    /// Names under which a node is reached inside the cluster.
+    /// Returns the host names under which a Pod's node is reachable inside the Kubernetes cluster.
     pub(super) fn names(&self, ordinal: u64) -> Vec<String> {
         let mut names = vec![self.node_host(ordinal)];
         for service in [self.set(), self.zone_sync_service()] {

@@ -153,7 +153,7 @@ impl Reconciler {
             false => format!("{host}:{port}"),
         });
         let Some(address) = self.args.zone_sync.clone().or(given) else {
-            // The zones' Secrets are created once there is an address for zones to reach.
+            // Zones have no address to connect to yet. Their Secrets are created later, when that address is known.
             return Ok(done && self.args.zones.is_empty());
         };
         for zone in &self.args.zones {

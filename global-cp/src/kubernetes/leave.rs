@@ -1,6 +1,6 @@
-//! `kubernetes leave`: the `preStop` hook of a node. It first waits until the Services stop sending requests to this Pod, because
-//! a removed node would refuse them. Then it asks the sidecar container to remove the node from the group if the StatefulSet was
-//! scaled down. Only the sidecar has access to Kubernetes.
+//! `kubernetes leave`: the `preStop` hook of a control plane Pod. It first waits until the Services stop sending requests to this Pod,
+//! because a removed Raft node would reject those requests. Then, if the StatefulSet was scaled down, the sidecar container is asked to
+//! remove the node from the Raft group. Only the sidecar has access to Kubernetes.
 
 use std::{path::Path, time::Duration};
 
@@ -16,7 +16,7 @@ const ENDPOINT_REMOVAL: Duration = Duration::from_secs(3);
 /// Maximum time for leaving. It normally takes less than a second.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(30);
 
-/// Asks the sidecar container to handle this node's shutdown, and prints its answer.
+/// Asks the sidecar container to handle this node's shutdown, and prints its response.
 ///
 /// # Errors
 /// Fails if the sidecar does not respond.

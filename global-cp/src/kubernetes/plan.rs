@@ -1,15 +1,15 @@
 //! Pure functions that decide whether a Pod's node founds the group, resumes, joins or leaves.
 //!
 //! - A node that is a member of the group is never replaced while its data exists.
-//! - Only the Pods of the initial installation found the group, and each does so only once. If such a Pod later finds its volume
-//!   empty, it has lost its data and joins as a new node.
+//! - Only the Pods of the initial installation bootstrap (found) the Raft group, and each does so only once. If such a Pod later starts
+//!   with an empty volume, it has lost its data and joins as a new node.
 //! - A StatefulSet that is scaled to zero is paused, and no node leaves the group.
 
 use std::collections::BTreeSet;
 
 use super::identity::PodIdentity;
 
-/// The founding state of the group, which all Pods share.
+/// Records which Pods bootstrap (found) the Raft group, and which have already been members. All Pods share this state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Founding {
     /// Number of founding Pods. A Pod is a founder if its ordinal is below this number.
@@ -41,8 +41,8 @@ pub(super) enum Start {
     Founder { id: u64 },
     /// The node resumes with its existing data.
     Resume { id: u64 },
-    /// The node joins with a new id. `lost` are earlier members at its address whose data is gone, and they are removed first.
-    /// Removing a dead voter is safe: it does not reduce the number of further failures that the group survives.
+    /// The node joins with a new id. `lost` lists earlier members that had the same address and have lost their data. They are removed
+    /// first. Removing a dead voter is safe: it does not reduce the number of further failures that the group survives.
     Join { lost: Vec<u64> },
     /// The node must join, but no member responds yet.
     Wait,
@@ -117,8 +117,8 @@ mod tests {
             assert_eq!(started(ordinal, &[], None, None), Start::Founder { id: ordinal + 1 });
         }
         assert_eq!(started(3, &[], None, None), Start::Wait);
-        // First case: the node was started but has not reached another node yet. Second case: its volume arrived after the others
-        // had founded the group.
+        // A founder keeps its id in two cases: its node has started before but has not reached another node yet, or its volume became
+        // available only after the other Pods had founded the group.
         assert_eq!(started(2, &[], Some((3, false)), None), Start::Founder { id: 3 });
         let members = [member(1, 0), member(2, 1), member(3, 2)];
         assert_eq!(started(2, &[0, 1], None, Some(&members)), Start::Founder { id: 3 });

@@ -109,7 +109,7 @@ fn check_volume(volume: &Path) -> Result<()> {
     })
 }
 
-/// Finds out which node this Pod runs. Returns `None` if it must join a group that does not answer yet.
+/// Finds out which node this Pod runs. Returns `None` if the node must join the Raft group, but the group does not respond yet.
 async fn find(
     place: &PodIdentity,
     ordinal: u64,

@@ -72,7 +72,8 @@ async fn zone(cluster: &Cluster) -> Zone {
     Zone::connect(&cluster.dir.path().join("zone"), addresses.collect(), cluster.ca_pem()).await
 }
 
-/// Checks that the zone keeps a mesh that the new control plane lacks until the operator decides, and that all other resources are synced.
+/// Checks that the zone keeps the mesh `lost`, which the new control plane lacks, until the operator confirms the deletion. Also checks
+/// that all other resources are synced.
 async fn held_in(zone: &Zone, cluster: &Cluster, lost: &str, before: ursa_state::GlobalRevision) {
     wait::until("the zone holds what the new one lacks", async || zone.held() == [lost]).await;
     assert!(zone.has(lost));
@@ -314,8 +315,8 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     let mut args = forced.to_vec();
     args.push("--accept-data-loss");
     assert!(done(&args).contains("goes on alone"));
-    // `recover` must find the other members even if the configuration has wrong addresses, because the data folder has the right
-    // ones. Without a `cluster` section it cannot ask them, and must not assume that they are gone.
+    // `recover` must find the other members even if the configuration has wrong addresses, because the data folder has the right ones.
+    // Without a `cluster` section, `recover` cannot contact the members, and must not assume that they are gone.
     let stale = cluster.path("stale.yaml");
     let (text, [port, nowhere]) = (std::fs::read_to_string(&config).unwrap(), [":5683", ":1"]);
     let stale_text = [2, 3].map(|n| cluster.ip(n)).iter().fold(text.clone(), |text, ip| {

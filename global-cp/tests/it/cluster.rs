@@ -1,5 +1,5 @@
-//! Tests a control plane of three processes. Any node answers all requests, the loss of one node stops nothing, and every node
-//! knows the observed state of zones.
+//! Tests a control plane of three processes. Every node must serve all requests and know the zones' connection state, and the loss of one
+//! node must cause no outage.
 
 use crate::nodes::{Cluster, data, init, run};
 use serde_json::{Value, json};
@@ -111,7 +111,8 @@ async fn three_processes_are_one_control_plane() {
         wait::until("the zone is online everywhere", async || is_online(&cluster, n, "east").await).await;
     }
 
-    // Kill the zone's node. Writes must continue, and the zone must still be listed: offline, with the time when it was last seen.
+    // Kill the node that the zone is connected to. Writes must continue, and the zone must still be listed: offline, with the time when it
+    // was last seen.
     cluster.kill(home);
     drop(stream);
     put_mesh(&cluster, others[0], "meanwhile").await;
@@ -136,7 +137,7 @@ async fn three_processes_are_one_control_plane() {
     assert_eq!(cluster.get(home, "/meshes/meanwhile").await["name"], json!("meanwhile"));
     wait::until("it knows of the zone", async || is_online(&cluster, home, "east").await).await;
 
-    // The zone's node shuts down gracefully: it tells the zone to connect elsewhere, and exits with 0.
+    // The node that the zone is connected to shuts down gracefully: it tells the zone to connect elsewhere, and exits with 0.
     assert_eq!(cluster.stop(others[0]).await, 0);
     let end = loop {
         match again.responses.message().await {
@@ -196,7 +197,7 @@ async fn who_does_not_belong_is_kept_out_and_the_others_go_on() {
     put_mesh(&cluster, 1, "before").await;
     assert_eq!(cluster.stop(3).await, 0);
 
-    // The node restarts with an empty folder: it has lost its vote and its log, and reports that.
+    // The node restarts with an empty data folder, so it has lost its Raft vote and log. It must exit with an error that says what to do.
     let (folder, aside) = (cluster.path("data3"), cluster.path("aside"));
     std::fs::rename(&folder, &aside).unwrap();
     cluster.start(3);

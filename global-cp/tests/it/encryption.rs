@@ -49,7 +49,7 @@ fn global_secret(n: usize) -> String {
     format!("/global-secrets/g{n}")
 }
 
-/// Creates secrets of both kinds, replaces some of them and deletes others. The last one is never changed.
+/// Creates Secrets and GlobalSecrets, replaces some of them and deletes others. The secret that is created last is never changed.
 async fn fill(cluster: &Cluster, scanner: &mut Scanner) -> Vec<u8> {
     for n in 0..6 {
         put(cluster, &secret(n), "Secret", &scanner.draw()).await;
@@ -173,7 +173,7 @@ async fn no_secret_is_readable_on_the_disk_and_a_rotation_leaves_no_old_key() {
         Vec::<String>::new()
     );
 
-    // The node must refuse the files from before the rotation, together with the current keys.
+    // Combine the data files from before the rotation with the current keys. The node must refuse to start.
     std::fs::copy(dir.join("keys.json"), before.join("keys.json")).unwrap();
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&before, &dir).unwrap();

@@ -1,4 +1,4 @@
-//! The leader dies or hangs: clients of the surviving nodes are answered by the next leader, and get no errors.
+//! Tests a leader that dies or hangs. Clients of the surviving nodes must get their responses from the next leader, without errors.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use ursa_test_kit::wait;
 
-/// Minimum time for which a node must hold a request before it returns an error. Nodes hold reads for 5 s, and writes for 10 s.
+/// Minimum time that a node must wait for a leader before it fails a request. Nodes wait 5 s for reads, and 10 s for writes.
 const HELD: Duration = Duration::from_secs(4);
 
-/// Sends requests to one node, and returns the first error that came too early.
+/// Sends requests to one node. Returns the first error that the node sent without waiting at least `HELD` for a leader.
 async fn client(cluster: &Cluster, node: u8, name: &str, stop: &AtomicBool) -> Vec<String> {
     let mut bad = Vec::new();
     for n in 0.. {
@@ -24,7 +24,7 @@ async fn client(cluster: &Cluster, node: u8, name: &str, stop: &AtomicBool) -> V
             let asked = Instant::now();
             match cluster.call(node, method, &path, body).await {
                 Some((200 | 201, _)) => {}
-                // This error is acceptable, because the request was held for the full time. Elections can be slow on a busy machine.
+                // This error is acceptable, because the node waited the full time for a leader. Elections can be slow on a busy machine.
                 Some(_) if asked.elapsed() >= HELD => break,
                 other => bad.push(format!("{method} {path} at {node}: {other:?}")),
             }
@@ -83,7 +83,7 @@ async fn no_client_of_another_node_hears_of_the_loss_of_the_leader() {
         } else {
             assert_ne!(cluster.ended(leader).await, 0);
             cluster.start(leader);
-            // From its first answer on, the restarted node returns no early error.
+            // Even in its first response, the restarted node must not return an error before it has waited `HELD` for a leader.
             wait::until("the node that comes back answers", async || {
                 let asked = Instant::now();
                 match cluster.call(leader, "GET", "/meshes/default", None).await {

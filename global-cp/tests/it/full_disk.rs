@@ -9,7 +9,7 @@ use crate::nodes::{Cluster, init};
 use serde_json::json;
 use ursa_test_kit::wait;
 
-/// Size of the file system in MiB: the log reserves 16 for itself.
+/// Size of the file system in MiB. The Raft log reserves 16 MiB of it.
 const SIZE: u32 = 64;
 
 /// Writes a large resource. About thirty such writes use up the space that the log has preallocated.

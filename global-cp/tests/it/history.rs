@@ -7,7 +7,7 @@ use ursa_test_kit::wait;
 
 const P: &str = "/meshes/default/meshtrafficpermissions/p";
 
-/// Writes `p` at node `n`, and returns the revision.
+/// Writes the test policy `p` through node `n`, and returns the revision.
 async fn put(cluster: &Cluster, n: u8, value: &str) -> u64 {
     let document = json!({
         "type": "MeshTrafficPermission", "mesh": "default", "name": "p",
@@ -18,7 +18,7 @@ async fn put(cluster: &Cluster, n: u8, value: &str) -> u64 {
     newest(cluster, n).await
 }
 
-/// The newest revision that changed `p`, according to node `n`.
+/// Returns the newest revision that changed the test policy `p`, according to node `n`.
 async fn newest(cluster: &Cluster, n: u8) -> u64 {
     let path = "/_history?type=MeshTrafficPermission&mesh=default&name=p&size=1";
     let log = cluster.get(n, path).await;

@@ -260,7 +260,7 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
         refused("--token-file", &other, wanted);
         refused("--token-file", &other, "admin-user-token");
     }
-    // The command explains the mistake if it gets the port for zones or the port for other nodes.
+    // The command must explain the mistake if the user gives the zone sync port or the Raft port instead of the API port.
     for port in [5685, 5683] {
         let address = format!("{}:{port}", cluster.ip(3));
         let wanted = format!("{address} is not the REST API port of a control plane; by default that is 5682");

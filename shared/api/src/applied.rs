@@ -1,7 +1,7 @@
 //! The response types that show which zones have stored a revision.
 use serde::{Deserialize, Serialize};
 
-/// The answer of `GET /zones/_applied`.
+/// The response of `GET /zones/_applied`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Applied {
@@ -21,7 +21,7 @@ pub struct ZoneState {
     pub online: bool,
     /// Whether the zone reports what it has stored. Kuma's zones do not.
     pub reports: bool,
-    /// Everything up to this revision was sent.
+    /// All changes up to this revision were sent to the zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sent: Option<u64>,
     /// The zone has stored everything up to this revision.

@@ -6,7 +6,7 @@ use ursa_model::kind::ca_rotation::Step;
 use ursa_state::survey::ZoneAuthorities;
 use ursa_traffic::picture::Missing;
 
-/// The answer of `GET /meshes/MESH/_authorities`.
+/// The response of `GET /meshes/MESH/_authorities`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Authorities {
@@ -31,7 +31,7 @@ pub struct Rotation {
     pub without: BTreeSet<String>,
 }
 
-/// The answer of a dry run of `POST /meshes/MESH/meshidentities/NAME/_rotation`.
+/// The response of a dry run of `POST /meshes/MESH/meshidentities/NAME/_rotation`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Obstacles {

@@ -10,7 +10,7 @@ pub struct Logs {
     pub snapshot: Option<u64>,
 }
 
-/// The answer of `GET /cluster`: the state of the node that answers, and its view of the others.
+/// The response of `GET /cluster`: the state of the responding node, and its view of the other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClusterView {
@@ -19,7 +19,7 @@ pub struct ClusterView {
     pub term: u64,
     pub leader: Option<u64>,
     pub history: String,
-    /// The earlier history from which this cluster was recovered, if any.
+    /// If this cluster was recovered from an earlier cluster's data, the store history that the data came from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<ursa_state::HistoryOrigin>,
     pub revision: u64,
@@ -68,7 +68,7 @@ pub struct ClusterView {
     pub members: Vec<MemberView>,
 }
 
-/// One node of the control plane, as the node that answers sees it.
+/// One node of the control plane, as the responding node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct MemberView {
@@ -91,7 +91,7 @@ pub struct MemberView {
     pub revision: Option<u64>,
     #[serde(flatten)]
     pub logs: Option<Logs>,
-    /// How many log entries the member has yet to apply, compared with the newest entry that any member is known to have.
+    /// Number of log entries that the member has not applied yet, counted up to the newest entry that any member is known to have.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
     /// The feature levels that the member's version supports, as the member reports them.
@@ -107,10 +107,10 @@ pub struct MemberView {
     pub clock_ahead_ms: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unreachable: Option<String>,
-    /// The error of the connection to the member, or how its configuration differs.
+    /// A problem with the member: a connection error, or a difference between its configuration and this node's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Whether the stream of observed state from the member is open.
+    /// Whether the stream is open on which the member sends its observed state, such as its zones' connections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_connected: Option<bool>,
     /// The node that relays the member's state, if there is no direct stream.
@@ -165,7 +165,7 @@ impl ClusterView {
 }
 
 impl MemberView {
-    /// The member's fault, if it has one.
+    /// Describes the member's problem, such as being unreachable. Returns `None` if it has no problem.
     pub fn fault(&self) -> Option<&str> {
         let known = self.problem.as_deref().or(self.unreachable.as_deref());
         known.or((!self.healthy).then_some("it does not answer"))

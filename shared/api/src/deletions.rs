@@ -1,13 +1,13 @@
 //! Resources that were missing when a zone reconnected, and are not deleted yet.
 use serde::{Deserialize, Serialize};
 
-/// The answer of `GET /held-removals`.
+/// The response of `GET /held-removals`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeletionList {
     pub total: usize,
     pub items: Vec<DeletionsView>,
-    /// Nodes that did not answer; their pending deletions are missing here.
+    /// Nodes that did not respond. Their pending deletions are missing from this list.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable_nodes: Vec<u64>,
 }

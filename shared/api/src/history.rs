@@ -81,7 +81,7 @@ pub struct Entry {
     pub changes: Vec<ChangeSummary>,
 }
 
-/// The answer of `POST /_rollback`. The changes are [`ChangeWithValues`] in a dry run, and otherwise [`ChangeSummary`].
+/// The response of `POST /_rollback`. The changes are [`ChangeWithValues`] in a dry run, and otherwise [`ChangeSummary`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RolledBack<T> {

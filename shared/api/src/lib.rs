@@ -1,8 +1,8 @@
-//! The answers of Ursa's own REST routes. Control planes write these types and `ursactl` reads them, so the compiler finds a field that is renamed on only one
-//! side.
+//! The response types of Ursa's own REST routes. Control planes write these types and `ursactl` reads them, so the compiler finds a field
+//! that is renamed on only one side.
 //!
-//! A missing field reads as its default, because an earlier release may lack it. The answers about health are in `ursa-diagnosis`, those about calls in
-//! `ursa-traffic`, and the progress of a rollout is in `ursa-rollout`.
+//! A missing field reads as its default, because an earlier release may lack it. The responses about health are in `ursa-diagnosis`, those
+//! about calls in `ursa-traffic`, and the progress of a rollout is in `ursa-rollout`.
 
 pub mod applied;
 pub mod authorities;

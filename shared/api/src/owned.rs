@@ -1,4 +1,4 @@
-//! The resources of the global control plane that one zone's cluster owns.
+//! The resources that are stored at the global control plane, but owned by one zone's cluster.
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use ursa_model::{
@@ -8,7 +8,7 @@ use ursa_model::{
 
 use crate::applied::ZoneState;
 
-/// The answer of `GET /zones/{name}/_owned`.
+/// The response of `GET /zones/{name}/_owned`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Owned {

@@ -24,7 +24,7 @@ pub enum Freshness {
     Stale,
 }
 
-/// The store cannot answer now; nothing was changed, and the same request may be sent again.
+/// Error: the store is temporarily unavailable. Nothing was changed, and the request can be retried.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the store is not available: {reason}")]
 pub struct Unavailable {
@@ -49,7 +49,8 @@ pub enum ProposeError {
     NoSpace(String),
 }
 
-/// Why a changeset that was decided on a provisional view was not committed, or may not have been.
+/// An error from `Backend::propose_in`, which commits a changeset that was prepared from a possibly outdated view. The changeset was not
+/// committed, or its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProvisionalProposeError {
     /// This node lost the leadership, so the view may have been outdated. Nothing was changed.
@@ -77,9 +78,9 @@ pub trait Events: Send + Sync + 'static {
     fn tasks(&self) -> &Tasks;
 }
 
-/// State as the API reads and writes it. Every method returns within a deadline of its own.
+/// The interface through which the API reads and writes a control plane's state. Every method enforces its own timeout.
 pub trait Backend: Send + Sync + 'static {
-    /// Returns a view of the durable and the observed tier.
+    /// Returns a snapshot of both the durable resources and the observed (in-memory) resources.
     fn catalog(&self, freshness: Freshness) -> BoxFuture<'_, Result<Catalog, Unavailable>>;
 
     /// Commits a changeset and waits until this node has applied it.
@@ -108,7 +109,7 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// A receiver for the observed tier that wakes on each change.
+    /// Returns a receiver that wakes on each change of the observed (in-memory) resources.
     fn observed(&self) -> watch::Receiver<ObservedView> {
         watch::channel(ObservedView::default()).1
     }

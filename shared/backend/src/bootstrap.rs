@@ -40,7 +40,7 @@ const ATTEMPTS: usize = 5;
 /// Options for the resources to create.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Create the Mesh `default`. Ignored in a federated zone, where the global owns the meshes. Default true.
+    /// Create the Mesh `default`. Ignored in a federated zone, where the global control plane owns the meshes. Default true.
     pub default_mesh: bool,
     /// Create the administrator's token. Default true.
     pub admin_token: bool,
@@ -64,7 +64,7 @@ pub struct Bootstrapped {
     pub created: usize,
     /// The content of the GlobalSecret `admin-user-token`. It is a credential, so do not log it.
     pub admin_token: Option<String>,
-    /// Id of the deployment; a federated zone learns it from its global.
+    /// Id of the deployment. A federated zone gets it from its global control plane.
     pub cluster_id: Option<String>,
 }
 
@@ -126,7 +126,8 @@ pub fn complete_meshes<'a>(backend: &'a dyn Backend, site: &'a Site) -> BoxFutur
     Box::pin(create_missing(backend, site, None))
 }
 
-/// Creates the control plane's missing defaults or, without `options`, those of its meshes. Returns the number of resources created.
+/// Creates missing default resources, and returns how many were created. With `options`, it creates the control plane's own defaults.
+/// Without, it creates the defaults of each mesh.
 async fn create_missing(backend: &dyn Backend, site: &Site, options: Option<&Options>) -> Result<usize, Error> {
     for _ in 0..ATTEMPTS {
         let catalog = backend.catalog(Freshness::Linearizable).await?;
@@ -218,8 +219,8 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
             ops.push(create(site, key, serde_json::json!({}), None));
         }
     }
-    // Store the default generators only in a new control plane. An existing control plane may have older nodes that do not know this kind. There, the defaults
-    // apply without being stored.
+    // Store the default HostnameGenerators only in a new control plane. An existing control plane may have older nodes that do not know
+    // this kind. In that case the defaults apply without being stored.
     if is_new {
         for (name, spec) in hostname_generator::defaults(site.is_global()) {
             ops.push(create(site, ResourceKey::new(Kind::HostnameGenerator, "", name)?, spec, None));
@@ -261,7 +262,8 @@ async fn admin_token(site: &Site, key_id: String, key: SigningKey) -> Result<Op,
     Ok(secret(site, Kind::GlobalSecret, "", name, issued.token.as_bytes(), None)?)
 }
 
-/// The GlobalSecret with the first key of a family, and that key.
+/// Generates the first signing key for one type of token (`family`). Returns the operation that stores the key as a GlobalSecret, and the
+/// key itself.
 async fn new_key(site: &Site, family: &Family) -> Result<(Op, SigningKey), Error> {
     let key = signing_keys(1).await?.pop().ok_or_else(|| Error::Make("no key was made".into()))?;
     let op = secret(

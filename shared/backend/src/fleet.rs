@@ -1,27 +1,30 @@
-//! The places of fleets: which machine holds each, and when a machine has vanished. Pure.
+//! Tracks the machines of a fleet, which all enrol with one token. The token has a limited number of places, and each machine holds one.
+//! This module finds which machine holds each place, and which machines have disappeared. It does no I/O.
 //!
-//! A place is the Enrolment `ID-NUMBER`. Its label [`MACHINE`] names the machine that holds it. The machine's credential and its Dataplanes have the
-//! same name in them.
-//! Invariant: a credential is accepted only while its machine holds the place. So a place that is deleted or given away revokes it.
+//! A place is stored as the Enrolment `ID-NUMBER`. Its label [`MACHINE`] names the machine that holds it. The machine's credential and its
+//! Dataplanes contain the same name. Invariant: a credential is accepted only while its machine holds the place. So deleting or reassigning
+//! a place revokes the credential.
 
 use std::{collections::BTreeSet, time::Duration};
 
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 use ursa_state::{Expect, Op, Put, Revision, View};
 
-/// Label of a place and of its machine's Dataplanes. The value is the place's name, a dot and a random text.
+/// Label that identifies a fleet machine, on its Enrolment and on its Dataplanes. The value is the Enrolment's name, a dot and a random
+/// text.
 pub const MACHINE: &str = "ursa.io/machine";
-/// Label by which a machine finds its place again if the answer was lost. It is removed when the machine has connected.
+/// Label by which a machine finds its Enrolment again if the enrolment response was lost. The label is removed when the machine has
+/// connected.
 pub const INSTALLATION: &str = "ursa.io/installation";
-/// Label of a place whose machine has no Dataplane: since when, in seconds since 1970.
+/// Label on an Enrolment whose machine has no Dataplane. The value is the time when the absence was first noticed, in seconds since 1970.
 pub const ABSENT_SINCE: &str = "ursa.io/absent-since";
 
-/// If all places are taken, a new machine gets the place of one that has been absent for this long.
+/// If a token has reached its machine limit, a new machine may replace a machine that has been absent for this long.
 pub const REPLACED_AFTER: Duration = Duration::from_secs(3600);
-/// The place of a machine that has been absent for this long is deleted.
+/// A machine's Enrolment is deleted after the machine has been absent for this long.
 pub const REMOVED_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 
-/// Whether this machine holds its place, so that its credential is valid.
+/// Whether the machine's Enrolment still exists and names this machine. Only then is the machine's credential valid.
 pub fn holds_place(view: &View, machine: &str) -> bool {
     let key = machine
         .rsplit_once('.')
@@ -37,13 +40,13 @@ pub fn present(view: &View) -> BTreeSet<&str> {
         .collect()
 }
 
-/// How long the machine of a place has been marked as absent. It may have returned since: see [`present`].
+/// Returns how long the Enrolment `place` has marked its machine as absent. The machine may have returned in the meantime: see [`present`].
 pub fn absent_for(place: &Resource, now: Timestamp) -> Option<Duration> {
     let since: u64 = place.label(ABSENT_SINCE)?.parse().ok()?;
     Some(Duration::from_secs((now.0 / 1000).saturating_sub(since)))
 }
 
-/// Whether a machine may have lost its place after this revision.
+/// Whether any machine's Enrolment may have been deleted or reassigned after `revision`.
 pub fn has_revoked_since(view: &View, revision: Revision) -> bool {
     let Ok(revisions) = view.changes_since(revision) else { return true };
     let before = revisions
@@ -55,8 +58,8 @@ pub fn has_revoked_since(view: &View, revision: Revision) -> bool {
     machines.any(|machine| !holds_place(view, machine))
 }
 
-/// Returns the ops that mark which machines are absent, delete the places of those that stay away, and delete the Dataplanes of machines without a
-/// place. A deleted Dataplane ends its proxy's stream.
+/// Returns the operations that clean up fleets. They mark absent machines, delete the Enrolments of machines that stay absent, and delete
+/// the Dataplanes of machines without an Enrolment. Deleting a Dataplane closes its proxy's stream.
 pub fn upkeep(view: &View, now: Timestamp) -> Vec<Op> {
     let delete = |resource: &Resource| Op::Delete {
         key: resource.key.clone(),

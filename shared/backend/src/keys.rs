@@ -9,7 +9,8 @@ use ursa_state::Catalog;
 /// GlobalSecret with the token of the first administrator.
 pub const ADMIN_TOKEN: &str = "admin-user-token";
 
-/// The secrets of a family of tokens. `mesh` is set for dataplane tokens, and is empty for the others.
+/// Returns the secrets that belong to one type of token (`family`), such as its signing keys. `mesh` is set for dataplane tokens, and is
+/// empty for the others.
 pub fn of_family(catalog: &Catalog, family: &Family, mesh: &str) -> Vec<Arc<Resource>> {
     let mut secrets = match family.kind() {
         TokenKind::Dataplane => catalog.list_in(Kind::Secret, mesh),

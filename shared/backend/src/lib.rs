@@ -1,6 +1,7 @@
 //! The interface to a control plane's state ([`Backend`]), and the resources that a new control plane or mesh starts with.
 //!
-//! The REST API, the rollout supervisor and the Kubernetes controllers all read and write through it, and none needs to know the others.
+//! The REST API, the rollout supervisor and the Kubernetes controllers all read and write through this interface, so they do not depend on
+//! each other.
 
 mod backend;
 pub mod bootstrap;

@@ -13,7 +13,7 @@ const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 pub enum Change {
     /// Invite a node to join. The fields are its id, its address, and the lifetime of the join token. If the id is `None`, the control plane chooses one.
     AddNode(Option<u64>, String, String),
-    /// Make a node that has joined a voter. If a second node is given, it leaves in the same step.
+    /// Promote a node that has joined to a voter. If a second node is given, that node is removed in the same step.
     PromoteNode(u64, Option<u64>),
     RemoveNode(u64),
     /// Change the address of a node.

@@ -1,6 +1,7 @@
 //! The client of a control plane's REST API: the [`Connection`], and every [`Change`] that more than one program requests.
 //!
-//! Each program chooses its own server, credentials and retries, and words its own message when the control plane refuses a request.
+//! Each program chooses its own server, credentials and retry policy. It also formats its own message when the control plane rejects a
+//! request.
 
 mod change;
 mod connection;

@@ -21,14 +21,15 @@ use crate::{
     services::Services,
 };
 
-/// How long a lost proxy causes a warning, in milliseconds.
+/// How long the health check keeps warning about a proxy that has died, in milliseconds.
 const LOST_FOR: u64 = 3600 * 1000;
 /// Maximum number of incidents that get a finding of their own.
 const INCIDENTS: usize = 20;
-/// Minimum number of services for suggesting destinations on demand. From this size, they save more than a third of a sidecar's memory.
+/// Minimum number of services at which the check suggests loading destinations on demand. From this size on, on-demand loading saves more
+/// than a third of a sidecar's memory.
 const MANY_SERVICES: usize = 100;
 
-/// The answer of `GET /_health`.
+/// The response of `GET /_health`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Report {
     /// The worst verdict of the checks.
@@ -130,7 +131,7 @@ pub fn zones(zones: &[Named]) -> Vec<Finding> {
     }
 }
 
-/// Checks the ingress of a zone at its own control plane.
+/// Checks the local zone's ingress. Applies only at a zone control plane.
 fn own_ingress(evidence: &Evidence) -> Vec<Finding> {
     let problem = evidence.here.as_ref().and_then(|here| health::ingress_problem(evidence, here));
     Vec::from_iter(problem.map(|problem| {
@@ -195,7 +196,7 @@ fn lost(evidence: &Evidence) -> Vec<Finding> {
     )
 }
 
-/// The finding for an incident: a failure while it is acute, else a warning.
+/// Returns the finding for an incident. It is a failure if the alarm is confirmed and not recovering, and a warning otherwise.
 pub(crate) fn of_incident(incident: &Incident) -> Finding {
     let verdict = if incident.is_acute() { Verdict::Failed } else { Verdict::Warning };
     Finding::new(verdict, format!("{}. {}", incident.summary, incident.reason), &incident.advice)
@@ -245,7 +246,7 @@ pub(crate) fn rollout_advice(rollout: &Active) -> String {
     format!("`ursactl rollout status {name} --mesh {mesh}` shows its calls; `ursactl rollout abort` undoes it")
 }
 
-/// Says what a rollout changes, and how far it is.
+/// Describes what a rollout changes, and its progress.
 pub(crate) fn describe_rollout(rollout: &Active) -> String {
     let changes = listed(rollout.spec.changes.iter().map(|change| format!("{} {}", change.kind, change.name)));
     format!(
@@ -278,7 +279,7 @@ fn drains(evidence: &Evidence) -> Vec<Finding> {
     Drain::all(&evidence.catalog.durable).filter_map(finding).collect()
 }
 
-/// Suggests destinations on demand for a large mesh whose owner has not chosen yet.
+/// Suggests loading destinations on demand for each large mesh that has no label to turn this feature on or off.
 fn destinations(evidence: &Evidence) -> Vec<Finding> {
     let finding = |mesh: &Arc<Resource>| {
         let (catalog, name) = (&evidence.catalog, mesh.name());

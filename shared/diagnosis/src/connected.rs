@@ -91,7 +91,7 @@ fn spec(service: &Resource) -> Option<MeshService> {
     (service.kind() == Kind::MeshService).then(|| service.spec().ok())?
 }
 
-/// The first label that the service's selector asks for.
+/// Returns the index key for a service: its mesh, and the first label and value of its selector.
 fn selected(service: &Resource, spec: &MeshService) -> Option<Selected> {
     let (label, value) = spec.selector.first_label(service)?;
     Some((service.mesh().to_owned(), label.to_owned(), value.to_owned()))

@@ -13,11 +13,11 @@ pub struct Evidence {
     /// The mesh to check. `None` means all meshes.
     pub mesh: Option<String>,
     pub now: Timestamp,
-    /// Each zone's degraded edges and recent changes.
+    /// For each zone, the caller-service pairs whose calls have degraded, and the recent configuration changes.
     pub findings: Vec<Window>,
     /// Each zone's calls of the last minute.
     pub calls: Vec<Window>,
-    /// The zones that have not answered.
+    /// The zones that did not respond to the request for their traffic statistics.
     pub missing: Vec<Missing>,
     /// The proxies that died in the last day and have not returned.
     pub lost: Vec<LostProxy>,
@@ -79,7 +79,7 @@ impl Evidence {
         }
     }
 
-    /// Whether a hidden zone's probes of itself fail. They go out to the relay, and come back through a tunnel.
+    /// Whether a hidden zone's self-probes fail. A self-probe goes from the zone to its relay, and returns through the zone's tunnel.
     pub(crate) fn has_no_tunnel(&self, zone: &str) -> bool {
         self.cannot_reach(zone).any(|prober| prober == zone)
     }

@@ -16,7 +16,8 @@ use crate::{Evidence, listed};
 
 /// Label in which a zone records that a proxy is `starting`, or `draining` with an optional suffix.
 const PHASE: &str = "ursa.io/phase";
-/// A proxy that is still starting, or is still there after its drain, counts as offline after this many milliseconds.
+/// Grace period in milliseconds. A proxy counts as offline if it is still starting, or still exists after its drain, when this time has
+/// passed.
 const PHASE_GRACE: u64 = 120_000;
 
 /// How well a proxy, a zone or a service works.
@@ -29,7 +30,8 @@ pub enum State {
     /// The proxy, zone or service exists, but calls to it fail.
     Failing,
     Offline,
-    /// It takes no calls, and nothing shows a fault: a service without proxies or calls, or a proxy that starts or stops.
+    /// The proxy or service receives no calls, but shows no fault. Examples: a service without proxies or calls, or a proxy that is
+    /// starting or stopping.
     Idle,
     /// This control plane has no information about the state.
     #[default]
@@ -89,7 +91,8 @@ impl Health {
         }
     }
 
-    /// Returns the health of a proxy or service in a disconnected zone. It is unknown, because proxies keep their configuration and may still work.
+    /// Returns the health of a proxy or service in a disconnected zone. The state is `Unknown`, because proxies keep their configuration
+    /// and may still work.
     pub(crate) fn in_disconnected_zone(zone: &str) -> Self {
         Self::new(State::Unknown, format!("zone {zone} is not connected"))
     }
@@ -178,8 +181,8 @@ pub fn of_zone_connection(is_enabled: bool, insight: Option<&ZoneInsight>) -> He
 /// The `reason` in the health of a zone that an administrator has disabled.
 pub(crate) const DISABLED: &str = "it is disabled";
 
-/// Determines the health of a stored Zone from its connection. `here` is this control plane's zone. If it is set, the health is unknown, because only the
-/// global control plane sees these connections.
+/// Determines the health of a stored Zone from its connection. `here` is this control plane's zone. At a zone control plane (`here` is set)
+/// the health is unknown, because only the global control plane sees the zones' connections.
 pub fn of_zone(catalog: &Catalog, here: Option<&str>, zone: &Resource) -> Health {
     match here {
         Some(_) => Health::new(State::Unknown, "this is not the global control plane"),

@@ -1,4 +1,5 @@
-//! Checks hidden zones: whether their relay can serve them, whether a tunnel is open, and which callers cannot balance their calls through it.
+//! Checks hidden zones, which other zones reach only through a tunnel from a relay zone. It checks whether the relay can serve them,
+//! whether a tunnel is open, and which callers cannot balance their calls through the relay.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +26,8 @@ pub(crate) struct HiddenZone {
     addresses: Arc<[Arc<Resource>]>,
 }
 
-/// Returns the hidden zones of a mesh. A zone whose relay is unknown has no address, so its ingresses count too.
+/// Returns the hidden zones of a mesh, found by the relay label of MeshZoneAddresses and ingresses. The ingresses are needed because a zone
+/// whose relay is unknown has no MeshZoneAddress.
 pub(crate) fn of_mesh(catalog: &Catalog, mesh: &str) -> Vec<HiddenZone> {
     let addresses: Arc<[_]> = catalog.list_in(Kind::MeshZoneAddress, mesh).into();
     let proxies = catalog.list_in(Kind::Dataplane, mesh);
@@ -129,7 +131,8 @@ fn same_identities(all: &[HiddenZone]) -> Option<Finding> {
     ))
 }
 
-/// Warns of zones that see a relay and its hidden zones as one endpoint, if a MeshMultiZoneService has instances in several of those.
+/// Warns about zones of an older version, which treat a relay and its hidden zones as one endpoint. It warns only if a MeshMultiZoneService
+/// has instances in several zones behind that endpoint.
 fn unbalanced(evidence: &Evidence, mesh: &str, all: &[HiddenZone]) -> Option<Finding> {
     let catalog = &evidence.catalog;
     let is_old = |zone: &&Arc<Resource>| health::zone_insight(catalog, zone.name()).is_some_and(|insight| !insight.ursa_hidden_zones);

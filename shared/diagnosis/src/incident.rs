@@ -27,15 +27,15 @@ mod tls;
 
 pub use changes::ChangedResource;
 
-/// How many seconds after an incident its root cause may be detected.
+/// Maximum number of seconds by which the alarm of a root cause may begin after the alarm that it causes.
 const ROOT_LATER: u64 = 20;
 
-/// The answer of `GET /traffic/alarms`.
+/// The response of `GET /traffic/alarms`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Incidents {
     pub alarms: Vec<Incident>,
-    /// Number of edges that have no baseline yet.
+    /// Number of caller-service pairs that have no baseline of normal traffic yet.
     pub new_edges: usize,
     pub missing: Vec<Missing>,
 }
@@ -84,7 +84,7 @@ pub struct Incident {
     /// All affected services, if the incident is about an ingress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<Callee>,
-    /// The resources that the alarm's cause has changed, as far as they are known here.
+    /// The resources that were changed by the revision that the alarm blames, as far as this control plane knows them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<ChangedResource>,
 }
@@ -161,7 +161,7 @@ impl Incident {
     }
 }
 
-/// Says why the calls of an incident do not pass the ingress of the service's zone, if that is the cause.
+/// If the ingress of the service's zone causes the incident, returns a description of the ingress problem.
 fn ingress_problem(incident: &Incident, service: Option<&ServiceHealth>, known: Option<&String>, evidence: &Evidence) -> Option<String> {
     let (alarm, zone) = (&incident.alarm, &incident.alarm.service.zone);
     if zone.is_empty() || alarm.what == Kind::Refused || alarm.edges.iter().any(|edge| edge.from.zone == *zone) {
@@ -178,7 +178,7 @@ fn ingress_problem(incident: &Incident, service: Option<&ServiceHealth>, known: 
     }
 }
 
-/// Explains an incident by what is known about its own service.
+/// Explains an incident from the state of the affected service alone, without looking at its dependencies.
 fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evidence: &Evidence) {
     let why = incident.why_command();
     if let Some((blame, reason, advice)) = tls::explain(incident, service, evidence) {
@@ -214,8 +214,8 @@ fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evide
     }
 }
 
-/// Finds the index of each incident's direct cause, if any. The cause is the incident of a service that the affected service calls, and it must not have begun
-/// later.
+/// Returns, for each incident, the index of the incident that directly causes it, if any. The causing incident is about a dependency of the
+/// affected service, and must not have begun later.
 fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> Vec<Option<usize>> {
     let mut by_caller: BTreeMap<(&str, &Caller), Vec<usize>> = BTreeMap::new();
     for (index, Incident { alarm, .. }) in incidents.iter().enumerate() {

@@ -125,7 +125,7 @@ fn selected_by(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed
     selects(policy, target, dataplane).unwrap_or_default()
 }
 
-/// The part of a proxy that a policy selects. Nothing is selected by a policy in shadow mode, or by one whose target is not known.
+/// Returns the part of a proxy that a policy selects. A policy in shadow mode, or with an unknown target, selects nothing.
 pub fn selected(policy: &Resource, dataplane: &Parsed<Dataplane>) -> Selected {
     target(policy).map_or_else(|_| Selected::default(), |t| selected_by(policy, t.as_ref(), dataplane))
 }
@@ -158,7 +158,7 @@ pub fn policies_of(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>)
 pub fn spiffe_id(catalog: &Catalog, mesh: &str, dataplane: &Parsed<Dataplane>, here: Option<&ZoneName>) -> Option<SpiffeId> {
     let zone = dataplane.resource.zone().or(here.map(|z| z.as_str()))?;
     let all = parsed::<MeshIdentity>(catalog, Kind::MeshIdentity, mesh);
-    // Skip identities that were created in other zones. The global control plane has those too.
+    // Skip identities that were created in other zones. A global control plane stores the identities of all zones.
     let of_zone = all.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
     let chosen = identity::selecting(of_zone, dataplane).into_iter().next()?;
     let status: MeshIdentityStatus = chosen.resource.status().ok()?;

@@ -1,4 +1,4 @@
-//! Completes the state of each service with its calls and alarms.
+//! Refines the health of each service with its call statistics and alarms.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,8 @@ pub(crate) fn bad_calls(service: &ServiceHealth) -> Option<String> {
     }
 }
 
-/// Updates a service's state from its calls. Calls are better evidence than connections, so they also decide for a service whose proxies are unknown.
+/// Updates a service's state from its call statistics. Calls are better evidence than proxy connections, so they also determine the state
+/// of a service whose proxies are unknown.
 fn add_calls(service: &mut ServiceHealth, incident: Option<&Incident>) {
     let (state, calls) = match (incident, bad_calls(service)) {
         (Some(incident), _) => {

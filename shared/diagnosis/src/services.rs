@@ -1,4 +1,5 @@
-//! The state of each service, from its proxies. [`crate::service_calls`] adds its calls. A service's own status is not enough: it counts the Dataplanes of dead proxies too.
+//! Determines the health of each service from its proxies. [`crate::service_calls`] then refines it with call statistics. The `status` of a
+//! service is not enough, because it also counts the Dataplanes of dead proxies.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::{
     health::{self, Health, State},
 };
 
-/// The answer of `GET /_health/services`.
+/// The response of `GET /_health/services`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Services {
     pub items: Vec<ServiceHealth>,
@@ -38,7 +39,7 @@ pub struct ServiceHealth {
     /// The counts of the service's proxies. `None` if this control plane does not know its proxies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxies: Option<Proxies>,
-    /// The workloads behind the service. They are the callers in its outgoing calls.
+    /// The workloads behind the service. Traffic statistics list the service's outgoing calls under these names.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub workloads: BTreeSet<String>,
     /// The calls to the service in the last minute. `None` if there were none.

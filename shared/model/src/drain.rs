@@ -1,7 +1,7 @@
-//! How the drain of a zone is stored, and the part of it that zones act on.
+//! The storage format of a zone drain, and the part of a drain that zones act on.
 //!
-//! A drain is a Config of the global control plane, because every version can store that kind. Its text is a JSON object: a [`Shift`], and beside
-//! it the fields that only the global reads.
+//! A drain is stored as a Config resource at the global control plane, because every version can store that kind. The Config's text is a
+//! JSON object with the fields of a [`Shift`], plus fields that only the global control plane reads.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ pub const DRAINED: u8 = 100;
 /// Name of an empty Envoy cluster. A gateway that has it reports that it is not ready.
 pub const NOT_READY_CLUSTER: &str = "system_zone_drained";
 
-/// How far the calls are moved away from one zone.
+/// The part of a drain that zones act on: how much of one zone's traffic is moved to other zones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Shift {

@@ -1,5 +1,5 @@
-//! The labels that list the ready instances of a MeshService for other zones. The list cannot be in the status, because a status is not synced to other zones
-//! (as in Kuma).
+//! The labels that list the ready instances of a MeshService for other zones. The list cannot be in the service's status, because a status
+//! is not synced to other zones (as in Kuma).
 //!
 //! An instance has an id of three letters or digits. A label value has at most 63 characters, so the ids fill several labels.
 use sha2::{Digest, Sha256};

@@ -27,13 +27,15 @@ pub struct Json(Arc<Inner>);
 struct Inner {
     /// The value as JSON text. Empty if the value is kept as a tree from the start.
     text: Box<str>,
-    /// The type that was serialized into `text`, with its own field order. `None` if the text came from a tree, whose fields are sorted.
+    /// The name of the Rust type that was serialized into `text`. The type determines the order of the fields. `None` if the text came from
+    /// a tree, whose fields are sorted.
     written_by: Option<&'static str>,
     tree: OnceLock<Value>,
     length: OnceLock<u64>,
 }
 
-/// The length of the value as JSON, ignoring escapes. Replicas base decisions on it, so the formula must never change.
+/// Returns the length of the value as JSON, ignoring escapes. All replicas must compute the same length to make the same decisions, so the
+/// formula must never change.
 pub fn length(value: &Value) -> u64 {
     match value {
         Value::Null | Value::Bool(true) => 4,
@@ -149,7 +151,8 @@ impl From<&Value> for Json {
 }
 
 impl PartialEq for Json {
-    /// Compares the JSON values. If the same type wrote both texts, comparing the texts is enough, unless one contains `-0.0`, which equals `0.0`.
+    /// Compares the JSON values. If both texts were serialized from the same Rust type, it is enough to compare the texts. The exception is
+    /// a text with `-0.0`, which equals `0.0`.
     fn eq(&self, other: &Self) -> bool {
         let (a, b) = (&*self.0.text, &*other.0.text);
         if Arc::ptr_eq(&self.0, &other.0) || (!a.is_empty() && a == b) {

@@ -64,12 +64,12 @@ pub trait Spec: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Adds the spec's violations to `out`. Field paths are relative to the spec (`rules[0].default`); the caller adds `spec.`.
     fn validate(&self, out: &mut Violations);
 
-    /// Adds violations that apply only to documents that a user writes. Put new rules here, because stored resources and those from peers may break
-    /// them. `written` is the original document, which shows the omitted fields.
+    /// Adds violations that apply only to documents that a user writes. Put new validation rules here, because stored resources and
+    /// resources from peers may not satisfy them. `written` is the original document, which shows which fields the user omitted.
     fn validate_written(&self, _written: &Value, _out: &mut Violations) {}
 
-    /// Adds violations that reject a new write, but are ignored when an existing resource is read again, such as from the Kubernetes API. Use it when dropping
-    /// the resource would do harm: without their identity, for example, proxies would use plain text.
+    /// Adds violations that reject a new write, but are ignored when an existing resource is read again, such as from the Kubernetes API.
+    /// Use it when dropping the resource would do harm. For example, if a MeshIdentity were dropped, its proxies would use plain text.
     fn validate_new(&self, _out: &mut Violations) {}
 
     /// Adds warnings for valid fields that have no effect or a surprising one. Each warning begins with the field's path.
@@ -298,8 +298,8 @@ const Z2G: KdsFlags = KdsFlags(12);
 const BOTH: KdsFlags = KdsFlags(29);
 const Z2G_ACROSS: KdsFlags = KdsFlags(12 | 32);
 const POLICY: KdsFlags = KdsFlags(29 | 32);
-/// The kind is synced from the global control plane to the zones. A zone may also create resources of it, which are not synced. (Kuma sends a zone's
-/// HostnameGenerators to the global control plane, which does not use them.)
+/// The kind is synced from the global control plane to the zones. A zone may also create its own resources of this kind, and those are not
+/// synced. (Kuma sends a zone's HostnameGenerators to the global control plane, which does not use them.)
 const DOWN_AND_OWN: KdsFlags = KdsFlags(25);
 /// The kind is never synced: each control plane manages its own resources.
 const OWN: KdsFlags = KdsFlags(24);

@@ -1,5 +1,5 @@
-//! Label keys with a meaning, label syntax, and the labels computed on a write.
-//! Source: Kuma, `pkg/core/resources/labels`; label syntax: Kubernetes.
+//! Well-known label keys, the label syntax, and the labels that are computed on a write. Source: Kuma, `pkg/core/resources/labels`; label
+//! syntax: Kubernetes.
 
 use std::collections::BTreeMap;
 
@@ -75,8 +75,8 @@ impl Origin {
     }
 }
 
-/// Whether every `wanted` label is present with its value. `kuma.io/display-name` is compared with the display name,
-/// which the resource has even where the label is missing.
+/// Whether every `wanted` label is present with its value. `kuma.io/display-name` is compared with `display_name`, even if `labels` lacks
+/// that label.
 pub fn matches(labels: &Labels, display_name: &str, wanted: &Labels) -> bool {
     wanted.iter().all(|(k, v)| {
         if k == DISPLAY_NAME {
@@ -127,8 +127,9 @@ pub fn computed(site: Site<'_>, kind: Kind, mesh: &str, name: &str, mut labels: 
     labels
 }
 
-/// Validates the labels of a Dataplane that a proxy on a VM submits. The proxy may not choose the labels that say where it runs. It may not set
-/// labels under `k8s.kuma.io/` either: SPIFFE ids can contain them, so only a Kubernetes control plane sets them, from the Pod.
+/// Validates the labels of a Dataplane that a proxy on a VM submits. The proxy may not choose the labels that say where it runs. It may not
+/// set labels under `k8s.kuma.io/` either, because their values can appear in SPIFFE IDs. Only a Kubernetes control plane sets those
+/// labels, from the Pod.
 pub fn validate_proxy_labels(given: &Labels, zone: &str, mesh: &str, out: &mut Violations) {
     validate(given, out);
     for (label, want) in [(ZONE, zone), (MESH, mesh), (ENV, UNIVERSAL)] {
@@ -144,8 +145,8 @@ pub fn validate_proxy_labels(given: &Labels, zone: &str, mesh: &str, out: &mut V
     }
 }
 
-/// Checks keys (qualified names) and values against Kubernetes' rules; violations are at `labels["<key>"]`. The display name is computed from
-/// the resource's name, which may be longer than other labels.
+/// Checks label keys and values against Kubernetes' rules. Violations have the path `labels["<key>"]`. The display name label may be longer
+/// than other values, because it is computed from the resource's name.
 pub fn validate(labels: &Labels, out: &mut Violations) {
     if labels.len() > MAX_LABELS {
         out.add("labels", format!("must have at most {MAX_LABELS} items"));

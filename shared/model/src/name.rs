@@ -38,7 +38,8 @@ pub fn is_dns1123_label(s: &str) -> bool {
     b.len() <= 63 && edge(b.first()) && edge(b.last()) && b.iter().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || *c == b'-')
 }
 
-/// RFC 1123 subdomain: labels joined by dots, at most 253 bytes. (Kubernetes does not bound the single label here.)
+/// Whether `s` is an RFC 1123 subdomain: labels joined by dots, at most 253 bytes. As in Kubernetes, the length of each label is not
+/// limited.
 pub fn is_dns1123_subdomain(s: &str) -> bool {
     s.len() <= MAX_NAME
         && !s.is_empty()

@@ -1,10 +1,12 @@
-//! Destinations on demand: the constants that zones and sidecars share, and the answer of `GET /meshes/MESH/dataplanes/NAME/_destinations`.
+//! On-demand loading of destinations: the constants that zones and sidecars share, and the response of `GET
+//! /meshes/MESH/dataplanes/NAME/_destinations`.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// The feature that a sidecar announces if it supports destinations on demand. Such a sidecar asks the zone to resolve names, and sets [`ZONE_UNREACHABLE`].
+/// The feature flag that a sidecar announces if it can load destinations on demand. Such a sidecar asks the zone control plane to resolve
+/// names, and sets [`ZONE_UNREACHABLE`].
 pub const FEATURE: &str = "feature-destinations-on-demand";
 /// The runtime value by which a sidecar tells its Envoy that the zone's control plane is unreachable.
 pub const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";

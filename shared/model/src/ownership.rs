@@ -7,7 +7,8 @@ use crate::{Kind, Labels, kind::rollout};
 pub const SCOPE: &str = "ursa.io/scope";
 /// Label of a resource at the global control plane: the zone whose cluster owns it.
 pub const CLUSTER: &str = "ursa.io/cluster";
-/// Label that identifies the namespace and the CRD in which the resource's object is stored. It changes if either is created again.
+/// Label that identifies the Kubernetes namespace and CRD that hold the object for this resource. The value changes if the namespace or the
+/// CRD is deleted and recreated.
 pub const CLUSTER_ID: &str = "ursa.io/cluster-id";
 /// Request header with which a zone writes the resources that its cluster owns.
 pub const HEADER: &str = "ursa-cluster";
@@ -21,7 +22,7 @@ pub fn can_be_owned(kind: Kind) -> bool {
         )
 }
 
-/// Returns the start of the names of the rollouts that a zone starts.
+/// Returns the name prefix of the rollouts that a zone creates.
 pub fn rollout_prefix(zone: &str) -> String {
     format!("cluster.{zone}.")
 }

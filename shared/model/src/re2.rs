@@ -4,8 +4,8 @@
 //! Every pattern that this module accepts compiles in RE2, within RE2's memory limit. The module also rejects a few valid patterns, which use uncommon
 //! character class names. A test compares it with a real Envoy.
 //!
-//! RE2 allows repetition counts of at most 1000, with nested counts multiplied. A program has at most 8 MiB * 2/3 / 4 / 16 instructions. Source:
-//! <https://github.com/google/re2/wiki/Syntax>, Perl syntax on bytes (Latin-1), as observed with Envoy 1.40.
+//! RE2 allows repetition counts of at most 1000, with nested counts multiplied. A compiled pattern has at most 8 MiB * 2/3 / 4 / 16
+//! instructions. Source: <https://github.com/google/re2/wiki/Syntax>, Perl syntax on bytes (Latin-1), as observed with Envoy 1.40.
 //!
 //! Rust's regex crates cannot do this check. They accept patterns that RE2 rejects (`a**`, `(?x)`), and reject some that RE2 accepts (`/{id}`, `\Q`).
 
@@ -181,7 +181,8 @@ fn bytes(c: char) -> u64 {
 struct Parser<'a> {
     rest: &'a str,
     names: BTreeSet<&'a str>,
-    /// The remaining length at the pattern's last `:]`, which closes a named class. Past that point the parser stops searching for one.
+    /// The position of the pattern's last `:]`, counted from the end of the pattern. `:]` closes a named class, so the parser does not
+    /// search for one after this position.
     last_class_end: usize,
 }
 
@@ -248,7 +249,7 @@ impl<'a> Parser<'a> {
                 '\\' => self.escaped()?,
                 _ => Some(Node::of(bytes(c))),
             };
-            // Flags and an empty quotation produce no node.
+            // A flag group such as `(?i)` and an empty `\Q\E` produce no node.
             if let Some(node) = node {
                 done = done.and(last.replace(node).unwrap_or_default());
             }
@@ -279,7 +280,7 @@ impl<'a> Parser<'a> {
         Some(counts)
     }
 
-    /// Parses a group, after its `(`. Returns `None` for flags that stand alone.
+    /// Parses a group, after its `(`. Returns `None` for a group that only sets flags, such as `(?i)`.
     fn group(&mut self, depth: usize) -> Result<Option<Node>, Invalid> {
         if self.skip("?") && !self.name()? && self.flags()? {
             return Ok(None);
@@ -319,12 +320,13 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses an escape outside of a class, after its `\`. Returns `None` for an empty quotation.
+    /// Parses an escape outside of a class, after its `\`. Returns `None` for an empty `\Q\E`.
     fn escaped(&mut self) -> Result<Option<Node>, Invalid> {
         if self.skip("Q") {
             let (text, rest) = self.rest.split_once("\\E").unwrap_or((self.rest, ""));
             self.rest = rest;
-            // A repetition after the quotation applies only to its last character. Using the cost of the whole quotation is a safe overestimate.
+            // A repetition after `\Q…\E` applies only to the last quoted character. Using the cost of the whole quoted text is a safe
+            // overestimate.
             let cost = text.chars().map(bytes).sum();
             return Ok((cost > 0).then(|| Node::of(cost)));
         }

@@ -50,10 +50,11 @@ struct ParseContext<'de> {
     /// Whether the document is in protobuf's JSON form. In that form, numbers may be quoted, field names may be in snake case, and `null` means absent.
     is_proto: bool,
     is_strict: bool,
-    /// The paths at which a blank replaces the value.
+    /// The paths of invalid or missing values. At these paths, the parser reads a default value (a "blank") instead.
     blanks: Vec<Vec<Step<'de>>>,
     passed: RefCell<SkippedFields>,
-    /// Records what a type requests. Set only for schema discovery, which has no document.
+    /// Records which kind of value a type asks the deserializer for. Set only when the schema is derived, in which case there is no
+    /// document.
     tracer: Option<&'de Tracer<'de>>,
 }
 
@@ -86,7 +87,7 @@ impl<'de> ParseContext<'de> {
         self.blanks.iter().any(|steps| place.is(steps))
     }
 
-    /// The missing fields of the object at `place` that are read as blanks.
+    /// Returns the fields that the object at `place` lacks, and for which the parser supplies default values.
     fn missing(&self, place: &FieldPath<'_, 'de>, object: &Map<String, Value>, of: Type) -> Vec<&'de str> {
         let below = |steps: &Vec<Step<'de>>| match steps.split_last() {
             Some((Step::Field(name), above)) if place.is(above) => Some(*name),
@@ -173,11 +174,11 @@ pub(crate) fn stored<T: Spec>(spec: &Value) -> Result<T, serde_json::Error> {
     })
 }
 
-/// Runs `T`'s deserializer so that `tracer` records what it requests.
+/// Runs `T`'s `Deserialize` implementation, so that `tracer` can record which kind of value `T` asks for.
 pub(crate) fn ask<T: Spec>(tracer: &Tracer<'_>) {
     let (document, mut notes) = (FieldPath::default(), ParseContext::new(false, false));
     notes.tracer = Some(tracer);
-    // Ignore the error: the tracer always ends deserialization with an error after it has recorded a request.
+    // Ignore the error. The tracer always aborts deserialization with an error after it has recorded the expected kind of value.
     let _ = T::deserialize(Reader {
         value: None,
         place: &document,
@@ -223,7 +224,7 @@ fn read<T: Spec>(kind: Kind, spec: &Value, is_strict: bool) -> Result<ParsedSpec
 struct ParseAttempt<'de> {
     notes: ParseContext<'de>,
     found: Violations,
-    /// The paths at which validation results are unreliable, because of blanks.
+    /// The paths at which validation results are unreliable, because invalid values there were replaced by defaults.
     unvalidated_paths: Vec<String>,
 }
 
@@ -236,7 +237,8 @@ impl<'de> ParseAttempt<'de> {
         }
     }
 
-    /// Records an invalid value and returns whether to try again. Stops if a blank is invalid there too, or after `MAX_UNREAD` errors.
+    /// Records an invalid value, so that the next attempt replaces it with a default. Returns whether to try again: `false` if the default
+    /// at this path is invalid too, or after `MAX_UNREAD` errors.
     fn record_and_retry(&mut self, fault: Fault<'de>) -> bool {
         let place = fault.place().to_vec();
         if self.notes.blanks.contains(&place) || self.notes.blanks.len() == MAX_UNREAD {
@@ -249,7 +251,8 @@ impl<'de> ParseAttempt<'de> {
         true
     }
 
-    /// Drops validation results at, above or below a blank. The first `unread` violations come from parsing and are kept.
+    /// Drops validation results at, above or below a value that was replaced by a default. The first `unread` violations come from parsing
+    /// and are kept.
     fn forget_blanks(&mut self, unread: usize) {
         let judged = self.found.0.split_off(unread);
         self.add_judged(judged);
@@ -274,7 +277,7 @@ impl<'de> ParseAttempt<'de> {
             }
         }
         if !self.found.is_empty() {
-            // The document is rejected anyway, so report these violations too.
+            // The document is rejected anyway, so also report the violations from `validate_new`.
             self.add_judged(harmful.0);
             return Err(self.found);
         }

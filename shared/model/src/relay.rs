@@ -1,6 +1,7 @@
 //! The labels and SNIs of hidden zones. A hidden zone opens no port: its ingress keeps tunnels open to the ingress of another zone, its relay.
 //!
-//! A hidden zone publishes copies of its relay's MeshZoneAddresses with the label [`RELAY`]. A zone that does not know the label calls them like any other.
+//! A hidden zone publishes copies of its relay's MeshZoneAddresses with the label [`RELAY`]. A zone that does not know this label treats
+//! the copies like any other MeshZoneAddress.
 
 use crate::{Labels, Resource};
 
@@ -14,7 +15,8 @@ pub const THROUGH_PROXY: &str = "proxy";
 pub const INGRESS_IDS: &str = "ursa.io/ingress-ids-";
 /// Maximum length of the published SPIFFE IDs, with a space between two of them.
 pub const MAX_IDS_LENGTH: usize = 16 * BYTES_PER_LABEL;
-/// A label value has at most 63 characters and no slash, so the IDs are written in hexadecimal.
+/// Number of bytes of the SPIFFE IDs that fit into one label. A label value has at most 63 characters and no slash, so the IDs are written
+/// in hexadecimal.
 const BYTES_PER_LABEL: usize = 31;
 
 /// Returns the labels that publish these SPIFFE IDs. There are none if the IDs exceed [`MAX_IDS_LENGTH`].
@@ -38,7 +40,7 @@ pub fn ingress_ids(address: &Resource) -> Vec<String> {
     text.split(' ').filter(is_id).map(str::to_owned).collect()
 }
 
-/// Appends a hidden zone to an SNI that names no zone, so that the relay knows where the call goes.
+/// Appends the name of a hidden zone to an SNI that contains no zone, so that the relay knows where to forward the call.
 pub fn sni_via(sni: &str, zone: &str) -> String {
     format!("{sni}.{zone}.via")
 }
@@ -48,12 +50,13 @@ pub fn tunnel_sni(zone: &str) -> String {
     format!("{zone}.tunnel")
 }
 
-/// The SNI of a probe. The ingress of the hidden zone answers it with one byte.
+/// Returns the SNI of a probe connection to a hidden zone. The zone's ingress responds with one byte.
 pub fn probe_sni(zone: &str) -> String {
     sni_via("probe", zone)
 }
 
-/// Returns the zone that the SNI of a call names: by [`sni_via`], or as a part of a MeshService's name, with or without the id of an instance.
+/// Returns the destination zone in the SNI of a call. The zone is either the suffix that [`sni_via`] adds, or a part of a MeshService's
+/// SNI. A MeshService's SNI may begin with an instance id.
 pub fn zone_of_sni(sni: &str) -> Option<&str> {
     let parts: Vec<&str> = sni.split('.').collect();
     match parts[..] {

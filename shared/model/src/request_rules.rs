@@ -21,7 +21,7 @@ pub enum Fallback {
     /// The policy has no request rules.
     Unchanged,
     Stricter(Value),
-    /// The policy only allows individual requests, so it is not sent to the zone.
+    /// The policy is not sent to the zone, because it contains only entries that allow specific requests.
     Withheld,
 }
 
@@ -39,8 +39,8 @@ fn stricter(spec: &impl serde::Serialize) -> Fallback {
     serde_json::to_value(spec).map_or(Fallback::Withheld, Fallback::Stricter)
 }
 
-/// Removes the entries that allow single requests. A caller who is denied some requests is denied all of them. A rule with external authorization
-/// denies everybody.
+/// Builds the stricter form of a permission. Entries that allow only specific requests are removed. A caller that is denied some requests
+/// is denied all requests. A rule with external authorization denies every caller.
 fn permission(mut policy: MeshTrafficPermission) -> Option<Fallback> {
     policy.rules.iter().find(|rule| rule.default.decides_requests())?;
     let mut denies_everybody = false;

@@ -1,5 +1,6 @@
-//! Derives the role of a policy in a Kubernetes namespace from its spec, so that a user who may write in one namespace affects only that namespace.
-//! Source: Kuma, `ComputePolicyRole` in `pkg/core/resources/labels/compute.go`. Kuma allows `rules` beside `to`, which would apply to all proxies.
+//! Derives the role of a policy in a Kubernetes namespace from its spec. The role ensures that a user with write access to one namespace
+//! affects only that namespace. Source: Kuma, `ComputePolicyRole` in `pkg/core/resources/labels/compute.go`. Unlike Kuma, Ursa rejects such
+//! a policy if it has both `rules` and `to`, because the `rules` would apply to all proxies.
 
 use serde_json::Value;
 

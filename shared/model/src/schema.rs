@@ -1,7 +1,8 @@
 //! The OpenAPI schema of a kind's spec, for its CRD. Kubernetes requires a "structural" schema, in which every value has a type. `kubectl explain` shows it.
 //!
-//! The schema is derived from the Rust types. Each type is deserialized from blanks, and a [`Tracer`] records what it requests at one path; then reading
-//! fails. A struct's fields are known only once the struct is requested, so each field takes another pass.
+//! The schema is derived from the Rust types. Each type is deserialized from default values. A [`Tracer`] records which kind of value the
+//! type asks for at one path, and then aborts the read. A struct's fields are known only after the struct has been asked for, so each field
+//! takes another pass.
 //!
 //! The schema describes fields but does not validate: unknown fields pass, and enum values appear only in descriptions. [`Kind::written`] does the validation.
 //! Source: <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#specifying-a-structural-schema>.
@@ -21,7 +22,7 @@ const DEPTH: usize = 16;
 /// The path step that the tracer uses to descend into a map or a list.
 const ANY: &str = "key";
 
-/// The kind of value that a type requests at a path.
+/// The kind of value that a type expects at a path.
 pub(crate) enum Shape {
     /// Any JSON value.
     Any,
@@ -34,7 +35,7 @@ pub(crate) enum Shape {
     Choice(&'static [&'static str]),
 }
 
-/// Guides a deserializer down to one path, and records what the type requests there.
+/// Guides a deserializer down to one path, and records which kind of value the type expects there.
 pub(crate) struct Tracer<'a> {
     steps: &'a [&'static str],
     found: RefCell<Option<Shape>>,
@@ -79,7 +80,7 @@ pub(crate) fn of<T: Spec>() -> Value {
     below(read::ask::<T>, &mut Vec::new()).unwrap_or_else(|| json!({"type": "object"}))
 }
 
-/// The schema of the value at `steps`, or `None` if the type requests nothing there.
+/// Returns the schema of the value at the path `steps`, or `None` if the type reads no value there.
 fn below(ask: fn(&Tracer<'_>), steps: &mut Vec<&'static str>) -> Option<Value> {
     let tracer = Tracer {
         steps,

@@ -28,7 +28,8 @@ pub struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// Returns the group that a MeshService has joined. A service of a cluster can join only in its own namespace.
+    /// Returns the multi-zone group that a MeshService belongs to, if any. A Kubernetes service can belong only to a group in its own
+    /// namespace.
     pub fn of_service(service: &'a Resource) -> Option<Self> {
         let namespace = service.label(MULTI_ZONE_NAMESPACE)?;
         let is_own = service.label(labels::K8S_NAMESPACE).is_none_or(|own| own == namespace);

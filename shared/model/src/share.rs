@@ -36,8 +36,8 @@ impl Share {
     }
 }
 
-/// Returns the proxy's number, from 0 to 99. It hashes the display name and namespace, because the stored name has a suffix at the global control plane but
-/// not in the zone.
+/// Returns the proxy's rollout bucket, from 0 to 99. It hashes the display name and namespace, because the stored name has a suffix at the
+/// global control plane but not in the zone.
 fn number(dataplane: &Resource) -> u8 {
     let name = format!(
         "{}.{}",

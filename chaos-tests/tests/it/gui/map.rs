@@ -22,7 +22,7 @@ fn texts(selector: &str) -> String {
     format!("return [...document.querySelectorAll('{selector}')].map((one) => one.textContent).sort()")
 }
 
-/// Waits until exactly these elements match a CSS selector.
+/// Waits until the sorted texts of the elements that match a CSS selector equal `wanted`.
 async fn has(tab: &Tab, selector: &str, wanted: &[&str]) -> anyhow::Result<()> {
     tab.returns(&texts(selector), &json!(wanted)).await
 }

@@ -43,14 +43,15 @@ async fn an_application_that_fails_hangs_or_dies_is_named() {
         Expected::new("errors", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
         Expected::new("hangs", "application", ["gave up"; 4]),
         Expected::new("dies", "application", ["status 503", "gRPC status UNAVAILABLE", CLOSED, CLOSED]),
-        // In TCP, an answer that ends early looks like a complete one.
+        // In TCP, a truncated response looks like a complete response.
         Expected::new("breaks", "application", ["broke off", "broke off", "", ""]),
         Expected::new("one-errs", "instance", [&errs; 4].map(String::as_str)),
         // Retries hide this outage from HTTP and gRPC callers. A TCP caller in another zone knows only the ingress, not the
         // instance behind it.
         Expected::new("one-dies", "application", ["", "", CLOSED, CLOSED]),
         Expected::new("last", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
-        // No alarm is expected for server-first TCP: the greeting counts as an answer, and it arrives before the connection is closed.
+        // No alarm is expected for server-first TCP: the server's greeting counts as a response, and it arrives before the connection is
+        // closed.
         Expected::new("middle", "dependency", ["last in west", "last in west", "last in west", ""]),
     ];
     expect_alarms(&mesh, &expected).await;

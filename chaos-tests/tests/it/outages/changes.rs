@@ -71,7 +71,8 @@ fn change(service: &str, column: Option<Column>) -> Vec<Value> {
     vec![change]
 }
 
-/// Starts the services that the changes break, and their callers. Each workload has two instances, of which one is in a wave of 10 %.
+/// Starts the services that the policy changes will break, and their callers. Each workload that a change applies to has two instances, and
+/// a rollout wave of 10 % contains exactly one of them.
 async fn start(services: &[&'static str]) -> Option<(Mesh, Server)> {
     let mut mesh = Mesh::start().await?;
     for service in services {
@@ -125,7 +126,7 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
     let mut expected = vec![
         Expected::new("denied", "change", ["MeshTrafficPermission denied-all"; 4]),
         Expected::new("limited", "change", ["MeshRateLimit limited-all"; 4]),
-        // No alarm is expected for server-first TCP: the greeting counts as an answer, so the timeout looks like the end of an
+        // No alarm is expected for server-first TCP: the server's greeting counts as a response, so the timeout looks like the close of an
         // idle connection.
         Expected::new("timed-out", "change", ["MeshTimeout timed-out-all", "400ms", "timed out", ""]),
         Expected::new("cut", "change", ["MeshTimeout cut-all", "450ms", "", ""]),
@@ -155,7 +156,7 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
     .await;
 }
 
-/// Starts the rollout of a change. The first wave is 10 % of the proxies. Returns its name.
+/// Starts the rollout of a change, and returns the rollout's name. The first wave is 10 % of the proxies.
 async fn roll_out(mesh: &Mesh, service: &str, column: Column) -> String {
     let name = format!("{service}-{}", column.name);
     // Ignore the latency gate unless the change is a delay. Other tests keep the machine busy, which slows calls down without any change.
@@ -204,8 +205,8 @@ async fn bad_rollouts_are_rolled_back_in_each_protocol_and_harmless_ones_succeed
             let (phase, words) = match (service, column.protocol) {
                 ("healthy", _) => ("Succeeded", String::new()),
                 (OUTSIDE, Protocol::Tcp) => ("TakenBack", "from exporter".to_owned()),
-                // The rollout pauses here: Ursa sees that a timeout ends these connections, but cannot know whether the answer
-                // was complete.
+                // The rollout pauses here: Ursa sees that a timeout closes these connections, but cannot know whether the response was
+                // complete.
                 ("cut", Protocol::Tcp) | ("timed-out", Protocol::TcpServerFirst) => ("Paused", "cannot see".to_owned()),
                 (OUTSIDE, _) | ("delayed", Protocol::Tcp) | ("cut" | "delayed", Protocol::TcpServerFirst) => continue,
                 _ => ("TakenBack", format!("to {service}")),

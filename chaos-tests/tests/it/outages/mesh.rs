@@ -122,7 +122,7 @@ pub fn instance(workload: &str, index: usize) -> String {
     names.nth(index.saturating_sub(1)).unwrap()
 }
 
-/// A reference to a service, as policies and outbounds have it.
+/// Builds a reference to a service, in the format that policies and outbounds use.
 pub fn service_ref(name: &str) -> Value {
     json!({"kind": "MeshService", "labels": {"kuma.io/display-name": name}})
 }
@@ -168,7 +168,7 @@ impl Mesh {
         }
     }
 
-    /// Starts one more instance of a service. With a `dependency`, it calls that service for each call that it gets.
+    /// Starts one more instance of a service. If `dependency` is set, the instance calls that dependency for each call that it receives.
     pub async fn add_instance(&mut self, service: &'static str, dependency: Option<&'static str>) {
         self.add_instance_in("west", service, dependency).await;
     }
@@ -239,14 +239,14 @@ impl Mesh {
         first..self.cells.len()
     }
 
-    /// Starts callers of these services, and waits until each cell has had `good` successful calls.
+    /// Starts callers of these services, and waits until each cell (one protocol to one service) has made `good` successful calls.
     pub async fn call(&mut self, services: &[&'static str], instances: usize, good: usize) {
         let cells = self.add_callers("", services, instances).await;
         self.cells[cells].iter_mut().for_each(Cell::start);
         self.wait_for_good_calls(good).await;
     }
 
-    /// Waits until each cell has had `more` further successful calls.
+    /// Waits until each cell (one protocol to one service) has made `more` further successful calls.
     pub async fn wait_for_good_calls(&self, more: usize) {
         let good = |cell: &Cell| cell.outcomes().iter().filter(|outcome| outcome.is_ok()).count();
         let before: Vec<usize> = self.cells.iter().map(good).collect();
@@ -258,7 +258,7 @@ impl Mesh {
         }
     }
 
-    /// Waits until each cell of a service has ended one more call.
+    /// Waits until one more call to `service` has finished in each protocol.
     pub async fn wait_for_a_call(&self, service: &str) {
         for cell in self.cells_of(service) {
             let before = cell.outcomes().len();

@@ -1,4 +1,5 @@
-//! Compares what Ursa says with what the callers saw. A failed comparison lists every cell that is wrong.
+//! Compares Ursa's alarms, reports and statistics with the results that the callers got. A failed comparison lists every cell of the outage
+//! matrix that is wrong.
 use std::time::Duration;
 
 use serde_json::Value;
@@ -6,13 +7,13 @@ use ursa_test_kit::wait::Wait;
 
 use super::mesh::{Cell, Mesh};
 
-/// What Ursa must say about the cells of one service.
+/// The alarm and the diagnosis that Ursa must report for the outage of one service.
 pub struct Expected {
     pub service: &'static str,
     /// The field `blame` of the alarm.
     pub blame: &'static str,
-    /// For each column, a text that `ursactl why` must print. It is `None` if Ursa cannot see this outage, or the outage does not
-    /// affect the column.
+    /// For each protocol of the matrix, a text that `ursactl why` must print. It is `None` if Ursa cannot detect this outage, or if the
+    /// outage does not affect that protocol.
     pub words: [Option<String>; 4],
 }
 
@@ -50,7 +51,7 @@ fn is_about(alarm: &Value, cell: &Cell) -> bool {
     services.any(|service| service["name"] == cell.service) && items(alarm, "callers").iter().any(|caller| caller["workload"] == *cell.from)
 }
 
-/// Waits until each expected cell is in one alarm with the right cause, and no other service has an alarm. Returns the alarms.
+/// Waits until each expected outage appears in one alarm with the right cause, and no other service has an alarm. Returns the alarms.
 pub async fn expect_alarms(mesh: &Mesh, expected: &[Expected]) -> Vec<Value> {
     until_right("each outage has one alarm that names its cause", async || {
         let (alarms, mut problems) = (alarms(mesh).await, Vec::new());
@@ -81,7 +82,7 @@ pub async fn expect_alarms(mesh: &Mesh, expected: &[Expected]) -> Vec<Value> {
     alarms(mesh).await
 }
 
-/// Checks that `ursactl check`, `traffic` and `why` report each expected cell, in the words of its alarm.
+/// Checks that `ursactl check`, `traffic` and `why` report each expected outage with the same text as its alarm.
 pub async fn expect_reports(mesh: &Mesh, expected: &[Expected]) {
     until_right("ursactl names each outage", async || {
         let (is_well, check) = mesh.clouds.ursactl(&["check"]).await.unwrap();

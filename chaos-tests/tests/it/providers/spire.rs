@@ -1,4 +1,5 @@
-//! Sidecars get their certificates from a SPIRE agent. All run as one user, so each Envoy chooses its certificate by its SPIFFE ID.
+//! Tests sidecars that get their certificates from a SPIRE agent. All sidecars run as the same user, so each Envoy selects its certificate
+//! by SPIFFE ID.
 
 use std::os::unix::fs::MetadataExt;
 

@@ -129,8 +129,7 @@ async fn status_says(mesh: &Mesh, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until both proxies of each zone have accepted a certificate from a new CA, which is one that is not in `earlier`.
-/// Returns the new CAs.
+/// Waits until both proxies of each zone have accepted a certificate from a CA that is not in `earlier`. Returns these new CAs.
 async fn all_issue(mesh: &Mesh, earlier: &[Value]) -> anyhow::Result<Vec<Value>> {
     let look = async || {
         let survey = mesh.global().get_json("/meshes/default/_authorities").await?;

@@ -33,7 +33,8 @@ pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
         }
         let updated = updated(policy)?;
         let message = format!("MeshRetry {name} of mesh {mesh} can deliver one POST, PATCH or gRPC call to an application several times");
-        // A policy that was synced here has a longer stored name. Only the control plane that created it can change it.
+        // The stored name differs from the display name if the policy was synced from another control plane. Only the control plane that
+        // created a policy can change it.
         let advice = match (stored_name == name, label(policy, "kuma.io/zone")) {
             (true, _) => command(&updated, &facts.access),
             (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
@@ -44,8 +45,8 @@ pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
     facts.items("/meshretries").iter().filter_map(finding).collect()
 }
 
-/// Returns the policy with the retry conditions of a new mesh, or `None` if it needs no update. Other values are kept. A section
-/// is not changed if the user chose its conditions or switched it off.
+/// Returns the policy with the retry conditions that a new mesh gets, or `None` if the policy needs no update. Other values are kept. A
+/// section is not changed if the user has customized its conditions or disabled the section.
 fn updated(policy: &Value) -> Option<Value> {
     let is_old = |section: &Value| {
         section.is_object() && section["numRetries"] != 0 && section["retryOn"].is_null() && section["retriableRequestHeaders"].is_null()
@@ -59,7 +60,7 @@ fn updated(policy: &Value) -> Option<Value> {
         }
         if conf.get("grpc").is_some_and(is_old) {
             conf.remove("grpc");
-            // An item must not be empty, so add a setting that equals Envoy's default.
+            // A rule's configuration must not be empty, so add a setting that equals Envoy's default.
             if conf.is_empty() {
                 conf.insert("tcp".into(), json!({"maxConnectAttempt": 1}));
             }

@@ -127,7 +127,7 @@ fn below_our_domain_nobody_else_answers() {
     assert_eq!(response.metadata.response_code, ResponseCode::NXDomain);
     let soa = &response.authorities[0];
     assert_eq!((&soa.name, soa.ttl), (&*ZONE, NEGATIVE_TTL));
-    // NXDOMAIN for these names would also cover every name below them.
+    // These parent names must not get NXDOMAIN, because that would also apply to every name below them.
     for above in ["svc.mesh.local.", "mesh.local."] {
         assert_no_data(&ask(above, RecordType::A));
     }

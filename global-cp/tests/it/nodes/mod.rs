@@ -160,7 +160,7 @@ impl Cluster {
         self.ended(n).await
     }
 
-    /// Waits for the end of a node, and returns its exit code.
+    /// Waits until a node's process exits, and returns its exit code.
     pub async fn ended(&mut self, n: u8) -> i32 {
         let mut child = self.nodes[usize::from(n) - 1].take().unwrap();
         let mut code = None;
@@ -188,7 +188,7 @@ impl Cluster {
         std::fs::read_to_string(self.inside(n, &format!("data{n}/admin-user-token"))).unwrap()
     }
 
-    /// Sends a request to the REST API of node `n`, over TLS with the cluster's CA. Returns `None` if there is no answer.
+    /// Sends a request to the REST API of node `n`, over TLS with the cluster's CA. Returns `None` if there is no response.
     pub async fn call(&self, n: u8, method: &str, path: &str, body: Option<&Value>) -> Option<(u16, Value)> {
         let stream = TcpStream::connect((self.ip(n), 5682)).await.ok()?;
         let config = tls::client_config(self.ca_pem().as_bytes(), &["http/1.1"]).unwrap();

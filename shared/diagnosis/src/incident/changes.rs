@@ -1,4 +1,4 @@
-//! Names the resources behind the revision that an alarm blames.
+//! Finds the resources that were changed by the revision that an alarm blames.
 
 use serde::{Deserialize, Serialize};
 use ursa_model::{Kind, Resource};
@@ -26,12 +26,13 @@ pub struct ChangedResource {
     #[serde(rename = "type")]
     pub kind: String,
     pub name: String,
-    /// The newest revision that has changed it again, if any.
+    /// The newest later revision that changed this resource again, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_again: Option<u64>,
 }
 
-/// Translates a stored revision into the numbering of the control plane that `blamed` comes from. Returns `None` if that control plane has no such revision.
+/// Returns the number that a stored revision has at the control plane where `blamed` originates. Returns `None` if that control plane has
+/// no such revision.
 fn number(evidence: &Evidence, blamed: &Revision, changes: &RevisionChanges) -> Option<u64> {
     match blamed.zone.as_str() {
         zone if zone == evidence.here.as_deref().unwrap_or_default() => Some(changes.revision),

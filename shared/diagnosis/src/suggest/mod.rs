@@ -31,7 +31,7 @@ pub struct Suggestions {
     pub unused: Vec<Unused>,
 }
 
-/// The answer of `GET /meshes/MESH/_suggestions/…`.
+/// The response of `GET /meshes/MESH/_suggestions/…`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SuggestionsBody {
     /// The time span that the statistics cover, in seconds. If zones differ, it is the shortest span.
@@ -57,7 +57,7 @@ pub struct Unused {
     pub caller: String,
 }
 
-/// The port that an edge leads to; `None` if it does not exist any more.
+/// Returns the service port that the calls of an `Edge` go to, or `None` if that port no longer exists.
 fn called<'a>(state: &'a MeshState<'_>, Edge { mesh, to, .. }: &Edge) -> Option<Backend<'a>> {
     state.picture.destinations.port(&Kri {
         short: to.kind.parse::<Kind>().ok()?.descriptor().short.into(),

@@ -1,5 +1,6 @@
-//! Suggests a MeshTrafficPermission for each port that was called, which allows only its callers. Also lists the existing rules that no call used. A
-//! suggestion never allows a caller that the existing permissions deny. This matters because the traffic statistics include denied calls.
+//! Suggests a MeshTrafficPermission for each port that was called. Each suggestion allows only the observed callers of its port. Also lists
+//! the existing rules that no call used. The traffic statistics include denied calls, but a suggestion never allows a caller that the
+//! existing permissions deny.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,17 +35,18 @@ const MAX_PROXIES: usize = 3;
 
 /// A place where permissions are checked: one port of a service in one zone, or the egresses of a zone for one external service.
 struct EnforcementPoint {
-    /// The labels that select the proxies of this entrance.
+    /// The labels that select the proxies of this enforcement point.
     labels: Labels,
-    /// The proxies of this entrance, each with the name of the inbound or listener that receives the calls.
+    /// The proxies of this enforcement point, each with the name of the inbound or listener that receives the calls.
     proxies: Vec<(Arc<Parsed<Dataplane>>, String)>,
-    /// Whether the entrance is an egress. An egress serves many destinations, so its permissions must also match the SNI.
+    /// Whether this enforcement point is an egress. An egress serves many destinations, so its permissions must also match the SNI.
     is_egress: bool,
-    /// The calls and the callers that were seen, by SPIFFE id and SNI.
+    /// The observed calls, keyed by the caller's SPIFFE ID and the requested SNI. Each value is the number of calls and the names of the
+    /// calling workloads.
     callers: BTreeMap<(String, String), (u64, BTreeSet<String>)>,
 }
 
-/// The entrances of a mesh that had calls.
+/// The enforcement points of a mesh that have received calls.
 struct Entrances<'a> {
     state: &'a MeshState<'a>,
     behind: Connections<'a>,
@@ -91,7 +93,8 @@ pub fn permissions(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions {
 }
 
 impl Entrances<'_> {
-    /// Records a flow's calls at each entrance that they may have used. A multi-zone service has one entrance per zone.
+    /// Records a flow's calls at each enforcement point that the calls may have passed. A multi-zone service has one enforcement point per
+    /// zone.
     fn add(&mut self, backend: &Backend<'_>, flow: &Flow) {
         let mut ports = Vec::new();
         if let Some(service) = backend.destination.outside() {

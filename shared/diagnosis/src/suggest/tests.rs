@@ -22,7 +22,7 @@ fn backend(zone: &str) -> Callee {
     }
 }
 
-/// Calls from zone east, by the workload that the SPIFFE id ends with.
+/// Builds the statistics of calls from zone east. The last part of the SPIFFE ID `id` names the calling workload.
 fn flow(id: &str, to: Callee, requests: u64) -> Flow {
     let mut flow = Flow::default();
     (flow.edge.mesh, flow.edge.from.zone, flow.edge.to) = ("default".to_owned(), "east".to_owned(), to);
@@ -101,7 +101,8 @@ fn only_the_callers_that_were_let_in_are_allowed() {
         .collect();
     assert_eq!(unused, ["east", "old"].map(|policy| (policy, "spec.rules[0].default.allow[0]")));
 
-    // With the suggestions alone, the same calls are let in, no rule is unused, and the call to the other zone is refused.
+    // Replace the permissions with the suggestions. The same calls must be allowed, no rule may be unused, and the call to the other zone
+    // must be denied.
     apply(&mut mesh, &found);
     let again = suggested(&mesh, permissions, &flows);
     assert_eq!((&again.items[0].resource, again.unused.len()), (&found.items[0].resource, 0));

@@ -1,4 +1,5 @@
-//! Suggests a MeshTimeout for each port with enough timed HTTP requests: at least three times their 99.9th percentile.
+//! Suggests a MeshTimeout for each port that has enough HTTP latency samples. The suggested timeout is at least three times the 99.9th
+//! percentile of the port's latency.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +68,7 @@ fn spec(port: &Callee, seconds: u32) -> serde_json::Value {
     ];
     let labels: BTreeMap<_, _> = all.into_iter().filter(|(_, value)| !value.is_empty()).collect();
     let mut target = json!({"kind": port.kind, "labels": labels});
-    // An external service has one port, and policies may not name it.
+    // An external service has only one port, and a policy must not name that port.
     if port.kind != Kind::MeshExternalService.name() {
         target["sectionName"] = json!(port.port);
     }

@@ -36,7 +36,8 @@ pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, f
     }
 }
 
-/// Extends the finding of [`Step::Outbound`] for a caller with destinations on demand. It says whether the proxy has loaded the service, and why.
+/// Extends the finding of [`Step::Outbound`] for a caller that loads destinations on demand. The added text says whether the proxy has
+/// loaded the service, and why.
 pub fn add_loading(steps: &mut [Finding], ends: &CallEndpoints, loaded: &Loaded) {
     let service = ends.cluster.parse::<Kri>().map(|port| port.with_section("").to_string());
     let text = match loaded.items.iter().find(|item| Ok(&item.kri) == service.as_ref()) {

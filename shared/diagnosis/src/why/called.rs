@@ -25,10 +25,10 @@ pub(super) struct Target<'a> {
     pub(super) backend: Backend<'a>,
     /// The service's name in messages.
     pub(super) title: String,
-    /// The zone whose proxies answer.
+    /// The zone whose proxies receive the call.
     pub(super) zone: String,
     pub(super) is_other_zone: bool,
-    /// The service whose proxies answer, with its port. `None` for a server outside the mesh, or if no service matches.
+    /// The service whose proxies receive the call, with its port. `None` for a server outside the mesh, or if no service matches.
     pub(super) member: Option<(&'a Parsed<MeshService>, &'a Port)>,
     /// The target's proxies that this control plane knows.
     pub(super) proxies: Vec<Arc<Parsed<Dataplane>>>,
@@ -40,23 +40,24 @@ impl Target<'_> {
         self.backend.destination.outside().is_some()
     }
 
-    /// Labels by which a policy selects the proxies that answer.
+    /// Returns the labels by which a policy can select the proxies that receive the call.
     pub(super) fn labels(&self) -> Option<&Labels> {
         let (service, _) = self.member?;
         service.spec.selector.dataplane_labels.as_ref().map(|labels| &labels.match_labels)
     }
 }
 
-/// A proxy that takes the call.
+/// A proxy that receives the call.
 pub(super) struct ServingProxy {
     pub(super) proxy: Arc<Parsed<Dataplane>>,
-    /// Its inbound or listener, as policies name it.
+    /// The name by which policies refer to the inbound or listener that receives the call.
     pub(super) section: String,
-    /// The name of that inbound or listener in Envoy's statistics.
+    /// The name of the receiving inbound or listener in Envoy's statistics.
     pub(super) statistics: String,
 }
 
-/// Finds the proxies that receive the call. For a multi-zone service it prefers the caller's zone, unless none of its proxies is connected.
+/// Finds the proxies that receive the call. For a multi-zone service, the caller's zone is preferred if the service has a connected proxy
+/// there.
 pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, backend: &Backend<'a>) -> Target<'a> {
     let own = state.zone(&caller.resource);
     let destination = backend.destination;
@@ -78,7 +79,8 @@ pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, b
         state.proxies.iter().filter(is_behind).cloned().collect()
     };
     let is_online = |proxy: &Arc<Parsed<Dataplane>>| state.connection(&proxy.resource) == Connection::Online;
-    // A local service fails over to other zones only for callers in its own zone. A call to another zone's service goes only to that service.
+    // Failover to other zones applies only to callers in the service's own zone. A call to a service in another zone goes only to that
+    // service.
     let of_other_zone = destination.service().filter(|service| state.zone(&service.resource) != own);
     let members = of_other_zone.map_or(destination.members(), std::slice::from_ref).iter();
     let members = members.filter_map(|service| Some((service.as_ref(), member_port(service, backend.port)?, behind(service))));
@@ -191,7 +193,8 @@ fn elsewhere(target: &Target<'_>, service: &Parsed<MeshService>) -> Finding {
     }
 }
 
-/// The port of a member service that matches a destination's port. Members may name it differently, so it falls back to the number.
+/// Returns the port of a member service that corresponds to the `called` port. Members may use different port names, so if no port is
+/// identical, the first port with the same number is used.
 pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -> Option<&'a Port> {
     let ports = &service.spec.ports;
     ports

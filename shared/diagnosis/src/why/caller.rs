@@ -50,7 +50,7 @@ pub(super) fn find(state: &MeshState<'_>, name: &str) -> (Option<Arc<Parsed<Data
     (Some(proxy), finding)
 }
 
-/// Since when a proxy is offline, in words.
+/// Describes, for a message, since when a proxy has been offline.
 pub(super) fn left(since: Option<String>) -> String {
     since.map_or_else(|| ", and never was".to_owned(), |since| format!(" since {since}"))
 }

@@ -39,7 +39,7 @@ pub(super) fn timeouts(matched: &Matched, port: &Kri) -> String {
     format!("MeshTimeout {names} sets {}", listed(fields.iter().filter_map(value)))
 }
 
-/// The calls of the last minute on the edge of `ends`. `None` if there were none.
+/// Returns the last minute's statistics for the caller and service in `ends`, or `None` if there were no calls.
 pub fn last_minute(ends: &CallEndpoints, evidence: &Evidence) -> Option<Figures> {
     let flow = evidence
         .calls
@@ -49,7 +49,8 @@ pub fn last_minute(ends: &CallEndpoints, evidence: &Evidence) -> Option<Figures>
     Some(Figures::of(&flow.counts, flow.open, ursa_traffic::monitor::MINUTE)).filter(|figures| figures.calls > 0)
 }
 
-/// The findings for the last minute's calls, and for their alarms. Only an alarm or a missing tunnel fails: calls may have failed before a repair.
+/// Returns the findings for the last minute's calls and for their alarms. Only an alarm or a missing tunnel gives the verdict `Failed`.
+/// Failed calls alone do not, because the fault may already be fixed.
 pub fn findings(ends: &CallEndpoints, evidence: &Evidence) -> Vec<Finding> {
     let missing = evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone);
     let calls = match (last_minute(ends, evidence), missing) {

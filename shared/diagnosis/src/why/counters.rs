@@ -1,5 +1,6 @@
-//! Interprets Envoy's counters of calls that the caller's or the called proxy refused or failed to forward. The counters start with the proxy. The REST API
-//! fetches them. Source of the names: <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>,
+//! Interprets Envoy's counters of calls that the calling or the called proxy rejected or failed to forward. The counters run from the start
+//! of the proxy. The REST API fetches them. Source of the names:
+//! <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>,
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/listeners/stats> and
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac_filter>.
 
@@ -79,7 +80,7 @@ const AT_CALLED: [Counter; 3] = [
     ),
 ];
 
-/// Envoy's answer to `/stats?format=json`. Histograms have no `name`.
+/// Envoy's response to `/stats?format=json`. Histograms have no `name`.
 #[derive(Deserialize)]
 struct Statistics {
     stats: Vec<Statistic>,

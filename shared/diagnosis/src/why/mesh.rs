@@ -25,7 +25,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Connection {
     Online,
-    /// Holds the time of the disconnect, if the proxy was ever connected.
+    /// The proxy is not connected. Holds the time of the disconnect, if the proxy was ever connected.
     Offline(Option<String>),
     /// The proxy's zone is not connected to this control plane.
     Unknown,
@@ -116,7 +116,7 @@ impl<'a> MeshState<'a> {
 
     pub(super) fn security(&self, proxy: &Parsed<Dataplane>) -> Security {
         let zone = self.zone(&proxy.resource);
-        // Skip identities that were created in other zones. The global control plane has those too.
+        // Skip identities that were created in other zones. A global control plane stores the identities of all zones.
         let of_zone = self.identities.iter().filter(|i| i.resource.zone().is_none_or(|z| z == zone));
         let selecting = identity::selecting(of_zone, proxy);
         let Some(first) = selecting.first().copied() else {
@@ -126,11 +126,12 @@ impl<'a> MeshState<'a> {
             Ok(id) => Security::Certificate(id),
             Err(why) => Security::Missing(format!("MeshIdentity {} gives it no name: {why}", issuer.resource.display_name())),
         };
-        // An identity takes effect once it has issued a certificate. An identity without a provider never issues any, so it takes effect at once.
+        // An identity takes effect once it has issued a certificate. An identity without a provider never issues certificates, so it takes
+        // effect immediately.
         let in_force = selecting
             .iter()
             .find(|i| i.spec.provider.is_none() || self.may_have_issued(i, zone));
-        // Assume that the proxy has its certificate, because the control plane cannot see those that SPIRE issues.
+        // Assume that the proxy has its certificate, because the control plane cannot see certificates that SPIRE issues.
         if let Some(spire) = in_force.filter(|i| i.spec.is_spire()) {
             return named(spire);
         }
@@ -157,7 +158,7 @@ impl<'a> MeshState<'a> {
     }
 }
 
-/// Why an identity is not ready, where its status says so.
+/// Returns the reason why an identity is not ready, if its status gives one.
 fn reason(identity: &Resource) -> String {
     let status: MeshIdentityStatus = identity.status().unwrap_or_default();
     let unready = status.conditions.into_iter().find(|c| c.kind == "Ready" && c.status == "False");

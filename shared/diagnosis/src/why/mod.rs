@@ -49,11 +49,11 @@ pub enum Step {
     Proxies,
     /// The application behind the proxies accepts calls at the port.
     Port,
-    /// The service lets the caller in.
+    /// The service's permissions allow the caller.
     Permission,
     /// The calls that the proxies refused or failed to forward since they started.
     Refusals,
-    /// A rollout is changing the proxies of the call.
+    /// A rollout is changing the configuration of the proxies that handle the call.
     Rollout,
     /// The results of these calls in the last minute.
     Calls,
@@ -110,7 +110,7 @@ impl Finding {
 #[derive(Clone, Debug)]
 pub struct CallEndpoints {
     pub caller: Arc<Resource>,
-    /// Cluster of the service at the caller.
+    /// The name of the Envoy cluster for the service in the caller's proxy.
     pub cluster: String,
     /// The called side. `None` if this control plane cannot query it.
     pub called: Option<CalledEnd>,
@@ -159,7 +159,7 @@ impl Explanation {
     }
 }
 
-/// The call to explain, and the state to explain it from.
+/// The input of the diagnosis: the call to explain, and the control plane's state.
 pub struct CallQuery<'a> {
     pub catalog: &'a Catalog,
     pub mesh: &'a str,

@@ -20,10 +20,10 @@ use super::{
     mesh::{MeshState, listed},
 };
 
-/// A service's port that was found.
+/// The service port that a name has resolved to.
 pub(super) struct Found<'a> {
     pub(super) backend: Backend<'a>,
-    /// The user gave a name that applications resolve, such as `backend.svc.mesh.local`.
+    /// Whether the user gave a host name that applications can resolve, such as `backend.svc.mesh.local`.
     pub(super) is_hostname: bool,
 }
 
@@ -215,8 +215,8 @@ fn generators(state: &MeshState<'_>) -> Vec<HostnameGenerator> {
         .collect()
 }
 
-/// Returns a destination with the labels that it has in `zone`, where resources from elsewhere have the origin `global`. HostnameGenerators select by that
-/// label.
+/// Returns a copy of a destination with the labels that it has in `zone`. There, a resource from another zone has the origin label
+/// `global`. This matters because HostnameGenerators select by that label.
 fn seen_in(resource: &Resource, zone: &str) -> Resource {
     let mut labels = resource.labels.clone();
     if resource.zone() != Some(zone) {

@@ -1,5 +1,5 @@
-//! Whether the called proxies let the caller in, and which MeshTrafficPermission says so.
-//! Source: Kuma, `pkg/plugins/policies/meshtrafficpermission`: any `deny` wins over every `allow`, and without an `allow` nobody is let in.
+//! Checks whether the called proxies allow the caller, and which MeshTrafficPermission decides it. Source: Kuma,
+//! `pkg/plugins/policies/meshtrafficpermission`: any `deny` wins over every `allow`, and without an `allow` every caller is denied.
 
 use serde_json::json;
 use ursa_model::{
@@ -29,7 +29,7 @@ pub(super) const MAX_PROXIES: usize = 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
     Allowed(String),
-    /// Only some requests pass. The text says which.
+    /// Only some requests are allowed. The string describes those requests.
     Limited(String),
     /// The proxy has no identity, or accepts callers without one.
     Everybody,
@@ -59,7 +59,7 @@ struct Call<'a> {
     path: Option<&'a str>,
 }
 
-/// How many of a call's requests an entry matches.
+/// How many of a call's requests match one allow or deny entry of a permission.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Coverage {
     None,
@@ -209,7 +209,8 @@ fn decide(state: &MeshState<'_>, served: &ServingProxy, call: Call<'_>) -> Decis
     }
 }
 
-/// Whether the permissions of a proxy let a caller into one of its inbounds or listeners, whatever the path and method. `matched` holds the proxy's policies.
+/// Whether a proxy's permissions allow a caller at one of its inbounds or listeners. Entries with a condition on the request, such as a
+/// path or method, are ignored. `matched` holds the proxy's policies.
 pub(crate) fn allows(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, matched: &Matched, section: &str, id: &str, sni: &str) -> bool {
     let names_it = |entry: &Access| !entry.names_requests() && is_about(entry, id, sni);
     let (mut is_allowed, mut is_denied) = (false, false);
@@ -230,7 +231,8 @@ fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<Item = (&'a S
     rules.filter_map(|rule| Some((&rule.origin.policy.name, rule.conf()?)))
 }
 
-/// Evaluates the permissions for a call. A caller without a SPIFFE ID needs no allow entry. Only deny entries with a condition on the request apply to it.
+/// Evaluates the permissions for a call. A caller without a SPIFFE ID needs no allow entry. Such a caller is affected only by deny entries
+/// that have a condition on the request.
 fn evaluate(matched: &Matched, section: &str, call: Call<'_>) -> Decision {
     let is_anonymous = call.id.is_empty();
     let mut allowing = is_anonymous.then_some(Decision::Everybody);

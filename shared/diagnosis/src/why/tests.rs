@@ -175,7 +175,7 @@ fn problems(explanation: &Explanation) -> Vec<&Finding> {
     explanation.steps.iter().filter(|finding| finding.verdict != Verdict::Ok).collect()
 }
 
-/// Asserts that the call ends at this step, and that the message and the advice contain these texts.
+/// Asserts that the call fails at `step`, and that the message and the advice contain the given texts.
 #[track_caller]
 fn ends(explanation: &Explanation, step: Step, message: &str, advice: &str) {
     let failed = explanation.steps.iter().find(|finding| finding.verdict == Verdict::Failed);

@@ -1,4 +1,5 @@
-//! CaRotation: the current step of replacing the CAs that the zones generated for a MeshIdentity. It has the same name as that identity.
+//! CaRotation: tracks the replacement of the CAs that the zones generated for a MeshIdentity. The resource has the same name as that
+//! identity.
 //!
 //! The kind is specific to Ursa. The global control plane writes it, and advances it when the zones report that the next step is safe.
 
@@ -39,7 +40,8 @@ pub enum Step {
     /// Each zone removes its old root from its MeshTrust.
     Retire,
     Done,
-    /// The rotation was aborted. A zone whose new CA does not issue certificates yet deletes that CA. The other zones keep both roots.
+    /// The rotation was aborted. If a zone does not issue certificates with its new CA yet, it deletes that CA. The other zones keep both
+    /// the old and the new root.
     Aborted,
 }
 

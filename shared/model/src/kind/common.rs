@@ -10,7 +10,7 @@ use crate::{
     validate::{Violations, one_of},
 };
 
-/// An extension point for programs built on Kuma. The kind that contains it defines its effect in Ursa.
+/// An extension point for programs built on Kuma. Its effect in Ursa depends on the resource kind that contains it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Extension {
     #[serde(rename = "type", default)]
@@ -54,7 +54,8 @@ impl TargetKind {
     }
 }
 
-/// Describes a label selector for messages: `MeshService backend` for a display name alone, otherwise the kind with all labels.
+/// Formats a label selector for messages. If it selects only by display name, the result is like `MeshService backend`. Otherwise the
+/// result has the kind and all labels.
 pub fn selected(kind: &str, wanted: &Labels) -> String {
     match wanted.get(labels::DISPLAY_NAME) {
         Some(name) if wanted.len() == 1 => format!("{kind} {name}"),
@@ -106,8 +107,8 @@ pub enum ProxyType {
     Gateway,
 }
 
-/// An item of `to`: a target and its configuration. Kuma 2 uses the same form in `from`, where Kuma 3 has `rules`. A `from` item always applies to all inbound
-/// traffic, because Ursa rejects the targets that select callers by tags.
+/// An item of a policy's `to` list: a target and its configuration. Kuma 2 also uses this form in `from`, which Kuma 3 replaces with
+/// `rules`. A `from` item always applies to all inbound traffic, because Ursa rejects targets that select callers by tags.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetItem<C> {
@@ -120,7 +121,8 @@ pub struct TargetItem<C> {
 pub fn validate_target_ref(at: &str, target: &TargetRef, allowed: &[TargetKind], section: bool, out: &mut Violations) {
     let kind = format!("{at}.kind");
     let allowed_here = || one_of(allowed.iter().map(|kind| kind.as_str()));
-    // The parser already rejected the kind, but did not know which kinds are allowed here. Replace its message with one that lists them.
+    // The parser has already rejected the target's kind, but it did not know which kinds are allowed here. Replace the parser's message
+    // with one that lists the allowed kinds.
     if let Some(unread) = out.unread_at(&kind) {
         unread.reason = allowed_here();
         return;

@@ -15,7 +15,7 @@ pub struct DataplaneInsight {
     pub subscriptions: Vec<Subscription>,
     #[serde(rename = "mTLS", default, skip_serializing_if = "Option::is_none")]
     pub mtls: Option<Mtls>,
-    /// The node metadata of the proxy.
+    /// The metadata that the proxy's Envoy sends in its xDS `node` field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Value>,
     #[serde(rename = "openTelemetry", default, skip_serializing_if = "Option::is_none")]

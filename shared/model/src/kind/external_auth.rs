@@ -17,7 +17,7 @@ pub const ALL_HEADERS: &str = "*";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_HEADERS: usize = 64;
-/// Upper limit of `maxBodyBytes`. The proxy holds a body in memory until the service has answered.
+/// Upper limit of `maxBodyBytes`. The proxy holds a request body in memory until the authorization service has responded.
 const MAX_BODY: u32 = 8 * 1024 * 1024;
 const MAX_PATH: usize = 1024;
 
@@ -39,8 +39,8 @@ pub struct ExternalAuth {
     /// The request headers that are sent to the authorization service. Default: all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub request_headers: Vec<String>,
-    /// The headers that are copied from the authorization service's response into the request. If the caller sent these headers, its values are removed. With
-    /// the protocol HTTP, `*` copies all headers.
+    /// The headers that are copied from the authorization service's response into the request. Any values that the caller sent for these
+    /// headers are removed. With the protocol HTTP, `*` copies all headers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub response_headers: Vec<String>,
     /// If set, the request body is sent to the authorization service too. A request whose body exceeds this size gets 413.

@@ -1,5 +1,5 @@
-//! HostnameGenerator: the rule by which services get the names that applications call them by.
-//! Source: Kuma, `pkg/core/resources/apis/hostnamegenerator`; the default ones: `pkg/defaults/hostname_generator.go`.
+//! HostnameGenerator: a rule that generates the DNS names with which applications call services. Source: Kuma,
+//! `pkg/core/resources/apis/hostnamegenerator`; the default generators: `pkg/defaults/hostname_generator.go`.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -26,7 +26,8 @@ pub struct HostnameGenerator {
 /// Variables of the template.
 const VARIABLES: [&str; 5] = ["Name", "DisplayName", "Namespace", "Mesh", "Zone"];
 
-/// Selects the destinations that get a name, by kind. An absent selector selects none of its kind; a selector without labels selects all.
+/// Selects the destinations that get a host name, with one selector per kind. An absent selector selects no destination of its kind. A
+/// selector without labels selects all of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Selector {
@@ -124,7 +125,8 @@ fn generator(kind: &str, wanted: &[(&str, &str)], template: &str) -> Value {
     json!({"selector": {kind: {"matchLabels": wanted}}, "template": template})
 }
 
-/// Templates of the names that contain the service's zone: for a Kubernetes Service, a Pod behind a headless Service, and a service on machines.
+/// Templates for host names that contain the service's zone. The three constants are for a Kubernetes Service, a Pod behind a headless
+/// Service, and a service on VMs.
 const OF_SERVICE: &str = "{{ .DisplayName }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local";
 const OF_POD: &str = "{{ label \"statefulset.kubernetes.io/pod-name\" }}.{{ label \"k8s.kuma.io/service-name\" }}.{{ .Namespace }}.svc.{{ .Zone }}.mesh.local";
 const OF_MACHINES: &str = "{{ .DisplayName }}.svc.{{ .Zone }}.mesh.local";
@@ -132,7 +134,8 @@ const OF_MACHINES: &str = "{{ .DisplayName }}.svc.{{ .Zone }}.mesh.local";
 /// Returns the built-in generators with their names. They are never stored, and apply after all others. A stored generator with the same name replaces a
 /// built-in one.
 ///
-/// They give a service the same host name in its own zone as in other zones. The members of a database cluster need that.
+/// The built-in generators give a service the same host name in its own zone as in other zones. The members of a database cluster need such
+/// a name.
 pub fn built_in() -> [(&'static str, Value); 6] {
     let (own, kubernetes) = ((labels::ORIGIN, "zone"), (labels::ENV, labels::KUBERNETES));
     let generated = (labels::MANAGED_BY, labels::MULTI_ZONE_GENERATOR);
@@ -170,8 +173,8 @@ pub fn built_in() -> [(&'static str, Value); 6] {
     ]
 }
 
-/// The default generators of a control plane, by name. The global's generators name the resources that are synced into a zone. A zone's generators
-/// name its own resources.
+/// Returns the default generators of a control plane, with their names. The global control plane's generators give host names to resources
+/// that are synced into a zone. A zone's generators give host names to the zone's own resources.
 pub fn defaults(is_global: bool) -> Vec<(&'static str, Value)> {
     let (global, zone) = ((labels::ORIGIN, "global"), (labels::ORIGIN, "zone"));
     let (kubernetes, universal) = ((labels::ENV, "kubernetes"), (labels::ENV, labels::UNIVERSAL));

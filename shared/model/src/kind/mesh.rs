@@ -74,7 +74,7 @@ impl OfflineZones {
     }
 }
 
-/// Which services are configured in a sidecar with transparent proxying, if its Dataplane does not list them.
+/// Which services a sidecar with transparent proxying gets in its configuration, if its Dataplane has no list of reachable services.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Destinations {
     /// The sidecar gets every service of the mesh. A Mesh without the label [`DESTINATIONS`] has this setting.

@@ -257,7 +257,8 @@ impl Spec for MeshAccessLog {
         validate_rules(&self.rules, out, |rule, at, out| rule.default.validate(at, out));
     }
 
-    /// Rejects unknown command operators, but only in user writes. A peer may know more operators than Ursa, and Ursa logs those as literal text.
+    /// Rejects unknown command operators, but only in resources that users write. A peer may know more operators than Ursa. Ursa logs such
+    /// operators as literal text.
     fn validate_written(&self, _written: &Value, out: &mut Violations) {
         let to = self
             .to

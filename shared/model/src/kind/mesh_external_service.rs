@@ -211,7 +211,8 @@ impl Verification {
         all.into_iter().filter_map(|(field, source)| Some((field, source.as_ref()?)))
     }
 
-    /// Allows only inline values and Secrets. A file or environment variable would be read on the control plane.
+    /// Allows only inline values and Secrets as data sources. A file or environment variable is rejected, because it would be read from the
+    /// control plane's machine.
     fn validate_sources(&self, out: &mut Violations) {
         for (field, source) in self.sources() {
             let at = format!("tls.verification.{field}");

@@ -29,7 +29,7 @@ pub struct MeshFaultInjection {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conf {
-    /// Faults are applied in this order, until one of them answers the request.
+    /// Faults are applied in this order, until one of them aborts the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<Vec<Fault>>,
 }

@@ -1,4 +1,5 @@
-//! MeshGateway: the ports at which proxies take requests from outside of the mesh. MeshHTTPRoutes and MeshTCPRoutes say where the requests go.
+//! MeshGateway: the ports on which proxies accept requests from outside the mesh. MeshHTTPRoutes and MeshTCPRoutes define where the
+//! requests go.
 //!
 //! The kind is specific to Ursa: Kuma 3 has no MeshGateway, and Kuma 2's selects proxies by tags. Listeners follow the Gateway API
 //! (`apis/v1/gateway_types.go`).
@@ -34,7 +35,7 @@ pub const ROUTE_ORDER: &str = "ursa.io/route-order";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MeshGateway {
-    /// Selects the proxies of one workload. Their Dataplanes have `networking.gateway`.
+    /// Selects the gateway's proxies, which must belong to one workload. Their Dataplanes have the field `networking.gateway`.
     pub target_ref: TargetRef,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_address: Option<ClientAddress>,
@@ -49,7 +50,7 @@ pub struct MeshGateway {
     pub backends: Vec<GatewayBackend>,
 }
 
-/// How the gateway treats unusual requests.
+/// How the gateway handles unusual HTTP requests: encoded or double slashes, headers with underscores, and protocol upgrades.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HttpOptions {
@@ -68,7 +69,8 @@ pub struct HttpOptions {
 pub enum PathHandling {
     /// `//` becomes `/`, and a path with `%2F` is redirected to the one with `/`.
     Normalized,
-    /// The backend gets `//` and `%2F` as they were sent, unless a rule that protects paths applies.
+    /// The backend gets `//` and `%2F` as they were sent. However, the gateway rejects `%2F` if a MeshJWT, a permission or external
+    /// authorization protects paths.
     Unchanged,
 }
 
@@ -158,13 +160,14 @@ pub struct Endpoint {
     /// IP address or DNS name.
     pub address: String,
     pub port: u32,
-    /// The Dataplane of the server's sidecar. If it has an identity and an inbound at this port, the gateway calls it with mutual TLS.
+    /// The name of the Dataplane of the server's sidecar. If that sidecar has an identity and an inbound on this port, the gateway calls it
+    /// with mutual TLS.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub dataplane: String,
 }
 
 impl MeshGateway {
-    /// The workload whose proxies are this gateway.
+    /// Returns the name of the workload whose proxies serve this gateway.
     pub fn workload(&self) -> Option<&str> {
         self.target_ref.labels.as_ref()?.get(labels::WORKLOAD).map(String::as_str)
     }
@@ -231,7 +234,7 @@ impl Listener {
         }
     }
 
-    /// Why this listener cannot share its port with `other`, if it cannot.
+    /// Returns the reason why this listener cannot share its port with `other`, or `None` if it can.
     pub fn conflict(&self, other: &Self) -> Option<Conflict> {
         if self.port != other.port {
             None
@@ -321,7 +324,7 @@ impl Spec for MeshGateway {
     }
 }
 
-/// Whether a resource is a route for a gateway. Peers without support for MeshGateway, such as Kuma, cannot read it.
+/// Whether a resource is a route for a gateway. Peers that do not support MeshGateway, such as Kuma, cannot read such a route.
 pub fn is_gateway_route(kind: Kind, spec: &Value) -> bool {
     let items = spec.get("to").and_then(Value::as_array).into_iter().flatten();
     let mut targets = items.filter_map(|item| item.pointer("/targetRef/kind"));

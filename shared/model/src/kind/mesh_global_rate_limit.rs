@@ -14,10 +14,10 @@ use super::{
 };
 use crate::validate::Violations;
 
-/// Minimum interval of a limit. With a shorter one, the counts of other zones would arrive too late.
+/// Minimum interval of a rate limit. With a shorter interval, the request counts from other zones would arrive too late.
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(31 * 24 * 3600);
-/// The status with which Envoy answers a request above the limit.
+/// The HTTP status that Envoy returns for a request that exceeds the limit.
 const STATUS: u32 = 429;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

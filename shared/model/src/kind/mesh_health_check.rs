@@ -113,7 +113,8 @@ pub struct Grpc {
     pub authority: Option<String>,
 }
 
-/// Decodes a base64 payload of a TCP check. Invalid base64 is used unchanged; only a peer can send such a value.
+/// Decodes a base64 payload of a TCP check. Invalid base64 is used unchanged. Such a value can only come from another control plane,
+/// because local writes are validated.
 pub fn payload(text: &str) -> Vec<u8> {
     STANDARD.decode(text).unwrap_or_else(|_| text.as_bytes().to_vec())
 }

@@ -1,8 +1,8 @@
 //! MeshHTTPRoute: which backends an HTTP request goes to, and how the request is modified. Other policies also use [`HeaderMatch`], [`BackendRef`] and
 //! [`IntOrString`].
 //!
-//! The defaults of Kuma's schema (weight 1, header match `Exact`, redirect 302) are filled in on a write. So equivalent matches of two policies are stored in
-//! the same form.
+//! The defaults of Kuma's schema (weight 1, header match `Exact`, redirect 302) are filled in when a route is written. As a result,
+//! equivalent matches in two policies are stored in the same form.
 //!
 //! Source: Kuma, `pkg/plugins/policies/meshhttproute`, `api/common/v1alpha1/{header,targetref}.go`. Validation: [`validate`].
 
@@ -22,7 +22,7 @@ pub mod validate;
 #[cfg(test)]
 mod tests;
 
-/// Label that a zone puts on a backend that resolves to no service. Its value is the reason.
+/// Label that a zone adds to a route's backend if the backend does not resolve to a service. The label's value is the reason.
 pub const UNRESOLVED: &str = "ursa.io/unresolved";
 /// Value of [`UNRESOLVED`] when no rule of an HTTPRoute matches the request.
 pub const NO_MATCHING_RULE: &str = "NoMatchingRule";
@@ -121,7 +121,7 @@ pub enum Method {
 }
 
 impl Method {
-    /// The method as a request line writes it.
+    /// Returns the method's name as it appears in an HTTP request, such as `GET`.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Connect => "CONNECT",

@@ -23,7 +23,7 @@ pub struct MeshIdentity {
     pub provider: Option<Provider>,
 }
 
-/// Selects the proxies that get the identity. If absent it selects none, and empty `matchLabels` select all.
+/// Selects the proxies that get the identity. An absent selector selects no proxy. Empty `matchLabels` select all proxies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentitySelector {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -176,7 +176,8 @@ impl MeshIdentity {
         self.provider_of(ProviderType::Spire).is_some()
     }
 
-    /// `Some` if Vault or cert-manager signs each zone's CA. The error says what is wrong with the extension's configuration.
+    /// Returns the configuration of the `vault` or `certmanager` extension, which signs each zone's CA. Returns `None` if the identity has
+    /// neither, and the violations if the configuration is invalid.
     pub fn signed_ca(&self) -> Option<Result<SignedCa, Violations>> {
         SignedCa::of(self.provider_of(ProviderType::Extension)?.extension.as_ref()?)
     }

@@ -381,7 +381,7 @@ impl Spec for MeshJwt {
     }
 
     fn validate_written(&self, _: &Value, out: &mut Violations) {
-        // Skip rules without providers, because another policy may define the providers for their requirements.
+        // Skip rules that define no providers. Their requirements may refer to providers from another policy.
         for (i, rule) in self.rules.iter().enumerate() {
             let Some(providers) = &rule.default.providers else { continue };
             for (j, requirement) in rule.default.requirements.iter().flatten().enumerate() {

@@ -50,7 +50,8 @@ pub struct LocalityAwareness {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalZone {
-    /// An endpoint is grouped by the first tag for which it has the same value as the caller.
+    /// Tags that define the preferred endpoints. Each endpoint belongs to the group of the first tag for which it has the same value as the
+    /// caller.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity_tags: Option<Vec<AffinityTag>>,
 }
@@ -106,7 +107,8 @@ pub enum ToZoneType {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverThreshold {
-    /// Requests fail over to the next zones when fewer than this percentage of endpoints is healthy. Above 0, at most 100.
+    /// Requests fail over to the next zones when fewer than this percentage of endpoints is healthy. The value must be above 0 and at most
+    /// 100.
     pub percentage: IntOrString,
 }
 
@@ -184,7 +186,7 @@ pub struct Maglev {
 pub struct HashPolicy {
     #[serde(rename = "type")]
     pub kind: HashPolicyType,
-    /// Skip the remaining hash policies if a hash exists after this one.
+    /// If this hash policy or an earlier one has produced a hash, skip the remaining policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub terminal: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -51,7 +51,7 @@ pub struct Sidecar {
     pub include_unused: Option<bool>,
 }
 
-/// Selects the metrics that are in a profile and not excluded, plus the included ones.
+/// Selects the metrics to export: the metrics of the listed profiles, minus the excluded metrics, plus the included metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Profiles {

@@ -1,5 +1,5 @@
-//! MeshMultiZoneService: MeshServices of several zones under one name. A proxy calls those of its own zone first. It can be created only at the global control
-//! plane. Source: Kuma, `pkg/core/resources/apis/meshmultizoneservice`.
+//! MeshMultiZoneService: combines the MeshServices of several zones under one name. A proxy prefers the service in its own zone. The
+//! resource can be created only at the global control plane. Source: Kuma, `pkg/core/resources/apis/meshmultizoneservice`.
 
 use serde::{Deserialize, Serialize};
 

@@ -82,7 +82,7 @@ pub struct OnRateLimit {
     pub headers: Option<AddedHeaders>,
 }
 
-/// Headers for the answer. `set` replaces an existing header, and `add` appends to it.
+/// Headers for the response. `set` replaces an existing header, and `add` appends to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddedHeaders {
     #[serde(default, skip_serializing_if = "Option::is_none")]

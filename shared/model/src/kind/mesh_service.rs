@@ -58,8 +58,8 @@ pub fn is_behind(service: &Resource, selector: &Selector, dataplane: &Resource) 
 }
 
 impl DataplaneRef {
-    /// Returns the display name of the referenced Dataplane. In Kubernetes the reference is `POD.NAMESPACE`, so the namespace of `neighbour` is removed from
-    /// its end.
+    /// Returns the display name of the referenced Dataplane. In Kubernetes the reference is `POD.NAMESPACE`, so the namespace suffix is
+    /// removed. `neighbour` is a resource in the same namespace.
     fn display_name(&self, neighbour: &Resource) -> &str {
         let namespace = neighbour.label(crate::labels::K8S_NAMESPACE);
         let pod = namespace.and_then(|namespace| self.name.strip_suffix(namespace)?.strip_suffix('.'));

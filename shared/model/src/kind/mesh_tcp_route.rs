@@ -1,5 +1,4 @@
-//! MeshTCPRoute: which services the connections to a service go to.
-//! Source: Kuma, `pkg/plugins/policies/meshtcproute`.
+//! MeshTCPRoute: routes the TCP connections for a service to backend services. Source: Kuma, `pkg/plugins/policies/meshtcproute`.
 
 use serde::{Deserialize, Serialize};
 

@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 use super::{Spec, common::validate_port};
 use crate::{name::is_address, validate::Violations};
 
-/// Label that lists the workloads of the zone's egresses, separated by dots. Other zones identify the egresses by it.
+/// Label that lists the workloads of the zone's egresses, separated by dots. Other zones use this list to identify the egresses.
 pub const EGRESS_WORKLOADS: &str = "ursa.io/egress-workloads";
 /// Label with the namespace of the zone's egresses, if they are Pods.
 pub const EGRESS_NAMESPACE: &str = "ursa.io/egress-namespace";
 /// Label with the ServiceAccount of the zone's egresses, if they are Pods.
 pub const EGRESS_SERVICE_ACCOUNT: &str = "ursa.io/egress-service-account";
-/// The label that marks an address while one of the ingresses behind it drains. Callers then open new connections.
+/// Label that is set on a MeshZoneAddress while one of the ingresses behind that address is draining. Callers then open new connections.
 pub const DRAINING: &str = "ursa.io/ingress-draining";
 /// The labels that the zone control plane derives from its proxies and keeps up to date.
 pub const DERIVED_LABELS: [&str; 4] = [EGRESS_WORKLOADS, EGRESS_NAMESPACE, EGRESS_SERVICE_ACCOUNT, DRAINING];

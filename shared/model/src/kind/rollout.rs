@@ -106,14 +106,14 @@ pub struct RolloutStatus {
     pub wave: usize,
     /// What happened last, and why.
     pub message: String,
-    /// When the wave began (RFC 3339). Its calls are compared with those before this time.
+    /// When the wave began (RFC 3339). The gates compare the calls after this time with the calls before it.
     pub wave_started: String,
     /// When the bake time began (RFC 3339). It is `None` until the zones of the wave have the changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watched_since: Option<String>,
-    /// Number of proxies with the changes that were connected when the wave began.
+    /// Number of proxies that get the changes and were connected when the wave began.
     pub proxies: u64,
-    /// How many configurations those proxies had rejected when the wave began.
+    /// Number of configurations that the proxies counted in `proxies` had already rejected when the wave began.
     pub rejections: u64,
     /// The proxies whose Envoy had refused a configuration when the wave began, by their stored names. At most 200 are listed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -145,8 +145,8 @@ pub fn active(resource: &Resource) -> Option<(Rollout, RolloutStatus)> {
     status.phase.is_active().then(|| Some((resource.spec().ok()?, status)))?
 }
 
-/// Whether a rollout can change resources of this kind. Identities and secrets are excluded, because zones with different versions of them cannot call each
-/// other.
+/// Whether a rollout can change resources of this kind. Identities and secrets are excluded, because two zones with different versions of
+/// those resources cannot call each other.
 pub fn can_change(kind: Kind) -> bool {
     let others = [
         Kind::MeshExternalService,

@@ -13,7 +13,7 @@ use crate::{duration::GoDuration, validate::Violations};
 
 /// Default lifetime of a zone's CA. The zone renews it after half of its lifetime, so the signer may be unreachable for 15 days.
 const LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Minimum lifetime of a zone's CA. Proxies change to a new CA ten seconds after it was signed, and the old one must last until then.
+/// Minimum lifetime of a zone's CA. Proxies switch to a new CA ten seconds after it is signed, and the old CA must stay valid until then.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
 const MAX_NAME: usize = 253;
 const CONFIG: &str = "provider.extension.config";
@@ -124,7 +124,8 @@ impl SignedCa {
     }
 }
 
-/// Whether the text is safe in a URL path: it needs no escaping and cannot traverse. Allows the trailing slash that Vault shows for mounts.
+/// Whether the text is safe in a URL path: it needs no escaping and allows no path traversal. A trailing slash is allowed, because Vault
+/// shows mounts with one.
 pub fn is_vault_path(text: &str) -> bool {
     text.len() <= MAX_NAME && text.trim_matches('/').split('/').all(is_name)
 }

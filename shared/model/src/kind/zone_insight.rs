@@ -20,16 +20,17 @@ pub struct ZoneInsight {
     /// The zone's sync progress. This is an Ursa extension, which Kuma's clients ignore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ursa_progress: Option<UrsaProgress>,
-    /// The round trip between the zone and its node of the global control plane, as the zone has measured it. An Ursa extension.
+    /// The round-trip time between the zone and the global control plane node that it is connected to, as measured by the zone. An Ursa
+    /// extension.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ursa_round_trip_ms: Option<u32>,
-    /// The zone enforces permissions for single requests, and external authorization. An Ursa extension.
+    /// Whether the zone supports per-request permissions and external authorization. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_request_rules: bool,
-    /// The zone's proxies move their calls away from drained zones. An Ursa extension.
+    /// Whether the zone supports zone drains, so that its proxies move their calls away from drained zones. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_zone_drains: bool,
-    /// The zone's proxies tell a relay which hidden zone they call. An Ursa extension.
+    /// Whether the zone supports hidden zones, so that its proxies tell a relay which hidden zone they call. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_hidden_zones: bool,
 }
@@ -41,7 +42,7 @@ pub struct UrsaProgress {
     /// The id of the store history that the revisions belong to. Revisions of different histories cannot be compared.
     #[serde(default)]
     pub history: String,
-    /// Everything up to this revision was sent.
+    /// All changes up to this revision were sent to the zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sent: Option<String>,
     /// The zone says that it has stored everything up to this revision.

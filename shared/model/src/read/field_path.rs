@@ -80,7 +80,7 @@ pub(super) fn text(steps: &[Step<'_>]) -> String {
 /// A value that could not be read.
 #[derive(Debug)]
 pub(super) struct Fault<'de> {
-    /// The value's path. Set when the error reaches the reader that descended to the value.
+    /// The path of the invalid value. It is `None` at first, and is set when the error propagates to the reader of that value.
     place: Option<Vec<Step<'de>>>,
     why: Why,
 }
@@ -104,7 +104,7 @@ impl<'de> Fault<'de> {
         Self::new(Why::Message(reason.into()))
     }
 
-    /// Ends a read after the tracer has recorded a request.
+    /// Creates the error that aborts deserialization once the schema tracer has recorded the expected kind of value.
     pub(super) fn noted() -> Self {
         Self::new(Why::Unfit)
     }
@@ -138,11 +138,11 @@ impl<'de> Fault<'de> {
         self.place.as_deref().unwrap_or_default()
     }
 
-    /// The part of the document that cannot be validated without this value: the value itself, or its whole object if the field determines the
-    /// meaning of the others.
+    /// Returns the path of the part of the document that cannot be validated without this value. Usually that is the value itself. For a
+    /// field such as `type`, which determines the meaning of the other fields, it is the whole object.
     pub(super) fn extent(&self) -> &[Step<'de>] {
         let is_undecided = match self.why {
-            // If only one value is allowed, the other fields can have only one meaning.
+            // If the field has only one allowed value, the meaning of the other fields is still known, so they can be validated.
             Why::NotAmong(values) => named(values).count() > 1,
             Why::Missing(field) => matches!(field, "type" | "kind"),
             Why::Unfit | Why::Message(_) => false,

@@ -166,7 +166,7 @@ fn an_unknown_value_hides_its_neighbours_only_if_it_decides_their_meaning() {
     assert_eq!(found[3].1, "must be one of: HostnameGenerator");
 }
 
-/// Missing fields are also reported if an empty string is invalid for their type, such as a duration.
+/// Missing fields must be reported even if their type does not accept an empty string, as with a duration.
 #[test]
 fn whatever_is_missing_is_told_of_each_item() {
     let rate = json!({"default": {"local": {"http": {"requestRate": {}}}}});
@@ -195,7 +195,7 @@ fn whatever_is_missing_is_told_of_each_item() {
         want.sort();
         assert_eq!(found, want, "{kind}");
     }
-    // An item without a `type` gets no violations for the fields of any type.
+    // If an item has no `type`, only that is reported. The fields that depend on the type are not checked.
     let log = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"backends": [{}, {"type": "File", "file": {}}]}}]});
     let backend = |field: &str| (format!("to[0].default.backends{field}"), "is required".to_owned());
     assert_eq!(told(Kind::MeshAccessLog, log), [backend("[0].type"), backend("[1].file.path")]);
@@ -205,7 +205,7 @@ fn whatever_is_missing_is_told_of_each_item() {
 fn there_is_an_end_to_what_is_told() {
     let many = |item: Value| json!({"networking": {"address": "127.0.0.1", "inbound": vec![item; 1000]}});
     assert_eq!(told(Kind::Dataplane, many(json!({"port": "x"}))).len(), super::MAX_UNREAD);
-    // A document that is not an object is not replaced by a blank.
+    // A document that is not an object gets a single violation. It is not replaced by a default value and validated further.
     assert_eq!(
         told(Kind::Mesh, json!([])),
         [(String::new(), "must be an object, not a list".to_owned())]
@@ -214,7 +214,7 @@ fn there_is_an_end_to_what_is_told() {
     assert_eq!(told(Kind::Mesh, Value::Object(unknown)).len(), super::MAX_UNKNOWN);
 }
 
-/// With a typo, a permission for one workload would apply to all of them.
+/// An unknown field must be rejected. Otherwise a typo could make a permission for one workload apply to all workloads.
 #[test]
 fn an_unknown_field_is_refused_at_any_depth_if_somebody_wrote_it() {
     let rules = json!([{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]}}]);
@@ -313,7 +313,7 @@ fn fields_of_kuma_2_are_ignored_with_a_warning_unless_they_narrow_something() {
     assert_eq!(fields(Kind::MeshTrafficPermission, spec), ["targetRef.name", "targetRef.tags"]);
 }
 
-/// The compiled .proto files show how protobuf itself reads each form.
+/// The test uses the compiled .proto files as the reference for how protobuf parses each JSON form.
 #[test]
 fn protobuf_s_json_forms_are_taken() {
     for (kind, written) in [

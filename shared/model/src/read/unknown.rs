@@ -9,7 +9,8 @@ pub(super) struct RemovedFields {
     /// The name of Ursa's type that would contain the fields.
     of: &'static str,
     fields: &'static [&'static str],
-    /// Whether the fields are accepted and ignored, so that exports from Kuma 2 work. It is false if the resource would select more without these fields.
+    /// Whether the fields are accepted and ignored, so that exports from Kuma 2 work. It is false if ignoring the fields would make the
+    /// resource apply to more than its author intended.
     pub(super) is_ignored: bool,
     instead: &'static str,
 }

@@ -2,7 +2,8 @@
 //! so that the rest of the document can be validated. A blank is an empty string, a zero duration, zero, an empty list, an object of blanks, or the
 //! first variant of an enum.
 //!
-//! It also discovers the shape of types for [`crate::schema`]. In that mode every value is a blank, and a tracer records what the type requests.
+//! The deserializer also discovers the shape of types for [`crate::schema`]. In that mode every value is a blank, and a tracer records
+//! which kind of value the type asks for.
 //!
 //! One [`Deserializer`] does both, because every resource type is compiled once per deserializer, and that dominates this crate's build time.
 
@@ -22,7 +23,7 @@ use super::{
 use crate::{duration, schema::Shape};
 
 pub(super) struct Reader<'a, 'de> {
-    /// The value, or `None` for a blank.
+    /// The JSON value. `None` means that the value is missing or invalid, and a default (a "blank") is read instead.
     pub(super) value: Option<&'de Value>,
     pub(super) place: &'a FieldPath<'a, 'de>,
     pub(super) notes: &'a ParseContext<'de>,
@@ -41,19 +42,19 @@ impl<'a, 'de> Reader<'a, 'de> {
         Fault::message(format!("must be {wanted}, not {found}"))
     }
 
-    /// If there is a tracer, records that the type requests a scalar here, and stops reading.
+    /// When a schema is being derived, records that the type expects a scalar here, and stops reading.
     fn wants_value(&self, kind: &str, visitor: &dyn Expected) -> Result<(), Fault<'de>> {
         let Some(tracer) = self.notes.tracer else { return Ok(()) };
         tracer.note_value(self.place.depth(), kind, visitor);
         Err(Fault::noted())
     }
 
-    /// If there is a tracer, records a shape that has no children, and stops reading.
+    /// When a schema is being derived, records a shape that has no children, and stops reading.
     fn wants(&self, shape: Shape) -> Result<(), Fault<'de>> {
         self.wants_parts(shape)?.map_or(Ok(()), |_| Err(Fault::noted()))
     }
 
-    /// If there is a tracer, records a shape that has children. Returns the child to descend into.
+    /// When a schema is being derived, records a shape that has children. Returns the child to descend into.
     fn wants_parts(&self, shape: Shape) -> Result<Option<&'static str>, Fault<'de>> {
         let Some(tracer) = self.notes.tracer else { return Ok(None) };
         let depth = self.place.depth();
@@ -84,7 +85,7 @@ impl<'a, 'de> Reader<'a, 'de> {
         })
     }
 
-    /// Returns the members of a struct or map. A blank struct has all fields of its type.
+    /// Returns the members of a struct or map. If the struct is replaced by a default, every field of its type is returned.
     fn members(&self, of: Option<Type>) -> Result<Members<'a, 'de>, Fault<'de>> {
         let (entries, missing) = match (self.value, of) {
             (Some(Value::Object(map)), Some(of)) => (Some(map.iter()), self.notes.missing(self.place, map, of)),
@@ -145,7 +146,7 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
         match self.value {
             None => {
                 self.wants(Shape::Any)?;
-                // Types that accept a number or a text accept this blank too.
+                // Use 0 as the default value, because types that take either a number or a string accept it.
                 visitor.visit_u64(0)
             }
             Some(Value::Null) => visitor.visit_unit(),
@@ -208,7 +209,7 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
                 visitor.visit_borrowed_str(if is_duration { "0s" } else { "" })
             }
             Some(Value::String(text)) => visitor.visit_borrowed_str(text),
-            // Let the visitor see the number first: a type such as a duration has a better message for it.
+            // Pass the number or boolean to the visitor first, because some types, such as a duration, give a better error message for it.
             Some(Value::Bool(_) | Value::Number(_)) => self
                 .deserialize_any(visitor)
                 .map_err(|fault| fault.or(Fault::message("must be a text: put it in quotes"))),
@@ -265,7 +266,8 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
                 variants.first()
             }
             Some(Value::String(text)) => variants.iter().find(|variant| *variant == text),
-            // protobuf's JSON form also takes the value's number, in the order of the .proto file, which our types keep.
+            // protobuf's JSON form also accepts an enum value as its number. Our enums list their variants in the order of the .proto file,
+            // so the number is an index.
             Some(Value::Number(number)) if self.notes.is_proto => {
                 let number = number.as_u64().and_then(|n| usize::try_from(n).ok());
                 number.and_then(|n| variants.get(n))
@@ -312,11 +314,11 @@ struct Members<'a, 'de> {
     place: &'a FieldPath<'a, 'de>,
     notes: &'a ParseContext<'de>,
     of: Option<Type>,
-    /// The remaining members, or `None` if the object is a blank.
+    /// The remaining members. `None` if the object is missing or invalid, and is replaced by a default.
     entries: Option<map::Iter<'de>>,
-    /// The required fields that are missing. They are returned last, as blanks.
+    /// The required fields that are missing. They are returned last, with default values.
     missing: Vec<&'de str>,
-    /// The member whose key was returned last, with its value. A blank has no value.
+    /// The member whose key was returned last, with its value. The value is `None` if a default replaces it.
     current: Option<(&'de str, Option<&'de Value>)>,
 }
 
@@ -343,7 +345,7 @@ impl<'a, 'de> Members<'a, 'de> {
     fn enter(&mut self) -> (Option<&'de Value>, FieldPath<'a, 'de>) {
         let (name, value) = self.current.take().unwrap_or_default();
         let step = if self.of.is_some() { Step::Field(name) } else { Step::Key(name) };
-        // Values inside a blank use the blank's path, because the document does not contain them.
+        // The members of an object that was replaced by a default are not in the document, so they use the object's own path.
         let is_in_blank = self.entries.is_none() && self.notes.tracer.is_none();
         (value, if is_in_blank { *self.place } else { self.place.below(step) })
     }
@@ -369,7 +371,7 @@ struct Items<'a, 'de> {
     place: &'a FieldPath<'a, 'de>,
     notes: &'a ParseContext<'de>,
     entries: Enumerate<slice::Iter<'de, Value>>,
-    /// Whether one blank item follows, so that the tracer learns the item type.
+    /// Whether the list yields one placeholder item, so that the schema tracer learns the item type.
     has_blank: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The header of a file: its key, wrapped once for each recipient, and a MAC over the whole header, which can be made only with that key.
+//! The header of an age file. It holds the file key, wrapped once for each recipient. It ends with a MAC over the whole header, which
+//! requires the file key to compute.
 //!
 //! ```text
 //! age-encryption.org/v1
@@ -21,7 +22,7 @@ const KIND: &str = "X25519";
 const WRAP: &[u8] = b"age-encryption.org/v1/X25519";
 /// Maximum header size. It leaves room for many recipients, including those of unknown types.
 const MAX_HEADER: usize = 64 << 10;
-/// Characters of a full line of a wrapped key.
+/// Length of a full base64 line of a wrapped key, in characters.
 const LINE: usize = 64;
 /// Base64 without padding. Text with padding is refused.
 const BASE64: GeneralPurpose = GeneralPurpose::new(

@@ -52,7 +52,7 @@ impl FromStr for Recipient {
         };
         let key = decode(text, PUBLIC).map_err(refused)?;
         let recipient = Self(key);
-        // Reject a point that yields no shared secret here, not in the middle of a backup.
+        // Reject an X25519 point that yields no shared secret. It is better to fail now than in the middle of a backup.
         Identity::generate()?
             .agree(&recipient.0)
             .map_err(|_| refused("no key can be agreed on with it".to_owned()))?;
@@ -122,7 +122,7 @@ impl Identity {
         encode(&self.seed, SECRET).unwrap_or_default().to_ascii_uppercase()
     }
 
-    /// The shared secret of this key and the other one (X25519).
+    /// Computes the X25519 shared secret of this key and the public key `other`.
     pub(super) fn agree(&self, other: &[u8; 32]) -> Result<[u8; 32], Error> {
         let key = PrivateKey::from_private_key(&X25519, &self.seed).map_err(|_| Error::Crypto)?;
         agreement::agree(&key, UnparsedPublicKey::new(&X25519, other), Error::Crypto, |shared| {

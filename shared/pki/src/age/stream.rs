@@ -136,7 +136,7 @@ impl<R: BufRead> Reader<R> {
         }
         let opened = self.open(last);
         let Some(len) = opened else {
-            // The file ends here although no chunk is marked as the last one: whole chunks are missing.
+            // Detect truncation: the file ends here, but its final chunk is incomplete or is not marked as the last one.
             let cut = last && (self.chunk.len() < CHUNK + TAG || self.open(false).is_some());
             return Err(if cut {
                 Error::CutShort
@@ -153,7 +153,7 @@ impl<R: BufRead> Reader<R> {
         Ok(())
     }
 
-    /// Decrypts the chunk in its place. If authentication fails, the chunk is unchanged.
+    /// Decrypts the chunk in place. If authentication fails, the chunk is unchanged.
     fn open(&mut self, last: bool) -> Option<usize> {
         let nonce = self.sealing.nonce(last);
         let mut opened = self.chunk.clone();

@@ -119,7 +119,7 @@ fn what_is_no_key_is_refused_and_a_secret_is_not_shown() {
     for bad in ["", "# nothing", &recipient, &secret[..40], &secret.replace('1', "2")] {
         assert!(matches!(Identity::read_all(bad), Err(Error::NoIdentity { .. })), "{bad}");
     }
-    // Key agreement with this point is impossible.
+    // The all-zero X25519 point yields no shared secret.
     let zero = bech32::encode::<bech32::Bech32>(bech32::Hrp::parse("age").unwrap(), &[0; 32]).unwrap();
     assert!(matches!(zero.parse::<Recipient>(), Err(Error::NoRecipient { .. })));
 }

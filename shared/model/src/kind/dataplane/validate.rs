@@ -150,8 +150,8 @@ impl Spec for Dataplane {
     }
 }
 
-/// Whether an inbound would forward to its own listener instead of the application. As in Kuma, the proxy's address counts even if the inbound has
-/// its own.
+/// Whether an inbound would forward to its own listener instead of the application. As in Kuma, `serviceAddress` is compared with both the
+/// proxy's address and the inbound's own address.
 fn calls_itself(net: &Networking, inbound: &Inbound) -> bool {
     let is_same_port = inbound.service_port == 0 || inbound.service_port == inbound.port;
     is_same_port && !inbound.service_address.is_empty() && [&net.address, &inbound.address].contains(&&inbound.service_address)

@@ -25,7 +25,7 @@ pub struct Cors {
     pub allow_headers: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expose_headers: Vec<String>,
-    /// Seconds for which a browser keeps the answer to a preflight request. Default 5.
+    /// How long a browser may cache the response to a preflight request, in seconds. Default 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_age: Option<u32>,
 }
@@ -34,7 +34,7 @@ pub struct Cors {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin<'a> {
     pub scheme: &'a str,
-    /// A pattern of [`hostname`].
+    /// The origin's host, as an exact name or a wildcard pattern. See [`hostname`].
     pub host: &'a str,
     /// The port. `None` means the scheme's default port, which browsers omit.
     pub port: Option<u16>,

@@ -345,7 +345,8 @@ fn matches_are_named_as_by_kuma() {
     let of = |matches: Value| hash_matches(&serde_json::from_value::<Vec<Match>>(matches).unwrap());
     let all = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
     assert_eq!(of(all), "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=");
-    // SHA-256 of the text that Go's json.Marshal gives, in which <, > and & are escaped and fields keep the order of Kuma's types.
+    // The expected value is the SHA-256 of the output of Go's `json.Marshal`. That output escapes <, > and &, and has the fields in the
+    // order of Kuma's types.
     let all = json!([{
         "headers": [{"name": "a", "value": "<b>&"}], "queryParams": [{"value": "d", "name": "c", "type": "Exact"}],
         "method": "GET", "path": {"type": "Exact", "value": "/e"},
