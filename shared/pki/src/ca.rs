@@ -1,7 +1,7 @@
 //! Certificate authorities of a mesh, and the X.509-SVIDs that they issue.
 //!
-//! A leaf has exactly one URI SAN, critical, in the CA's trust domain, and no subject. It never outlives its CA or a CA above it. zone-cp
-//! decides when certificates are issued and where secrets are stored.
+//! A leaf certificate has no subject and exactly one URI SAN. That SAN is critical and lies in the CA's trust domain. A leaf never outlives
+//! its CA or that CA's issuers. zone-cp decides when certificates are issued and where secrets are stored.
 //!
 //! Source: SPIFFE X509-SVID standard; Kuma, `pkg/core/resources/apis/meshidentity/providers/bundled`.
 use std::fmt;
@@ -326,7 +326,7 @@ impl CertificateAuthority {
             return Err(Error::Validity(validity));
         }
         let not_before = now.checked_sub(BACKDATE).ok_or(Error::Validity(validity))?;
-        // A validity that overflows the date is cut to the CA's expiry, like any other that exceeds it.
+        // Limit the certificate's expiry to that of the CA. Use the CA's expiry also if `now + validity` overflows.
         let not_after = now.checked_add(validity).unwrap_or(self.not_after).min(self.not_after);
         let pair = KeyPair::generate_for(KeyType::EcP256.algorithm())?;
         let serial = serial()?;

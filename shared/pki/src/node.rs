@@ -1,5 +1,5 @@
-//! The CA of a cluster and the certificates of its nodes. They secure the traffic between nodes. They also secure the nodes' servers, unless other
-//! certificates are configured.
+//! The CA of a control plane cluster, and the certificates of the cluster's nodes. These certificates secure the traffic between nodes.
+//! They also serve as the nodes' server certificates, unless others are configured.
 //!
 //! A node's certificate has exactly one URI SAN, `ursa://<cluster>/node/<id>`, and never outlives its CA. A certificate of another cluster is not
 //! accepted, even if both CAs have the same name. Files and commands are in global-cp, the handshake is in ursa-store.

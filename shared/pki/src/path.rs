@@ -1,5 +1,5 @@
-//! Finds the path from a CA up to a root that verifiers trust, among certificates in any order. Source: RFC 5280, 6.1. Whether the certificates are
-//! valid at the moment is checked when something is issued.
+//! Finds the certification path from a CA up to a trusted root. The certificates may be given in any order. Their validity periods are not
+//! checked here, but when a certificate is issued. Source: RFC 5280, 6.1.
 use rustls::crypto::aws_lc_rs;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -54,7 +54,7 @@ pub(crate) fn up(from: &TrustedCa, among: &[TrustedCa]) -> Vec<TrustedCa> {
     way
 }
 
-/// The first CA of the path with more CAs below it than its path length constraint allows.
+/// Returns the first CA in the certification path that violates its path length constraint, which limits the number of CAs below it.
 pub(crate) fn too_long(way: &[TrustedCa]) -> Option<&TrustedCa> {
     way.iter()
         .enumerate()

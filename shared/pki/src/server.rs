@@ -22,7 +22,7 @@ pub struct ServerCertificate {
     pub not_after: OffsetDateTime,
 }
 
-/// The extension by which a certificate demands a stapled OCSP answer (RFC 7633).
+/// OID of the X.509 extension that requires a stapled OCSP response (RFC 7633).
 const MUST_STAPLE: &str = "1.3.6.1.5.5.7.1.24";
 
 impl fmt::Debug for ServerCertificate {
@@ -124,7 +124,8 @@ fn other_format(file: &[u8], is_pkcs7: bool) -> &'static str {
     }
 }
 
-/// Checks that the certificate names a host. This rejects a mesh's CA, so that nobody can obtain its key by using its Secret at a gateway.
+/// Checks that the certificate names a host. A mesh's CA certificate fails this check. So nobody can obtain the CA's private key by
+/// configuring the CA's Secret as a gateway's certificate.
 fn check_names(certificate: &X509Certificate<'_>) -> Result<(), String> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let mut names = names.iter().flat_map(|names| &names.value.general_names);

@@ -1,7 +1,8 @@
 //! Tokens of data planes, zones and users: RS256 JWTs, identical to those that Kuma issues and accepts.
 //!
-//! RS256 is the only accepted algorithm, and no claim is used before the signature is checked. Stricter than Kuma: `exp` and `jti` are required, and
-//! two claims that differ only in case are refused. Which secrets hold keys and revocations is in [`stored`].
+//! RS256 is the only accepted algorithm, and no claim is used before the signature is checked. Validation is stricter than Kuma's: `exp`
+//! and `jti` are required, and two claims whose names differ only in case are rejected. The module [`stored`] defines which secrets hold
+//! the keys and revocations.
 //!
 //! Source: Kuma, `pkg/core/tokens` and `pkg/tokens/builtin`.
 use std::collections::{BTreeMap, BTreeSet};
@@ -224,8 +225,8 @@ pub fn validate<C: Claims>(token: &str, keys: &KeySet, revoked: &Revocations, no
     })
 }
 
-/// Finds the problems of a token that are visible without the signing keys. Use it only to explain why a token was rejected, never to accept one:
-/// anybody can forge a token that passes.
+/// Returns a problem that can be detected in a token without the signing keys. Use it only to explain why a token was rejected. Never use
+/// it to accept a token, because anybody can forge one that passes these checks.
 pub fn visible_fault<C: Claims>(token: &str, now: OffsetDateTime) -> Option<Error> {
     let read = || {
         key_id(token)?;

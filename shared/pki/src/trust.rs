@@ -1,7 +1,7 @@
-//! Trust bundles: the CA certificates that verify the proxies of a trust domain. They are read from the PEM of a MeshTrust or a CA, without
-//! repetition, and grouped by trust domain.
+//! Trust bundles: the CA certificates that verify the proxies of a trust domain. The certificates are read from the PEM of a MeshTrust or a
+//! CA, deduplicated, and grouped by trust domain.
 //!
-//! A bundle is never empty and never contains a private key, whatever label that has.
+//! A bundle is never empty. It never contains a private key, under any PEM label.
 //!
 //! Source: SPIFFE Trust Domain and Bundle; Kuma, `pkg/core/resources/apis/meshtrust`.
 use std::collections::BTreeMap;
@@ -209,7 +209,7 @@ impl Bundle {
     /// Adds the certificates of `other` that are missing here. Returns whether there were any.
     ///
     /// # Errors
-    /// [`Error::TooMany`]. The certificates that fit have been added.
+    /// [`Error::TooMany`] if the bundle becomes full. The certificates that were added before that stay in the bundle.
     pub fn merge(&mut self, other: &Self) -> Result<bool, Error> {
         let mut added = false;
         for ca in &other.0 {
@@ -333,7 +333,7 @@ mod tests {
         let has_root = |pem: &str| Bundle::parse(pem).unwrap().has_root();
         assert!(has_root(&company.root) && has_root(&format!("{}{}", company.issuing, company.root)));
         assert!(!has_root(&company.issuing) && !has_root(&format!("{}{}", company.mesh.cert_pem, company.issuing)));
-        // The old key has signed the new one, under the same name.
+        // The rollover certificate has equal subject and issuer names, but it is not self-signed: the root's old key signed the new key.
         assert!(!has_root(&company.rollover));
         assert_eq!(check([company.issuing.as_str(), &company.root]), Ok(()));
         assert_eq!(check([company.issuing.as_str(), &company.rollover]), Err(Error::NoRoot));

@@ -1,5 +1,5 @@
-//! Serves `POST /cluster/backup`: an encrypted backup of everything that this node has applied, as one file. Administrators can request it on any node; it is
-//! encrypted to the recipients in the request.
+//! Serves `POST /cluster/backup`, which returns one encrypted file with all data that this node has applied from the Raft log.
+//! Administrators can request a backup on any node. The file is encrypted to the recipients that the request names.
 //!
 //! Writes continue during a backup, and no data leaves the process unencrypted. Only one backup runs at a time, and it is aborted if the client stops reading.
 //! If a backup fails, the HTTP response is aborted, so that the client cannot mistake it for a complete file.
@@ -131,7 +131,8 @@ fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) {
     }
 }
 
-/// Aborts the response when dropped, unless it was disarmed. Has no effect if the client is gone.
+/// A guard that aborts the HTTP response when dropped, unless its value was set to `None` first. It has no effect if the client has
+/// disconnected.
 struct BrokenOff(Option<Pieces>);
 
 impl Drop for BrokenOff {

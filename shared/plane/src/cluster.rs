@@ -37,7 +37,7 @@ const NO_QUORUM: &str = "quorum";
 const BEHIND: &str = "behind";
 const NO_VOTE: &str = "vote";
 
-/// How long a contact with a majority, or with a node, counts as recent.
+/// Returns the time for which the last contact with a Raft majority, or with another node, still counts as recent.
 pub(crate) fn contact(store: &Store) -> Duration {
     CONTACT.max(store.timings().election_max * 2)
 }
@@ -109,7 +109,7 @@ pub(crate) fn store_config(cluster: &Cluster, data_dir: &Path, tasks: &Tasks) ->
     })
 }
 
-/// Returns the id of the calling node, for a request on the listener for the other nodes.
+/// Returns the id of the peer node that sent a request to the cluster listener.
 pub(crate) fn node_of(extensions: &tonic::Extensions) -> Option<u64> {
     extensions.get::<PeerNode>().map(|peer| peer.id)
 }
@@ -126,7 +126,8 @@ impl Quorum for StoreQuorum {
 /// Updates the process' readiness until cancelled. The process is not ready while it cannot answer linearizable reads or, with `needs_vote`, while it is not a
 /// voter.
 ///
-/// The process becomes not ready at this call, before the future is polled, because the caller may drop its own readiness guards in between.
+/// This function marks the process as not ready immediately, before the returned future is polled. The caller may drop its own readiness
+/// guards before that first poll.
 pub(crate) fn watch_readiness(store: Store, needs_vote: bool, readiness: Readiness, cancel: CancellationToken) -> impl Future<Output = ()> {
     let guard = readiness.guard(NO_QUORUM);
     follow_readiness(store, needs_vote, (readiness, guard), cancel)
@@ -138,7 +139,7 @@ async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (R
     let mut unready = Some((NO_QUORUM, guard));
     let mut recovered = false;
     loop {
-        // The contact's age starts at zero when the process starts. So it proves nothing until a majority has answered once.
+        // The time since the last quorum contact is zero when the process starts. So ignore that time until a majority has responded once.
         recovered = recovered || store.status().recovered;
         // A change of leader alone does not make the node unready: requests wait for the next leader. Otherwise all nodes would be unready
         // at the same time, for an event that takes less than a second.
@@ -167,7 +168,7 @@ async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (R
                 Some(_) => info!("this node is behind the others: not ready"),
                 None => {}
             }
-            // The new guard is taken before the old one is dropped, so that the node is not ready in between.
+            // Take the new guard before the old one is dropped. Otherwise the node would be ready for a moment.
             unready = why.map(|why| (why, readiness.guard(why)));
         }
         tokio::select! {

@@ -95,8 +95,8 @@ pub struct Cluster {
     /// Overrides the addresses at which this node connects to some members, for example to go through a forwarder. Default empty.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dial: Vec<Member>,
-    /// Interval of the leader's heartbeats. It must be the same on all nodes, like the two timeouts below. While all three have their
-    /// defaults, they grow with the round trips between the nodes. Default 80ms.
+    /// Interval of the leader's heartbeats. This interval and the two election timeouts must be the same on all nodes. If all three
+    /// settings have their defaults, they grow automatically with the round-trip time between the nodes. Default 80ms.
     #[serde(with = "humantime_serde")]
     pub heartbeat: Duration,
     /// Minimum time without a heartbeat before a node starts an election. It must be at least three heartbeat intervals. Default 240ms.

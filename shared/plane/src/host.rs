@@ -1,7 +1,7 @@
 //! Starts the parts that every control plane has: data folder, TLS, store, streams to the other nodes, first resources, diagnostics, the
 //! REST API. The programs add their own parts to the [`Host`].
 //!
-//! Every task that is started here belongs to one of the phases of [`crate::shutdown`], and ends in their order.
+//! Every task that is started here belongs to one of the phases of [`crate::shutdown`]. At shutdown, the tasks stop phase by phase.
 
 use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
@@ -47,7 +47,7 @@ use crate::{
 mod nodes;
 mod zone_sync;
 
-/// The number of stage records kept for `/stages`. It is enough for a few thousand changes with all their proxies.
+/// Maximum number of timing records that are kept for `/stages`. It is enough to trace a few thousand changes to all their proxies.
 const STAGES: usize = 65_536;
 /// The Kuma version that Ursa reports to kumactl and to zones that run Kuma.
 const BASED_ON_KUMA: &str = "3.0.0";
@@ -65,13 +65,13 @@ pub struct HostConfig {
     pub encryption: Encryption,
     pub events: config::Events,
     pub login: config::Login,
-    /// Addresses that clients use, for the certificate.
+    /// The addresses at which clients reach this control plane. They are used for the server certificate.
     pub addresses: Vec<SocketAddr>,
 }
 
-/// A running control plane without its servers. The fields are handles.
+/// The shared parts of a running control plane. The program adds its own servers to them.
 pub struct Host {
-    /// Owns the servers and everything that serves clients, zones and proxies. These tasks end first.
+    /// Task group for the servers and for everything that serves clients, zones and proxies. At shutdown, these tasks stop first.
     pub tasks: Tasks,
     pub readiness: Readiness,
     pub registry: SharedRegistry,
@@ -92,8 +92,8 @@ pub struct Host {
     listeners: Listeners,
 }
 
-/// Keeps the process not ready if its start fails. A failed start drops its readiness guards while the diagnostics port is still open, so the process would
-/// otherwise report ready.
+/// A guard that marks the process as not ready if startup fails. A failed startup drops its readiness guards while the diagnostics port is
+/// still open. Without this guard, the process would then report ready.
 struct Failing(Option<Readiness>);
 
 impl Drop for Failing {
@@ -301,8 +301,8 @@ impl Host {
         self.phases.on_stop(Box::new(hook));
     }
 
-    /// Creates the resources that every control plane starts with, and writes the administrator's token beside the data. On a node of a cluster that has
-    /// started before, this happens in the background once it has found the other nodes.
+    /// Creates the default resources of a control plane, and writes the administrator's token into the data folder. When a cluster node
+    /// restarts, this work runs in the background, after the node has reached its peers.
     ///
     /// # Errors
     /// The resources cannot be created, or the token file cannot be written.
@@ -331,7 +331,7 @@ impl Host {
         })
     }
 
-    /// Spawns the task that gives meshes created outside the REST API their token key and default policies.
+    /// Spawns a task that creates the token signing key and the default policies for meshes that were not created through the REST API.
     pub fn complete_meshes(&self, site: Site) {
         let plane = self.plane.clone();
         self.tasks.spawn("meshes", OnExit::Ignore, |cancel| async move {
@@ -455,7 +455,7 @@ impl Host {
             started = start => started,
         };
         let Err(error) = started else { return Ok(running.await) };
-        // If a shutdown was already requested, the error is its consequence and not a failure.
+        // If a shutdown was already requested, that shutdown caused the error. So do not report the error as a failure.
         let process = &self.phases.process;
         let failed = process.stop_reason().is_none();
         if failed {

@@ -1,8 +1,8 @@
 //! Serves `/cluster/members` and `/cluster/leader`, by which administrators change the members of a running cluster, on any node. `GET
 //! /cluster` shows the members.
 //!
-//! The store decides whether a change is allowed, and every request can be repeated. A join token appears in the answer to its request and
-//! nowhere else.
+//! The store decides whether a change is allowed. Every request is safe to retry. A join token appears only in the response to the request
+//! that created it.
 
 use std::time::Duration;
 

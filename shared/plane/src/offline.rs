@@ -1,4 +1,4 @@
-//! Configures the store of a node that does not run, for the commands that work on its data folder.
+//! Builds the store configuration of a stopped node, for the offline commands that work on its data folder.
 
 use std::{path::Path, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
 /// The configuration with which the node of a global control plane would open its own store.
 ///
 /// # Errors
-/// The folder is a zone's; the node's certificate, or its key-encryption key, cannot be read.
+/// The data folder belongs to a zone control plane, or the node's certificate or key-encryption key cannot be read.
 pub fn store_config(data_dir: &Path, node_id: u64, cluster: Option<&Cluster>, encryption: &Encryption) -> Result<StoreConfig> {
     Owner::Global.check(data_dir)?;
     let mut config = StoreConfig::new(data_dir, node_id);

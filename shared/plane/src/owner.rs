@@ -157,7 +157,7 @@ mod tests {
         assert!(alpha.check(dir).unwrap_err().to_string().contains("remove it"));
     }
 
-    /// Older versions did not write the owner's file.
+    /// Older versions did not write `control-plane.json`. In that case, the stored resources determine the owner of the folder.
     #[test]
     fn without_a_note_what_is_stored_says_whose_it_is() {
         let (of_alpha, of_global) = (
@@ -181,7 +181,7 @@ mod tests {
                 "a refused folder is not changed"
             );
         }
-        // A folder that was used under two names can be opened under either.
+        // A data folder that was used with two zone names can be opened with either name.
         assert_eq!(
             zone("beta").other_owner(&stored(labels::Site::Zone("alpha"), &["alpha", "beta"])),
             None

@@ -66,7 +66,7 @@ fn view(listed: PendingDeletionInfo, node: u64, kept: bool) -> DeletionsView {
     }
 }
 
-/// State of the routes. The pending deletions are known once zone sync runs.
+/// Shared state of the `/held-removals` handlers. Its field `deletions` is set when zone sync starts.
 #[derive(Clone)]
 pub(crate) struct PendingDeletions {
     plane: Plane,
@@ -77,7 +77,7 @@ pub(crate) struct PendingDeletions {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Done {
-    /// Number of deletions that are carried out now.
+    /// Number of pending deletions that this request confirmed.
     confirmed: u64,
     kept: bool,
 }
@@ -136,7 +136,7 @@ impl PendingDeletions {
     /// The pending deletions of all nodes, and the nodes that did not answer.
     async fn all(&self, request: HeldRequest) -> Result<(Vec<DeletionsView>, u64, Vec<u64>), Error> {
         let (mut items, mut confirmed) = self.answer(&request).map_err(|status| Error::bad_request(status.message()))?;
-        // Only the nodes of a global serve each other this call.
+        // Ask the other nodes only on a global control plane. The nodes of a zone do not serve this RPC.
         let peers = self.plane.store.peers().filter(|_| self.plane.role == Role::Global);
         let others = peers.map(|peers| peers.others().into_iter().map(|id| (id, peers.channel(id))).collect::<Vec<_>>());
         let calls = others.unwrap_or_default().into_iter().map(|(id, channel)| {

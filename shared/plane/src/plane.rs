@@ -63,8 +63,8 @@ impl Plane {
         let _is_first = self.status.set(Box::new(status)).is_ok();
     }
 
-    /// Makes client writes wait until `copies` has them too. Writes from the global do not wait, because they are sent again if a copy lacks them.
-    /// Only the first call counts.
+    /// Registers `copies` as the secondary store. Client writes then wait until the secondary store has them too. Writes that are synced
+    /// from the global do not wait, because the global sends them again if they are missing. Only the first call has an effect.
     pub fn keep_copies(&self, copies: impl SecondaryStore) {
         let _is_first = self.copies.set(Box::new(copies)).is_ok();
     }
@@ -124,7 +124,8 @@ impl Plane {
     /// Proposes a changeset, and waits until the [`SecondaryStore`] has it too, if there is one.
     ///
     /// # Errors
-    /// As [`Plane::propose`]. [`Error::Unknown`] if the copies fail, although the change is in effect here.
+    /// Fails as [`Plane::propose`] does. Returns [`Error::Unknown`] if the write to the secondary store fails, although the change is
+    /// already committed in the primary store.
     pub fn propose_everywhere(&self, set: Changeset) -> BoxFuture<'_, Result<Applied, Error>> {
         Box::pin(async move {
             let Some(copies) = self.copies.get() else {
@@ -139,7 +140,8 @@ impl Plane {
         })
     }
 
-    /// The reason why a read fails. A node whose disk refuses writes falls behind, so its answers would be older than those of other nodes.
+    /// Converts a store error into the error for a failed read. A node whose disk rejects writes falls behind, so it would return older
+    /// data than the other nodes.
     fn not_read(&self, error: Error) -> Unavailable {
         match error {
             Error::Unavailable(_) if self.store.refusing().is_some() => Unavailable {
@@ -191,7 +193,8 @@ impl Backend for Plane {
         self.status.get()?(resource)
     }
 
-    /// The view that [`Plane::run_shown`] updates. In a zone, the observed tier is shown as it is.
+    /// Subscribes to the observed state. On a global control plane, this is the view that [`Plane::run_shown`] publishes. In a zone, it is
+    /// the observed tier itself.
     fn observed(&self) -> watch::Receiver<ObservedView> {
         match self.role {
             Role::Global => self.shown_changes.subscribe(),
@@ -232,7 +235,8 @@ impl Backend for Plane {
 
     fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, u64)>> {
         Box::pin(async move {
-            // Offer no provisional view if there are copies, because a write on such a view would not wait for them.
+            // Return no provisional view if there is a secondary store. A write based on such a view would not wait for the secondary
+            // store.
             if self.copies.get().is_some() {
                 return None;
             }

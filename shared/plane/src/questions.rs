@@ -1,5 +1,6 @@
-//! Forwards questions about proxies from a global control plane to their zones. A zone is connected to one node of the global; any other node
-//! forwards through that one. The caller gets the zone's answer, or an immediate error that says why there is none.
+//! Forwards questions about proxies from a global control plane to the proxies' zones. Each zone is connected to one node of the global,
+//! and the other nodes forward their questions through that node. The caller gets the zone's response, or an immediate error that says why
+//! the zone cannot respond.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -24,7 +25,7 @@ use ursa_sync::{
 };
 use ursa_traffic::{Query, Window, picture::Missing};
 
-/// The bytes that a message may need in addition to the answer that it carries.
+/// Extra bytes that a gRPC message may need in addition to the zone's response that it carries.
 const REST: usize = 1024;
 
 /// Timeout for a zone's recent traffic. It is short, because the zone has the data in memory and an open GUI page polls for it.
@@ -34,10 +35,11 @@ const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Identical traffic queries within this time share one answer, because many people may have the page open.
 const SHARED_FOR: Duration = Duration::from_secs(1);
 
-/// A zone that returned no traffic is asked again after this time. Without the delay, a Kuma zone would log each repeated question.
+/// If a zone fails to return traffic data, it is not queried again for this long. Without the delay, a zone that runs Kuma would log every
+/// repeated query.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// Number of zones that a survey asks concurrently. A question can be 2 MiB.
+/// Maximum number of zones that are queried concurrently when one question goes to all zones. Each question can be as large as 2 MiB.
 const SURVEYED: usize = 64;
 
 /// A traffic request to all zones, shared by everyone with the same query.
@@ -48,7 +50,7 @@ type Asked = Shared<question::Traffic>;
 pub(crate) struct ZoneQuestions {
     /// Recent traffic queries, each with its start time and its shared result.
     traffic: Arc<Mutex<Vec<(Instant, Query, Asked)>>>,
-    /// Zones that returned no traffic, with the time and the reason.
+    /// The zones that failed to return traffic data, each with the time and the reason of the failure.
     silent: Arc<Mutex<BTreeMap<String, (Instant, Missing)>>>,
     lines: QuestionStreams,
     store: Store,

@@ -28,7 +28,7 @@ pub(crate) async fn run(store: Store, keep: Retention, cancel: CancellationToken
             },
             changed = views.changed() => match changed {
                 Ok(()) => false,
-                // The store has ended, so the process is about to end.
+                // The store has shut down, so the process is about to exit.
                 Err(_) => return cancel.cancelled().await,
             },
         };

@@ -1,7 +1,7 @@
 //! Advances rollouts, CA rotations and drains: the leader checks each one every second, and commits the step that is due.
 //!
-//! A step is committed only in the term in which it was decided. Otherwise it is decided again at the next check, or by the next leader.
-//! Without an active rollout, rotation or drain there is no timer.
+//! A step is committed only in the Raft term in which the leader chose it. If the term has changed, the current leader chooses the step
+//! again at its next check. No timer runs unless a rollout, rotation or drain is active.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,7 +21,7 @@ use crate::Plane;
 /// The interval between checks. The global control plane gets new traffic statistics once a second.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state that the leader decides on, and its term.
+/// A snapshot of the leader's resources, and the Raft term in which it was taken.
 type Lead = (Catalog, u64);
 
 /// Waits until there is work, the next check is due, and this node is the leader. Returns `None` at shutdown.
@@ -40,7 +40,7 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     let rollouts = async {
         let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
         while let Some(lead) = next_pass(&plane, &mut ticker, |view| Active::all(view).next().is_some()).await {
-            // A new leader begins the bake time of each wave again.
+            // In a new Raft term, drop the supervisors' state. This restarts the bake time of each rollout's current wave.
             if std::mem::replace(&mut term, lead.1) != lead.1 {
                 supervisors.clear();
             }
@@ -64,7 +64,7 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     let drains = async {
         let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
         while let Some(lead) = next_pass(&plane, &mut ticker, |view| active_drains(view).next().is_some()).await {
-            // A new leader watches each step again.
+            // In a new Raft term, drop the supervisors' state. This restarts the monitoring of each drain's current step.
             if std::mem::replace(&mut term, lead.1) != lead.1 {
                 supervisors.clear();
             }
@@ -79,7 +79,7 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     cancel
         .run_until_cancelled(futures::future::join3(rollouts, rotations, drains))
         .await;
-    // If the store has ended, the process is about to end.
+    // If the store has shut down, the process is about to exit.
     cancel.cancelled().await;
 }
 

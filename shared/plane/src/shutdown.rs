@@ -72,7 +72,7 @@ impl ShutdownPhases {
         }
     }
 
-    /// Adds a hook that is called when the shutdown begins, after the lead was handed over and before anything is cancelled.
+    /// Adds a hook that is called at the start of the shutdown, after the transfer of Raft leadership and before any task is cancelled.
     pub(crate) fn on_stop(&self, hook: Hook) {
         self.hooks.lock().push(hook);
     }

@@ -1,6 +1,7 @@
 //! Serves a node's view of itself and of the cluster, as `GET /cluster` and as metrics.
 //!
-//! Every node answers, with or without a quorum. The state of another node comes only from its own reports, and from when they arrived.
+//! Every node responds, with or without a quorum. A node derives the state of each peer only from that peer's status reports and their
+//! arrival times.
 
 use std::{
     collections::BTreeMap,
@@ -87,7 +88,7 @@ fn logs(status: &NodeStatus) -> Logs {
     }
 }
 
-/// Explains timings that a user has set too short for the distance between the nodes.
+/// Returns a warning if the configured election timeout is too short for the measured round-trip time between the nodes.
 fn timings_problem(status: &StoreStatus) -> Option<String> {
     let (round_trip, lease) = (status.longest_round_trip, status.timings.election_max);
     // The lease must cover three round trips. The last acknowledged heartbeat can be two round trips old, and the third allows for a late packet.

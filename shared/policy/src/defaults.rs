@@ -21,7 +21,7 @@ pub const HTTP_RETRY_ON: [&str; 9] = [
 /// The name of a mesh's default MeshRetry, before `-<mesh>`.
 const RETRY_NAME: &str = "mesh-retry-all";
 
-/// Whether `retry_on` is [`HTTP_RETRY_ON`] in the default MeshRetry of a mesh.
+/// Whether `policy` is the default MeshRetry of a mesh and `retry_on` equals [`HTTP_RETRY_ON`].
 pub(crate) fn is_default_retry_on(policy: &Resource, retry_on: &Value) -> bool {
     policy.display_name() == format!("{RETRY_NAME}-{}", policy.mesh()) && *retry_on == json!(HTTP_RETRY_ON)
 }

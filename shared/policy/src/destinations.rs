@@ -348,8 +348,8 @@ impl Destinations {
         used.map(|(label, _)| label)
     }
 
-    /// Returns the namespace to search for a reference that names none. A MeshService is searched in `home`. Other kinds belong to the whole mesh, so all
-    /// namespaces are searched, unless `home` has a resource of that name.
+    /// Returns the namespace in which to resolve a reference that has no namespace. An empty result means all namespaces. For a
+    /// MeshService, the result is always `home`. For other kinds, it is `home` only if `home` has a resource of that kind and name.
     fn namespace_for<'h>(&self, kind: Kind, name: &str, home: &'h str) -> &'h str {
         let is_at_home =
             |other: &Destination| other.resource().kind() == kind && other.resource().label(labels::K8S_NAMESPACE) == Some(home);

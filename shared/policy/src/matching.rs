@@ -100,7 +100,8 @@ impl Mesh<'_> {
             let selected = self.selected(kind, dataplane, shadow, &mut matched.warnings);
             if info.rules {
                 for (section, rules) in &mut matched.inbound {
-                    // The policy selects a gateway as a whole, because the gateway's Dataplane does not list its listeners. So check the section name here.
+                    // A gateway's Dataplane does not list its listeners, so a policy selects it as a whole. In that case, compare the
+                    // listener's name with the policy's section name here.
                     let is_about = |policy: &Policy, s: &Selected| s.sections.contains(section) || (s.whole && policy.includes(section));
                     let about = selected.iter().filter(|((_, policy), s)| is_about(policy, s));
                     let about: Vec<_> = about.map(|(policy, _)| *policy).collect();

@@ -69,7 +69,8 @@ pub fn merge_rules<'a>(lists: impl IntoIterator<Item = &'a [Value]>) -> Vec<Merg
         defaults: Vec<&'a Value>,
         list: usize,
     }
-    // Groups are in order of precedence. A group whose matches occur again moves to the end, with its defaults.
+    // Each group collects the rules with equal `matches`. The groups are in rising precedence: when a later rule joins a group, that group
+    // moves to the end.
     let mut groups: Vec<Option<Group<'a>>> = Vec::new();
     let mut by_matches: BTreeMap<String, usize> = BTreeMap::new();
     for (list, rules) in lists.into_iter().enumerate() {

@@ -205,8 +205,8 @@ fn fields(items: &[&Item<'_>]) -> Option<ResourceRule> {
     })
 }
 
-/// Merges items of MeshRetry like [`fields`], but the default `http.retryOn` never replaces a user's. Otherwise a policy for the whole mesh would
-/// lose its conditions if its name sorts after that of the default policy.
+/// Merges MeshRetry items like [`fields`], except that the default policy's `http.retryOn` never overrides a user's value. Without this
+/// exception, a user's mesh-wide policy would lose its retry conditions if its name sorts after the default policy's name.
 fn retries(items: &[&Item<'_>]) -> Option<ResourceRule> {
     let mut rule = fields(items)?;
     let of_user = items.iter().rev().find_map(|i| {

@@ -84,7 +84,7 @@ impl ToItem {
         let target = TargetRef::deserialize(item.get("targetRef").unwrap_or(&Value::Null))?;
         let conf = match item.get("default") {
             Some(conf) => conf.clone(),
-            // The rules of a route are next to the target, without a `default` around them.
+            // A route's `to` item has no `default` field. Its configuration is the item itself, without `targetRef`.
             None => {
                 let mut conf = item.clone();
                 if let Value::Object(fields) = &mut conf {

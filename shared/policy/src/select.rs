@@ -24,8 +24,8 @@ use crate::parsed::Parsed;
 pub struct Selected {
     /// Section names of inbounds and of listeners.
     pub sections: BTreeSet<String>,
-    /// Whether the policy selects the whole proxy, which has no sections. Such a proxy is a delegated gateway, or its application only makes calls, as a job
-    /// does.
+    /// Whether the policy selects a proxy that has no inbounds or listeners. Such a proxy is a delegated gateway, or belongs to an
+    /// application that only makes outgoing calls, such as a job.
     pub whole: bool,
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn identity(name: &str, of: &[(&str, &str)], spec: Value) -> Arc<Pars
     parsed(Kind::MeshIdentity, name, of, spec)
 }
 
-/// A proxy of zone east with inbounds `http` and 9090 (which has no name).
+/// Builds the Dataplane of a proxy in zone east. It has two inbounds: one named `http`, and an unnamed one on port 9090.
 pub(crate) fn frontend() -> Parsed<Dataplane> {
     dataplane(
         &[

@@ -1,4 +1,5 @@
-//! Client of Envoy's admin interface, at the address in the bootstrap. That is a unix socket with mode 0600, or a loopback port with some Kuma control planes.
+//! Client of Envoy's admin interface. The bootstrap gives its address: a unix socket with mode 0600 or, with some Kuma control planes, a
+//! loopback port.
 //!
 //! Every call ends within [`DEADLINE`] and reads at most [`MAX_BODY`] bytes.
 //!
@@ -23,8 +24,9 @@ pub const DEADLINE: Duration = Duration::from_secs(3);
 /// Maximum response size. A config dump of a few thousand clusters has a few MiB.
 pub const MAX_BODY: usize = 64 * 1024 * 1024;
 
-/// Request with the percent-encoded filter `^listener\..+\.downstream_cx_(active|total)$`. Envoy matches only the names of used metrics, which keeps
-/// a poll cheap. An unused metric is 0.
+/// Admin path that reads the connection counters, with the percent-encoded filter `^listener\..+\.downstream_cx_(active|total)$`. With
+/// `usedonly`, Envoy applies the filter only to metrics that were ever updated, which keeps polling cheap. A metric that was never updated
+/// is 0.
 const CONNECTION_STATS: &str = "/stats?format=json&usedonly&filter=%5Elistener%5C..%2B%5C.downstream_cx_%28active%7Ctotal%29%24";
 
 /// Where Envoy's admin interface listens.
@@ -251,7 +253,7 @@ impl Admin {
     }
 }
 
-/// Cuts a text that arrives in parts into lines. Envoy ends every line, also the last one.
+/// Splits a streamed response body into lines. Envoy ends every line with a newline, including the last line.
 #[derive(Default)]
 struct Lines {
     begun: Vec<u8>,
@@ -318,7 +320,8 @@ fn carries_traffic(listener: &str) -> bool {
     let per_thread = listener
         .rsplit_once('.')
         .is_some_and(|(_, last)| last == "main_thread" || last.strip_prefix("worker_").is_some_and(is_number));
-    // Listeners on unix sockets serve our own helpers; `system_` is Kuma's prefix for what the control plane adds for itself.
+    // Listeners on unix sockets are used only by Ursa itself. `system_` is Kuma's prefix for the internal listeners that the control plane
+    // adds.
     let internal = listener == "admin" || listener.starts_with(['/', '@']) || listener.starts_with("system_");
     !per_thread && !internal
 }

@@ -1,7 +1,8 @@
 //! Proxies the kubelet's probes to the application.
 //!
-//! Connections to a Pod reach its Envoy, which requires a client certificate that the kubelet does not have. So the probes are sent to this port
-//! instead. The port has no authentication, so it serves only the Pod's own probes, and reveals only whether they succeed.
+//! Connections to a Pod reach its Envoy, which requires a client certificate that the kubelet does not have. So the kubelet sends its
+//! probes to this server instead. The server has no authentication, so it serves only the Pod's own probes, and reveals only whether they
+//! succeed.
 //!
 //! `/8080/health` requests `/health` from port 8080. `/https/8443/health` does so with TLS. `/tcp/6379` checks that the port accepts connections.
 //! `/grpc/9000` and `/grpc/9000/SERVICE` call gRPC's health check.
@@ -29,7 +30,8 @@ mod grpc;
 mod tests;
 mod tls;
 
-/// Header that names the probe in place of the path. A sidecar of an earlier release ignores it, and answers the simpler probe in the path.
+/// Header that specifies the probe, and overrides the request path. A sidecar of an earlier release ignores the header, and runs the
+/// simpler probe that the path specifies.
 const PROBE: &str = "x-ursa-probe";
 /// Characters that a header may have and a URL may not.
 const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');

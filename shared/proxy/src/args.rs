@@ -158,7 +158,8 @@ pub struct ProxyArgs {
 }
 
 impl ProxyArgs {
-    /// Returns the settings that come from the environment and are not part of the configuration. `$ENVOY_BIN` is here because the config file overrides it.
+    /// Returns the settings that come from the environment and are not part of the configuration. `$ENVOY_BIN` is one of them, because it
+    /// is only a default that the config file can override.
     pub fn host(&self) -> Host {
         Host {
             envoy: given_path(&self.envoy_default).cloned(),

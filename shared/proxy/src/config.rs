@@ -29,11 +29,11 @@ pub struct ProxyConfig {
     pub token: Option<Secret<String>>,
     /// File with the dataplane token.
     pub token_file: Option<PathBuf>,
-    /// In a Kubernetes cluster: the token of the Pod's ServiceAccount, for which the control plane gives a dataplane token.
+    /// File with the Pod's ServiceAccount token, in Kubernetes. The control plane exchanges this token for a dataplane token.
     pub account_token_file: Option<PathBuf>,
     /// The socket of the SPIRE agent, for a MeshIdentity with the provider `Spire`. Default `/tmp/spire-agent/public/api.sock`.
     pub spire_socket_path: Option<PathBuf>,
-    /// Port that serves the probes of the Pod's containers, at the address of `readiness`. Default: off.
+    /// Port that serves the kubelet's probes for the Pod's containers. It listens on the IP address `readiness.address`. Default: off.
     pub app_probe_port: Option<u16>,
     /// The probes that `app_probe_port` serves, as the kubelet requests them: `/8080/health`, `/tcp/6379`, `/grpc/9000`.
     pub app_probes: Vec<String>,
@@ -92,8 +92,8 @@ pub struct EnvoyConfig {
     pub log_level: String,
     /// Envoy's `--component-log-level`, e.g. `upstream:debug,connection:trace`.
     pub component_log_level: Option<String>,
-    /// Number of worker threads. 0 starts one for each CPU that the process may use. If unset, a sidecar uses its CPU limit, or two without a limit,
-    /// and other proxies use 0.
+    /// Number of Envoy worker threads. With 0, Envoy starts one thread per CPU that the process may use. If unset, a sidecar starts as many
+    /// threads as its CPU limit, or two if it has no limit. For other proxies, unset is the same as 0.
     pub concurrency: Option<u32>,
     /// Size at which Envoy's log is rotated to `envoy.log.1`. Only one old file is kept. Default 32 MiB.
     pub log_max_bytes: u64,
@@ -118,8 +118,8 @@ pub struct DrainConfig {
     /// Maximum time from the stop request to Envoy's exit. Connections that are still open then are closed. Default 30 s.
     #[serde(with = "humantime_serde")]
     pub time: Duration,
-    /// Maximum wait for the control plane to confirm that no new requests are sent here. It is part of `time`, and takes at most half of it. Default
-    /// 8 s.
+    /// Maximum wait for the control plane to confirm that other proxies send no new requests to this proxy. This wait counts towards
+    /// `time`, and is limited to half of `time`. Default 8 s.
     #[serde(with = "humantime_serde")]
     pub withdraw: Duration,
     /// The drain ends earlier when nobody has been connected for this long. Default 2 s.

@@ -1,7 +1,8 @@
 //! Reads Envoy's counters of calls to services from its admin interface. Returns totals per cluster since Envoy's start.
 //!
-//! Source: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin#get--stats>; the form of the text is Envoy's `source/server/admin/stats_render.cc`, its
-//! order is `stats_request.cc`. The text has half the size of the JSON, and is read line by line: with 1,000 services it has 1 MB.
+//! Envoy's text format is used, because it is half the size of the JSON. It is read line by line, because it has 1 MB with 1,000 services.
+//! Source: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin#get--stats>; Envoy's `source/server/admin/stats_render.cc`
+//! (format) and `stats_request.cc` (order).
 use std::collections::{BTreeMap, BTreeSet};
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -12,8 +13,9 @@ use crate::admin::{Admin, Error};
 
 mod hosts;
 
-/// The two requests, for counters and then histograms, each with its filter. Envoy walks all its metrics once per type, whatever the filter is.
-/// Skipping gauges saves a quarter of the time; open connections are computed from two counters.
+/// The two `/stats` queries, one for counters and one for histograms, each with its filter. Envoy iterates over all its metrics once per
+/// requested type, whatever the filter is. Gauges are not requested, which saves a quarter of the time. The number of open connections is
+/// computed from two counters instead.
 const QUESTIONS: [(&str, &str); 2] = [
     (
         "type=Counters",
@@ -49,7 +51,7 @@ pub struct Total {
     pub outcomes: Outcomes,
     /// Connections that this Envoy closed. For TCP, Envoy does so if the other side of the proxied connection ended first, or after a timeout.
     pub closed_locally: u64,
-    /// TCP connections that have been reported as calls, and have no outcome yet.
+    /// Number of TCP connections that were already reported as calls, although they have not closed yet and so have no outcome.
     pub counted_ahead: u64,
 }
 
@@ -65,10 +67,12 @@ impl Total {
         ended_attempts.saturating_sub(self.closed).min(self.open())
     }
 
-    /// Returns the counts since an earlier state of the same cluster. Stores in `self` the values that the next call needs.
+    /// Returns the counts since `before`, an earlier reading of the same Envoy cluster. Also updates `self`, which the caller passes as
+    /// `before` next time.
     pub fn since(&mut self, before: &Self, name: &str) -> Counts {
         let mut counts = self.counts.since(&before.counts);
-        // Count tries by zone only if the endpoints' earlier counters are known. Otherwise the tries of calls that were already reported would count again.
+        // Count attempts per zone only if the previous reading has the endpoints' counters, or is empty. Otherwise attempts that were
+        // already reported would be counted twice.
         let none = hosts::Hosts::new();
         if let (Some(now), Some(then)) = (&self.hosts, before.hosts.as_ref().or(before.counts.is_empty().then_some(&none))) {
             hosts::add_since(&mut counts, now, then, self.counts.requests > 0);
@@ -90,11 +94,12 @@ impl Total {
         } else if outcome::is_http(&self.outcomes) {
             outcome::count_requests(&mut counts, &outcomes);
         } else if self.outcomes.is_empty() {
-            // No connection has ended yet, so each try has counted as a call. Failed tries may belong to connections that are now open.
+            // No connection has an outcome yet, so each connect attempt was counted as a call. Record the open connections as already
+            // counted. Include the failed attempts, because they may be earlier attempts of those same connections.
             let failed_tries = if self.open() > 0 { counts.connect_failures } else { 0 };
             self.counted_ahead = self.open().saturating_add(failed_tries);
         } else {
-            // A connection counts when it ends, or earlier if it is seen open.
+            // Count each connection once: when a reading first finds it open, or otherwise when it closes.
             self.counted_ahead = self.established().max(before.counted_ahead.saturating_sub(connections.opened));
             connections.opened = connections.opened.saturating_add(self.counted_ahead) - before.counted_ahead;
             outcome::count_connections(&mut counts, &outcomes, connections);
@@ -304,7 +309,8 @@ cluster.kri_msvc_default_west__db_5432.upstream_cx_connect_ms:
             parse(&text).remove("kri_a").unwrap()
         };
         let (mut before, mut sum) = (Total::default(), Counts::default());
-        // The second connection is read during its first try, between two tries, and after its third.
+        // The counters are read three times during the second connection: in its first connect attempt, between two attempts, and after the
+        // third attempt.
         for mut now in [reading(3, 3, 1), reading(4, 3, 1), reading(4, 4, 1), reading(6, 6, 2)] {
             sum.add(&now.since(&before, "kri_a"));
             before = now;

@@ -1,9 +1,9 @@
 //! Decides when an Envoy has drained: when it had no connections for the whole quiet period, or when the time limit is reached. This module does no
 //! I/O; [`crate::supervisor`] calls it.
 //!
-//! The first moment without connections is not enough. After the drain has begun, other proxies still send requests until they have the new
-//! configuration, and an Envoy that ends in a pause between two requests refuses the second one. A connection that opens and closes between two
-//! samples shows in the total.
+//! One sample without connections is not enough. After the drain has begun, other proxies still send requests until they have the new
+//! configuration. If Envoy exited between two such requests, the second one would be refused. A connection that opens and closes between
+//! two samples is detected through the total connection count.
 use std::time::Duration;
 
 use crate::admin::Connections;

@@ -36,7 +36,7 @@ pub fn memory_limit() -> u64 {
 
 /// Returns the number of worker threads for a sidecar: its CPU limit, or two without a limit. Each worker costs memory and has its own connections.
 pub fn sidecar_workers() -> u32 {
-    // This counts the CPUs that the process may run on, up to its limit.
+    // `available_parallelism` counts the CPUs that the process may run on, capped by its cgroup CPU limit.
     let cpus = std::thread::available_parallelism().map_or(1, |cpus| u32::try_from(cpus.get()).unwrap_or(u32::MAX));
     if limits(CPU).next().is_some() {
         cpus

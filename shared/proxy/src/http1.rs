@@ -22,7 +22,7 @@ pub enum Error {
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// A connection for requests that follow each other. Bytes move only while a request waits for its answer.
+/// An HTTP/1.1 connection for sequential requests. It has no background task, so it does I/O only while a request waits for its response.
 pub(crate) struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
     /// Drives the connection. It never completes, so that it can be polled again for the next request.

@@ -1,7 +1,7 @@
 //! The process around a proxy: sockets, working folder, tasks, signals.
 //!
-//! Readiness and diagnostics are served until Envoy has ended, so their tasks do not end with the cancellation that begins the drain. This also
-//! applies to a [`Companion`]. When [`run`] returns, no Envoy is left.
+//! Readiness and diagnostics are served until Envoy has exited. So the cancellation that starts the drain does not stop their tasks, nor
+//! the tasks of a [`Companion`]. When [`run`] returns, Envoy is no longer running.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,7 +30,8 @@ use crate::readiness::{self, Phase};
 use crate::supervisor::{ProxySpec, Supervisor};
 use crate::token::Token;
 
-/// Capacity of the buffer behind `/stages`. A proxy records no stages, but serves the route like every program.
+/// Capacity of the buffer behind `/stages`. It is minimal because a proxy records no stages. The proxy serves the route only because every
+/// Ursa program does.
 const STAGES: usize = 1;
 /// Key of the host's IP address in the dynamic metadata. Source: Kuma.
 const HOST_IP: &str = "HOST_IP";
@@ -73,7 +74,7 @@ pub enum Error {
 pub struct Host {
     /// `$ENVOY_BIN`.
     pub envoy: Option<PathBuf>,
-    /// `$HOST_IP`, for the node's metadata.
+    /// The value of `$HOST_IP`. It is added to the metadata of the Envoy node.
     pub host_ip: Option<String>,
 }
 
@@ -86,11 +87,11 @@ pub struct CompanionContext {
     pub tasks: Tasks,
     /// Registry for the companion's metrics.
     pub registry: SharedRegistry,
-    /// The names of the mesh, from the control planes that give the bootstrap.
+    /// Watches the mesh's DNS names at the control planes from which the bootstrap is fetched.
     pub names: NamesFeed,
     /// The working folder, which holds the sockets that Envoy shares with this process.
     pub work_dir: PathBuf,
-    /// The working folder, if it persists across runs. `None` for a temporary folder.
+    /// The working folder, if it persists across restarts of the proxy. `None` for a temporary folder.
     pub kept_dir: Option<PathBuf>,
     /// The supervisor's current phase.
     pub phases: watch::Receiver<Phase>,
@@ -261,7 +262,8 @@ fn start_reports(beside: &CompanionContext, (questions, traffic): (AdminRelay, T
     tasks.spawn("traffic", OnExit::Ignore, |cancel| traffic.run(counted, cancel));
 }
 
-/// Stops the process if one of the `late` tasks panics, as a panic in any other task does. The `late` tasks are those that outlive Envoy.
+/// Makes a panic in one of the `late` tasks stop the process, as a panic in any other task does. The `late` tasks are those that keep
+/// running until Envoy has exited.
 fn stop_with(late: &Tasks, tasks: &Tasks) {
     let (failed, stopped, owner) = (late.cancel_token(), late.clone(), tasks.clone());
     tasks.spawn("late-tasks", OnExit::Ignore, |cancel| async move {
@@ -323,7 +325,7 @@ fn serve_late(late: &Tasks, name: &'static str, listener: TcpListener, router: R
 /// The proxy's working folder. Dropping it releases the lock, and removes a temporary folder.
 struct Folder {
     path: PathBuf,
-    /// The folder's lock. Temporary folders are locked too, so that the next run can tell whether this one is still running.
+    /// The folder's lock. A temporary folder is locked too, so that a later proxy process can tell whether this process is still running.
     _lock: DataLock,
     _temporary: Option<tempfile::TempDir>,
 }
@@ -332,7 +334,8 @@ impl Folder {
     fn open(configured: Option<&Path>) -> Result<Self, Error> {
         match configured {
             Some(path) => {
-                // The path must be absolute: the control plane puts socket paths below it, and they are used by processes with other working folders.
+                // The path must be absolute. The control plane derives socket paths from it, and processes with a different current
+                // directory use those paths.
                 let path = std::path::absolute(path).map_err(Error::TempDir)?;
                 let lock = DataLock::acquire(&path)?;
                 Ok(Self {

@@ -1,6 +1,6 @@
-//! Whether this proxy is ready for traffic: `GET /ready` for load balancers, systemd and kubelets, as on kuma-dp's port 9902. Answers 200 `READY`, or
-//! 503 with `NOT_READY: …` or `TERMINATING`. A gateway in a drained zone is not ready. `/ready?ignore-zone-drain` leaves that out, for clients that
-//! wait for a start.
+//! Serves `GET /ready` for load balancers, systemd and kubelets, as kuma-dp does on port 9902. The response is 200 `READY`, or 503 with
+//! `NOT_READY: …` or `TERMINATING`. A gateway in a drained zone is not ready. `/ready?ignore-zone-drain` skips the zone drain check, for
+//! clients that only wait for the proxy to start.
 //!
 //! Nothing else of Envoy's admin interface is reachable here, because this port may be public.
 use axum::Router;
@@ -15,7 +15,7 @@ use crate::admin::Admin;
 
 /// The Envoy cluster that a control plane gives to a gateway whose zone is drained. It is `NOT_READY_CLUSTER` of `ursa_model::drain`.
 const ZONE_DRAINED: &str = "system_zone_drained";
-/// The query with which a client asks only whether the proxy works.
+/// Query parameter of `/ready` that skips the check for a drained zone.
 const IGNORE_ZONE_DRAIN: &str = "ignore-zone-drain";
 
 /// Phase of the supervisor.

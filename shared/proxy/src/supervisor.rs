@@ -1,8 +1,8 @@
 //! Supervises one Envoy from bootstrap to end.
 //!
-//! A second Envoy is never started. An Envoy that ends unexpectedly is an error, which quotes the end of its log. After the cancellation, Envoy keeps
-//! running until it has no connections or the drain time is over. The steps are those of kuma-dp's shutdown. When the drain ends is decided in
-//! [`crate::drain`].
+//! The supervisor never starts a second Envoy. If Envoy exits unexpectedly, the supervisor returns an error that quotes the end of Envoy's
+//! log. After a shutdown request, Envoy keeps running until it has no connections or the drain time expires. The shutdown steps are the
+//! same as in kuma-dp. [`crate::drain`] decides when the drain is complete.
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,16 +30,19 @@ mod spec;
 
 pub use spec::ProxySpec;
 
-/// Interval of checks until Envoy is live. Envoy does not announce that, so it is polled. No configuration change waits for this timer.
+/// Interval for polling Envoy until it is live. Polling is needed because Envoy sends no notification. This interval does not delay
+/// configuration changes.
 const STARTING_PERIOD: Duration = Duration::from_millis(50);
-/// Interval of checks once Envoy is live. They serve only the log, the metric and log rotation: probes ask Envoy directly.
+/// Interval for polling Envoy once it is live. These polls are used only for logging, the liveness metric and log rotation. Readiness
+/// probes query Envoy directly.
 const LIVE_PERIOD: Duration = Duration::from_secs(5);
-/// Interval of checks during a drain. Envoy does not report when its last connection closes, so it is polled. No change waits for this timer.
+/// Interval for polling Envoy during a drain. Polling is needed because Envoy does not report when its last connection closes. This
+/// interval does not delay configuration changes.
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
-/// Maximum drain time when no other proxy can take this proxy's calls. New calls keep arriving, and they fail until the next run is serving. So the
-/// drain only waits for running requests.
+/// Maximum drain time if no other proxy can take this proxy's calls. In that case new calls keep arriving, and they fail until the proxy
+/// has restarted. So the drain is short, and waits only for requests in flight.
 const LAST_PROXY_DRAIN: Duration = Duration::from_secs(5);
-/// Interval at which the withdrawal is repeated during a drain.
+/// Interval at which the proxy repeats its withdrawal request (`POST /drain`) during a drain.
 const WITHDRAW_PERIOD: Duration = Duration::from_secs(2);
 /// Time after which a slow start is logged. With a reachable control plane, Envoy has its configuration by then.
 const SLOW_START: Duration = Duration::from_secs(15);
@@ -183,7 +186,7 @@ impl Supervisor {
             return Err(Error::SocketPath { path: path.clone() });
         }
         let (node, grace) = (format!("{mesh}.{proxy}"), self.config.drain.stop_grace);
-        // End a leftover Envoy only now, so that it serves until the next one has a configuration.
+        // Stop an orphaned Envoy only now, so that it keeps serving until the new Envoy has a configuration.
         leftover::end(&self.work_dir, &node, grace).await;
         let path = self.work_dir.join(leftover::BOOTSTRAP);
         let write = |source| Error::Write {
@@ -306,7 +309,8 @@ impl Supervisor {
         outcome
     }
 
-    /// Repeats the withdrawal forever, for a control plane that was unreachable or lost its connection to Envoy.
+    /// Repeats the withdrawal request forever. This covers a control plane that was unreachable at the first request, or that has lost its
+    /// connection to Envoy since then.
     async fn stay_withdrawn(&self) {
         let mut ticker = heartbeat::every(WITHDRAW_PERIOD, &CancellationToken::new());
         loop {
@@ -354,7 +358,7 @@ struct Watch<'a> {
     /// Whether Envoy was live at the last check. `None` until it has been live once.
     live: Option<bool>,
     not_ready: Option<ReadinessGuard>,
-    /// When it was last logged that Envoy is not live.
+    /// The time of the last warning that Envoy is not live.
     warned: Instant,
     /// Finds refusals by the control plane in Envoy's log.
     refusals: Refusals,

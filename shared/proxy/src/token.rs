@@ -20,7 +20,7 @@ pub const FEATURE: &str = "feature-token-secret";
 const FILE: &str = "token.json";
 /// Maximum size of a token file. A token has a few hundred bytes, or a few KiB with a large signing key.
 const MAX_BYTES: u64 = 64 * 1024;
-/// Interval at which the token file is read. The previous token stays valid for weeks.
+/// Interval at which the token file is read. A long interval is safe, because a replaced token stays valid for weeks.
 const PERIOD: Duration = Duration::from_secs(60);
 
 /// Reads the token in a file. Also returns whether the file contains nothing else.

@@ -12,12 +12,12 @@ use crate::machine::{Machine, Protocol};
 use crate::ruleset::{Dns, Queries, Settings};
 use crate::values::{Exclusion, Interface, Network, Ports, Span, User, exclusions, subtract, union};
 
-/// Kuma's user of the sidecar, by id and by name.
+/// The default user of Kuma's sidecar: its id and its name.
 const PROXY_ID: u32 = 5678;
 const PROXY_NAME: &str = "kuma-dp";
 /// The user that systemd-resolved runs as. Its queries are not redirected, because they would loop back to it.
 const SYSTEM_RESOLVER: &str = "systemd-resolve";
-/// Port 22 is never captured, whoever listens there.
+/// The default SSH port. It is never redirected, even if another program listens on it.
 const SSH: u16 = 22;
 
 /// Settings of `install`.
@@ -46,12 +46,13 @@ pub struct Config {
     pub exclude_inbound_ips: Vec<Network>,
     /// Destination networks whose connections are not redirected.
     pub exclude_outbound_ips: Vec<Network>,
-    /// Ports that some users call without the sidecar: `PROTOCOL:PORTS:USER`.
+    /// Outbound ports that are not redirected for specific users. Each entry has the form `PROTOCOL:PORTS:USER`.
     #[serde(deserialize_with = "exclusions")]
     pub exclude_outbound_ports_for_uids: Vec<Exclusion>,
     /// Network interfaces whose traffic is not redirected.
     pub exclude_interfaces: Vec<Interface>,
-    /// Redirect DNS queries to the nameservers of resolv.conf, while the resolver runs. Default false.
+    /// Redirect the DNS queries that are addressed to the nameservers in resolv.conf. They are redirected only while the sidecar's resolver
+    /// runs. Default false.
     pub redirect_dns: bool,
     /// Redirect all DNS queries. Default false.
     pub redirect_all_dns_traffic: bool,
@@ -63,11 +64,11 @@ pub struct Config {
     pub ssh_ports: BTreeSet<u16>,
     /// Source address of calls to virtual IPs. Default: the machine's own address.
     pub virtual_ip_source: Option<Ipv4Addr>,
-    /// Further sidecars on this machine.
+    /// Additional sidecars on this machine.
     pub other_sidecars: Vec<Sidecar>,
 }
 
-/// A further sidecar. It runs as the same user as the first.
+/// An additional sidecar on the same machine. It runs as the same user as the main sidecar.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Sidecar {
@@ -199,11 +200,11 @@ impl Config {
         })
     }
 
-    /// Captured inbound ports without overlaps, each with the sidecar's port.
+    /// Returns the inbound port ranges to redirect, without overlaps. Each range comes with the sidecar port that receives its connections.
     fn inbound(&self, ssh: &BTreeSet<u16>) -> Result<Vec<(Ports, u16)>, Error> {
         let others = self.other_sidecars.iter();
         let mut listeners = vec![self.redirect_inbound_port, self.redirect_outbound_port, self.redirect_dns_port];
-        // A sidecar without users or without inbound ports needs only one port.
+        // An additional sidecar uses its inbound port only if it has inbound ports to redirect, and its outbound port only if it has users.
         for other in others.clone() {
             listeners.extend((!other.inbound_ports.is_empty()).then_some(other.redirect_inbound_port));
             listeners.extend((!other.users.is_empty()).then_some(other.redirect_outbound_port));
@@ -309,7 +310,7 @@ impl Config {
     }
 }
 
-/// Converts a widened port back to `u16`.
+/// Converts a port number from `u128` back to `u16`.
 fn narrow(port: u128) -> u16 {
     u16::try_from(port).unwrap_or(u16::MAX)
 }

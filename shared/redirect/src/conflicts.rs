@@ -16,7 +16,7 @@ const MESHES: [(&str, &str); 4] = [
     ("PROXY_INIT_", "Linkerd"),
     ("CONSUL_PROXY_", "Consul"),
 ];
-/// The priority of our chains.
+/// The netfilter priority of Ursa's chains.
 const OURS: i64 = -110;
 /// The priority of the NAT chains of iptables-legacy.
 const IPTABLES: i64 = -100;
@@ -26,7 +26,8 @@ const IPTABLES: i64 = -100;
 struct Others {
     /// Names of chains.
     chains: BTreeSet<String>,
-    /// One entry for each redirecting rule: its location, the priority of the earliest chain there, and its ports.
+    /// One entry for each rule that redirects connections. An entry has the rule's table, the priority of that table's earliest chain, and
+    /// the ports that the rule matches.
     redirected: Vec<(String, i64, Vec<Ports>)>,
 }
 

@@ -1,8 +1,8 @@
 //! Finds the ports that this machine's firewall blocks. The firewall sees a redirected connection at the sidecar's port, after the redirection.
 //!
-//! Checks the input chains that drop or reject by default. If a rule accepts some callers at every port, such as a private network, no port of that
-//! firewall counts as closed. firewalld is skipped, because it accepts redirected traffic (`ct status dnat accept`) and is better checked with its
-//! own tool.
+//! The check covers the input chains that drop or reject packets by default. If a rule accepts some sources on all ports, for example a
+//! private network, no port of that firewall is reported as blocked. firewalld is skipped, because it accepts redirected traffic (`ct
+//! status dnat accept`) and is better checked with its own tool.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
@@ -51,14 +51,15 @@ enum Effect {
 struct Firewall {
     /// Rules by their chain.
     chains: BTreeMap<String, Vec<Effect>>,
-    /// The input chains, each with whether its policy is to drop.
+    /// The input chains. Each entry has the chain's name, and whether the chain's default policy is `drop`.
     begins: Vec<(String, bool)>,
     /// Start of the nft or iptables command that adds a rule.
     command: String,
     is_iptables: bool,
 }
 
-/// Returns the blocked ports among `direct` (where programs listen) and `redirected` (where sidecars listen). Unreadable rules count as open.
+/// Returns the ports that the firewall blocks. It checks the ports in `direct`, where programs listen, and those in `redirected`, where
+/// sidecars listen. If the rules cannot be read, the ports count as open.
 pub(crate) fn closed(tools: &Tools, machine: &Machine, direct: &BTreeSet<u16>, redirected: &BTreeSet<u16>) -> Vec<Closed> {
     let ruleset = tools.list(&["ruleset"]).ok().flatten().unwrap_or_default();
     let mut all = read_nftables(&ruleset);
@@ -111,7 +112,8 @@ impl Firewall {
         found
     }
 
-    /// Returns the rules of a chain and of the chains that it jumps to for `port`. Ignores the blocking rules of chains that only some packets reach.
+    /// Returns the rules of the chain `begin`, and of the chains that it jumps to for `port`. If a chain is reached only by a conditional
+    /// jump, its drop and reject rules are left out.
     fn reached(&self, begin: &str, port: u16) -> Vec<&Effect> {
         let for_all = self.asked(begin, port, false);
         let asked = self.asked(begin, port, true);
@@ -351,7 +353,7 @@ mod tests {
         let states = |known: &str| json!([{"vmap": {"key": {"ct": {"key": "state"}}, "data": {"set": [[known, accept]]}}}]);
         assert_eq!(ports(&of_nftables("drop", &[states("established")])), [5678, 15006]);
         assert_eq!(of_nftables("drop", &[states("new")]), []);
-        // A chain may end in a rule that refuses, in place of a policy.
+        // A final drop or reject rule in a chain has the same effect as a `drop` policy.
         assert_eq!(of_nftables("accept", &known), []);
         let refuse = json!([{"counter": {"packets": 0}}, {"reject": {"type": "icmpx"}}]);
         assert_eq!(ports(&of_nftables("accept", &[&known[..], &[refuse]].concat())), [5678, 15006]);
@@ -390,7 +392,7 @@ mod tests {
         let limit = format!("{rules}-A user -p tcp -m tcp --dport 22 -j limit\n-A limit -j ACCEPT\n");
         assert_eq!(ports(&closed(&limit)), [15006]);
         assert_eq!(closed(&limit.replace("--dport 22", "--dport 15006")), []);
-        // One address is refused, not everybody.
+        // A rule that drops a single source address does not close the port.
         let ban = ":INPUT ACCEPT [0:0]\n-A INPUT -s 10.0.0.9/32 -j ban\n-A ban -j DROP\n";
         assert_eq!(closed(ban), []);
         assert_eq!(ports(&closed(&ban.replace(" -s 10.0.0.9/32", ""))), [5678, 15006]);

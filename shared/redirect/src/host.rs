@@ -1,7 +1,7 @@
 //! Installs and uninstalls the redirection on this machine, and turns DNS redirection on and off.
 //!
-//! A change is applied completely or not at all. Uninstalling breaks no connection: new ones reach the service directly, and the table can be removed
-//! once the sidecar has none left.
+//! A change is applied completely or not at all. Uninstalling breaks no connection. New connections reach the service directly, and the
+//! nftables table can be removed once the sidecar has no open connections.
 use std::net::Ipv4Addr;
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::table::Table;
 use crate::tools::{self, Call, Tools};
 use crate::values::User;
 
-/// Why nothing was changed.
+/// The error of an operation that changes the redirection.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -34,7 +34,8 @@ pub enum Error {
 pub enum UninstallResult {
     /// The table and the routes were removed.
     Removed,
-    /// New connections are not redirected, but the table stays for those that are still open through the sidecar. Contains their number.
+    /// New connections are no longer redirected, but the nftables table stays for the connections that are still open through the sidecar.
+    /// Contains the number of these connections.
     Draining(usize),
 }
 
@@ -72,7 +73,8 @@ impl Host {
         let mut steps = Vec::new();
         if let Some(program) = program {
             let mut config = config.clone();
-            // At boot the SSH server and the network are not up, so SSH ports and users of a directory service are resolved here.
+            // Resolve the SSH ports and the users of a directory service now, and save the results. At boot, the unit runs before the SSH
+            // server and the network are up.
             config.ssh_ports.clone_from(&settings.ssh_ports);
             let is_remote = |user: &User| user.id().is_none() && self.machine.local_user(user.name()).is_none();
             if config.kuma_dp_user.as_ref().is_some_and(is_remote) {
@@ -120,7 +122,7 @@ impl Host {
         })
     }
 
-    /// Stores the table's checksum in the table, for [`Table::is_altered`].
+    /// Computes the checksum of the nftables table and stores it inside that table. [`Table::is_altered`] uses it to detect changes.
     fn note(&self) -> Result<(), Error> {
         if let Some(table) = self.table()? {
             self.tools.apply(&ruleset::add_notes(&table.notes()))?;
@@ -166,7 +168,7 @@ impl Host {
         Call::new(&self.tools.ip, &["-6", "addr", verb, &address, "dev", "lo"])
     }
 
-    /// The steps that remove everything but the files.
+    /// Returns the steps that remove the redirection, except for the systemd unit and the settings file.
     fn removal(&self) -> Vec<Step> {
         let without_undo = |call| Step::Run { call, undo: None };
         let mut steps = vec![without_undo(self.tools.load(&ruleset::delete()))];

@@ -15,14 +15,15 @@ use crate::tools;
 const PROBE: &str = "add table inet ursa_watch\ndelete table inet ursa_watch\n";
 /// Timeout for an event. `nft monitor` starts within milliseconds, but does not report when it is listening.
 const ANSWER: Duration = Duration::from_millis(500);
-/// Capacity of the event queue. When it is full, the reader blocks and the kernel may drop events. The report of that loss triggers a check too.
+/// Capacity of the event queue. When the queue is full, the reader blocks and the kernel may drop events. nft then reports the lost events,
+/// and that report also triggers a check of the table.
 const EVENTS: usize = 64;
 
 impl Host {
-    /// Calls `install` whenever the table is missing. Returns only if the events end.
+    /// Calls `install` whenever the nftables table is missing. Returns `Ok` only if `nft monitor` exits.
     ///
     /// # Errors
-    /// nft cannot be run or asked, or `install` fails.
+    /// nft cannot be started or queried, or `install` fails.
     pub(crate) fn keep<E: From<Error>>(&self, install: impl Fn() -> Result<(), E>) -> Result<(), E> {
         let events = self.removals()?;
         loop {

@@ -17,7 +17,7 @@ const RULES: &str = include_str!("ursa.nft");
 const OFF: &str = include_str!("off.nft");
 const REFUSE: &str = include_str!("refuse.nft");
 
-/// Notes that this program stores in the table for its own use.
+/// Marker strings that this program stores in the nftables set `notes`, to record its own state.
 pub(crate) mod note {
     /// DNS is to be redirected once a resolver runs.
     pub(crate) const DNS: &str = "dns";
@@ -30,14 +30,14 @@ pub(crate) mod note {
     pub(crate) const VERSION: &str = "nft-";
 }
 
-/// The settings of the table: the traffic that is redirected, its destination ports, and the exceptions.
+/// The settings for the nftables table: which traffic is redirected, to which ports, and the exceptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// The users that the sidecar and its resolver run as. Their own traffic is never captured.
     pub proxies: BTreeSet<u32>,
     /// The sidecar's port for outbound connections.
     pub outbound_port: u16,
-    /// Outbound ports of further sidecars on this machine, by the user id of their application.
+    /// Outbound ports of additional sidecars on this machine, by the user id of their application.
     pub outbound_ports_of_users: BTreeMap<u32, u16>,
     /// Captured inbound ports, without overlaps, and the port of the sidecar that gets them.
     pub inbound: Vec<(Ports, u16)>,
@@ -155,7 +155,7 @@ pub fn ruleset(settings: &Settings) -> String {
 /// Converts the exclusions to set elements without overlaps. The kernel rejects overlapping ones.
 fn concatenations(exclusions: &[Exclusion]) -> Vec<String> {
     let users = exclusions.iter().map(|rule| rule.users);
-    // Between two neighbouring bounds, the same exclusions apply to every user.
+    // Split the user ids into ranges at the exclusions' bounds. Within one such range, the same exclusions apply to every user.
     let bounds: BTreeSet<u64> = users
         .flat_map(|users| [u64::from(users.first), u64::from(users.last) + 1])
         .collect();

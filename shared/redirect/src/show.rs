@@ -30,13 +30,13 @@ pub enum State {
 pub struct Report {
     /// Whether the redirection is installed.
     pub state: State,
-    /// Captured inbound ports, and the sidecar's port.
+    /// The redirected inbound ports, each with the sidecar port that receives its connections.
     pub inbound: BTreeMap<String, u16>,
     /// Captured destinations of outbound connections.
     pub outbound: Vec<String>,
     /// The sidecar's port for outbound connections.
     pub outbound_port: Option<u16>,
-    /// Outbound ports of further sidecars, by the user id of their application.
+    /// Outbound ports of additional sidecars, by the user id of their application.
     pub outbound_port_of_users: BTreeMap<String, u16>,
     /// Nameservers whose queries the resolver gets.
     pub dns: Vec<String>,

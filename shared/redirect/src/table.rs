@@ -52,7 +52,7 @@ impl Table {
         self.sets.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// The elements of the sets for both families.
+    /// Returns the elements of the IPv4 set `four` and of the IPv6 set `six`.
     pub(crate) fn both(&self, four: &str, six: &str) -> Vec<String> {
         [self.set(four), self.set(six)].concat()
     }

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use serde::de::{Error as _, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Why a value is invalid. Each message is written to follow the value.
+/// Why a value is invalid. Each message is worded so that it can be printed directly after the invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Invalid {
     #[error("is not a port or range of ports, such as 8080 or 3000-3010")]
@@ -320,8 +320,8 @@ impl fmt::Display for User {
     }
 }
 
-/// Ports that some users call without the sidecar.
-/// Source: Kuma, `parseExcludePortsForUIDs` in `pkg/transparentproxy/config/utils.go`.
+/// Outbound ports that are not redirected for specific users. Source: Kuma, `parseExcludePortsForUIDs` in
+/// `pkg/transparentproxy/config/utils.go`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exclusion {
     /// `tcp`, `udp`, or both.
@@ -412,7 +412,8 @@ macro_rules! as_text {
 
 as_text!(Ports, Network, Interface, User, Exclusion);
 
-/// Reads a list of exclusions, or a single one. A single one is not split at commas, unlike other lists, because it may contain them.
+/// Deserializes a list of exclusions, or a single exclusion. Unlike other list settings, a single string is not split at commas, because
+/// one exclusion may contain commas.
 pub(crate) fn exclusions<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Exclusion>, D::Error> {
     struct OneOrMore;
 

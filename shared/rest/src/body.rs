@@ -1,5 +1,5 @@
-//! Reads request bodies, with limits on size, time and nesting. The Content-Type selects JSON or YAML, in UTF-8 or UTF-16. [`ursa_runtime::document`]
-//! parses the text and words the errors.
+//! Reads request bodies, with limits on size, time and nesting. The Content-Type selects JSON or YAML, in UTF-8 or UTF-16.
+//! [`ursa_runtime::document`] parses the text and builds the error messages.
 
 use axum::body::Body;
 use http::{HeaderMap, header};
@@ -122,7 +122,8 @@ mod tests {
         assert!(two.contains("more than one document"), "{two}");
     }
 
-    /// The messages themselves are tested in the module that creates them.
+    /// Tests the error for a body whose format does not match its Content-Type. The parser's own error messages are tested in the parser's
+    /// module.
     #[test]
     fn a_document_in_another_format_than_announced_is_told_with_the_header() {
         let header = "this looks like YAML: send it with the header `Content-Type: application/yaml`";

@@ -39,7 +39,7 @@ use ursa_backend::Freshness;
 
 /// The response header with the store revision: the one that a read saw, or that a write created.
 pub const REVISION_HEADER: &str = "ursa-revision";
-/// The response header with the id of the history that the revision belongs to.
+/// The response header with the store's history id. A revision number is meaningful only within one history.
 pub const HISTORY_HEADER: &str = "ursa-history";
 /// The header with a write's request id, which is 32 hexadecimal digits that the client chooses. A retry with the same id, method, path and body gets the
 /// result of the first request. The response to every write includes the id.
@@ -51,10 +51,12 @@ pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
 /// effect.
 pub const STALE_HEADER: &str = "ursa-stale";
 
-/// Maximum length of an idempotency key. It is the largest in the draft's examples and in the APIs of large services.
+/// Maximum length of an idempotency key. The value is the largest length found in the IETF draft's examples and in the APIs of large
+/// services.
 const MAX_IDEMPOTENCY_KEY: usize = 255;
 
-/// The caller and the view that the gate determined. The gate stores them in the request's extensions.
+/// The authenticated caller of a request, and the store view that serves the request. The `gate` middleware stores this value in the
+/// request's extensions.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) catalog: Catalog,
@@ -64,8 +66,8 @@ pub(crate) struct Context {
     pub(crate) https: bool,
 }
 
-/// A call whose view may be provisional, that is, not confirmed by a quorum. Use it only for writes that are planned again if they are not committed in that
-/// view's term.
+/// Extracts a request whose store view may be provisional, which means that no quorum has confirmed it. Use it only in write handlers that
+/// plan the write again if it is not committed in the view's Raft term.
 pub(crate) struct ProvisionalCall(pub(crate) Call);
 
 /// One request as the handlers see it.
@@ -183,7 +185,7 @@ impl Call {
         self.permit(&self.shared.watchers)
     }
 
-    /// Takes a permit from the caller's pool. Administrators have a separate pool.
+    /// Takes a permit from one of two semaphores: `admins` if the caller is an administrator, otherwise `anybody`.
     fn permit(&self, [anybody, admins]: &[Arc<Semaphore>; 2]) -> Option<OwnedSemaphorePermit> {
         let is_admin = self.api().access.is_admin(&self.caller.user);
         let places = if is_admin { admins } else { anybody };
@@ -244,7 +246,8 @@ impl Call {
         }
     }
 
-    /// The caller's credentials for a stream, which may expire before the stream ends. `kind` is the kind that the stream reads, if any.
+    /// Returns the caller's credentials for a streaming response, so that they can be checked again while the stream is open. `kind` is the
+    /// resource kind that the stream reads, if any.
     pub(crate) fn permission(&self, kind: Option<Kind>) -> Permission {
         let token = self.headers.get(header::AUTHORIZATION).cloned();
         Permission {
@@ -271,7 +274,7 @@ impl Call {
             || self.roles().allow(&Action::on(Access::Read, key, &[]))
     }
 
-    /// Rejects a write early if the caller may not write this resource with any content.
+    /// Rejects a write before its body is examined, if the caller has no permission at all to write this resource.
     pub(crate) fn require_write(&self, kind: Kind) -> Result<(), Error> {
         let writes = match self.method {
             Method::DELETE => &[Access::Delete][..],

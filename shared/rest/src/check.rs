@@ -1,5 +1,5 @@
-//! The checks that every write of a resource has to pass, whichever way it arrives. They do no I/O, and run in the order of Kuma's
-//! `pkg/api-server/resource_crud_endpoints.go`; the rules themselves are in [`crate::rules`].
+//! The checks that every write of a resource must pass, on every route. They do no I/O, and run in the same order as in Kuma's
+//! `pkg/api-server/resource_crud_endpoints.go`. The validation rules themselves are in [`crate::rules`].
 
 use ursa_model::{Kind, Labels, Resource, ResourceKey, Violations, ZoneName, kind::zone_insight::ZoneInsight};
 use ursa_state::Catalog;

@@ -54,8 +54,8 @@ pub(crate) fn insight_of(kind: Kind) -> Option<(Kind, &'static str, &'static str
     }
 }
 
-/// Writes the fields that identify a resource. With `has_labels`, the labels are written even if there are none, because Kuma's OpenAPI requires
-/// them there.
+/// Writes the fields that identify a resource. If `has_labels` is set, the `labels` field is written even if it is empty. Set it for
+/// responses in which Kuma's OpenAPI schema requires that field.
 fn meta<M: SerializeMap>(map: &mut M, kind: &str, resource: &Resource, has_labels: bool) -> Result<(), M::Error> {
     map.serialize_entry("type", kind)?;
     if resource.kind().descriptor().scope == Scope::Mesh {
@@ -212,7 +212,7 @@ mod tests {
         )
     }
 
-    /// Expected texts as in Kuma's API for a PUT of a Mesh and of a MeshService.
+    /// The expected JSON matches the responses of Kuma's API after a PUT of a Mesh and of a MeshService.
     #[test]
     fn both_shapes() {
         let mesh = serde_json::to_string(&Envelope(&resource(Kind::Mesh, "", "default", &[], json!({})))).unwrap();

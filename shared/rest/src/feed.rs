@@ -1,7 +1,8 @@
 //! The stream of changes of one kind, shared by all clients that watch its lists.
 //!
-//! Input: the views of both tiers. Output: ordered [`Batch`]es. Each change is serialized once, however many clients receive it. A client keeps only
-//! its position. If it falls behind the buffered batches, it is served from the store's history while that is available.
+//! Input: views of the replicated store and of the observed state. Output: ordered [`Batch`]es. Each change is serialized once, however
+//! many clients receive it. A client keeps only its position in the stream. A client that falls behind the buffered batches is served from
+//! the store's history, as long as that history is not compacted.
 //!
 //! A feed and its task exist only while a client watches the kind.
 
@@ -262,8 +263,8 @@ impl Feed {
         self.tier
     }
 
-    /// Returns the start position for a new client, and the view from which to list. For the durable tier that is `read`. The observed tier has no history, so
-    /// the feed's own view is used.
+    /// Returns the start position for a new client, and the view from which to list the existing resources. For a kind in the replicated
+    /// store, that view is `read`. For an observed kind, it is the feed's own view, because observed state has no history.
     pub(crate) fn begin(&self, read: &Catalog) -> (u64, Catalog) {
         match self.tier {
             Tier::Durable => (read.durable.revision(), read.clone()),
@@ -279,7 +280,7 @@ impl Feed {
         self.newest.clone()
     }
 
-    /// Returns the changes after a position in a history.
+    /// Returns the changes after `position`, which belongs to the store history with the id `history`.
     pub(crate) fn after(&self, history: HistoryId, position: u64) -> Result<Next, Gone> {
         let log = self.log.lock();
         if self.tier == Tier::Durable && log.state.durable.history_id() != history {

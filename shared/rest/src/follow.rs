@@ -5,7 +5,7 @@
 //! - It produces a message only when the client's queue has room, so a slow client blocks nothing.
 //! - It keeps an idle stream alive.
 //! - It disconnects a client that does not read, or whose token or role is no longer valid.
-//! - It sends the reason for the end as the last message.
+//! - It sends a last message that says why the stream ends.
 //!
 //! Source: <https://html.spec.whatwg.org/multipage/server-sent-events.html>.
 
@@ -63,7 +63,7 @@ pub(crate) struct Permission {
 impl Permission {
     fn check(&self) -> Result<(), WhyEnded> {
         let api = &self.shared.api;
-        // Without views, keys and roles cannot change, so there is nothing to check.
+        // If the backend provides no store updates, the keys and roles cannot change. So there is nothing to check again.
         let Some((views, _)) = api.backend.views() else { return Ok(()) };
         let catalog = Catalog {
             role: self.role,
@@ -143,7 +143,7 @@ impl Follower {
             };
             let _ = last_message.set(source.end(&reason));
         });
-        // After the last message the stream sends the reason for its end.
+        // When the queue is closed and empty, send one final message that says why the stream ends.
         let body = stream::unfold(Some((queue, end, failed)), |state| async move {
             let (mut queue, end, failed) = state?;
             if let Some(message) = queue.recv().await {
@@ -162,7 +162,8 @@ async fn send<S: Source>(source: &mut S, permission: &Permission, messages: &mps
     let mut ticker = heartbeat::every(S::ALIVE, cancel);
     let mut silent = false;
     loop {
-        // Reserve room before producing the message. This avoids wasted work, and the source knows exactly what was sent.
+        // Reserve a slot in the queue before producing the message. Then every message that is produced is also queued, so the source knows
+        // exactly what was sent.
         let room = match within(SEND_TIMEOUT, messages.reserve()).await {
             Ok(Ok(room)) => room,
             Ok(Err(_)) => return GONE.into(),

@@ -1,6 +1,7 @@
-//! The first step of every request: finds the caller and the view of the state to answer from.
+//! The middleware that runs first for every request. It authenticates the caller, and selects the store view that serves the request.
 //!
-//! No handler runs before it. An invalid token is refused on every path except `/`, and every answer names its revision.
+//! No handler runs before this middleware. It rejects an invalid token on every path except `/`. It also ensures that every response has
+//! the revision header.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -69,7 +70,8 @@ fn changes_one(request: &Request) -> bool {
     matches!(*request.method(), Method::PUT | Method::DELETE)
 }
 
-/// Refuses a write because this node's disk refuses writes. It first authenticates the caller against this node's own view.
+/// Builds the error for a write that is rejected because this node cannot write to its disk. The caller is first authenticated against this
+/// node's local view.
 fn refuse_write(shared: &Shared, request: &Request, catalog: &Catalog, why: String) -> Error {
     match admit(shared, request, catalog) {
         Ok(context) => {
@@ -179,8 +181,8 @@ fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Con
 const OF_THIS_NODE: [&str; 4] = ["/", "/cluster", "/encryption", EVENTS];
 const EVENTS: &str = "/events";
 
-/// Returns how up to date the view for a request must be. A read may ask for a stale view. A write always uses the newest view, or a provisional one that its
-/// commit confirms.
+/// Returns how fresh the store view for a request must be. A read may ask for a stale view. A write uses the newest view, or a provisional
+/// view that is confirmed when the write commits.
 fn freshness(request: &Request) -> Result<Freshness, Error> {
     if OF_THIS_NODE.contains(&request.uri().path()) {
         return Ok(Freshness::Stale);

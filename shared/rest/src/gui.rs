@@ -18,7 +18,8 @@ pub(crate) const PATH: &str = "/gui";
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
-/// The name and the content of each file of the GUI. The programs take them from `ursa-gui`, so that a changed page does not recompile this crate.
+/// The name and content of each GUI file. The binaries pass them in from the crate `ursa-gui`, so that changing a page does not recompile
+/// this crate.
 pub type GuiFiles = &'static [(&'static str, &'static [u8])];
 
 pub(crate) fn router(files: GuiFiles) -> Router {

@@ -1,4 +1,4 @@
-//! Statistics about one mesh and about all of them. They are computed for each request, so there are no counters that could be wrong.
+//! Statistics for one mesh and for all meshes. They are computed for each request, so there are no stored counters that could drift.
 //!
 //! Source: Kuma, `api/mesh/v1alpha1/mesh_insight.proto` and `pkg/insights`. Unlike Kuma, a connected proxy without inbounds is online.
 
@@ -179,7 +179,8 @@ impl FullStatus {
 #[derive(Clone, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Services {
-    /// Internal and external services. Kuma's OpenAPI requires the field, though Kuma's answers lack it.
+    /// The total number of internal and external services. Kuma's OpenAPI schema requires this field, although Kuma's own responses lack
+    /// it.
     total: u32,
     internal: FullStatus,
     external: Total,

@@ -111,8 +111,8 @@ pub struct Api {
     pub info: Info,
     /// The effective configuration for `GET /config`, its secrets masked already.
     pub config: Value,
-    /// Records when each write was received and committed, for latency measurements. Only the global control plane records, because a zone's revisions have
-    /// other numbers.
+    /// Records when each write was received and committed, for latency measurements. Only the global control plane records these times,
+    /// because a zone numbers its revisions differently.
     pub stages: Stages,
     pub access: Access,
     pub limits: Limits,

@@ -1,9 +1,9 @@
 //! Authenticates users by the ID token of an OpenID Connect provider. The provider's keys are fetched on the first token, when a token names an
 //! unknown key, and periodically.
 //!
-//! A user becomes an administrator only through one of the configured admin groups. Names and groups that begin with `mesh-system:` are reserved for
-//! this control plane, and are not accepted from a provider. An email address that the provider has not verified may be one that the user typed. It
-//! therefore gets a prefix, so that it does not get the roles of the verified address.
+//! A user becomes an administrator only through one of the configured admin groups. Names and groups that begin with `mesh-system:` are
+//! reserved for this control plane, and are not accepted from a provider. An unverified email address gets a prefix, because the user may
+//! have entered somebody else's address. The prefix keeps the user from getting the roles of that address.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -30,7 +30,7 @@ use ursa_backend::ADMIN;
 const REFRESH: Duration = Duration::from_secs(10 * 60);
 /// Minimum interval between requests to the provider, even if tokens name unknown keys.
 const PAUSE: Duration = Duration::from_secs(10);
-/// Maximum number of users for whom missing groups are logged between two key fetches.
+/// Maximum number of users for whom a missing groups claim is logged between two fetches of the provider's keys.
 const MAX_LOGGED_USERS: usize = 1024;
 /// Prefix for an email address that the provider has not verified.
 const UNVERIFIED: &str = "unverified:";
@@ -42,7 +42,7 @@ pub struct Settings {
     /// The issuer URL, as in the provider's tokens, such as `https://login.example.com`. A trailing slash is ignored. The keys are discovered through
     /// `/.well-known/openid-configuration` below it.
     pub issuer_url: String,
-    /// The client for which tokens have to be issued.
+    /// The OAuth client id. A token is accepted only if it was issued for this client.
     pub client_id: String,
     /// The claim with the user's name. Default `sub`. If the claim is `email` and the token does not say that it is verified, the name gets the prefix
     /// `unverified:`.
@@ -69,7 +69,7 @@ impl Default for Settings {
     }
 }
 
-/// Why there are no keys.
+/// Why the provider's signing keys could not be fetched.
 #[derive(Debug, thiserror::Error)]
 enum NoKeys {
     #[error(transparent)]
@@ -90,7 +90,7 @@ pub struct Provider {
     keys: RwLock<Keys>,
     /// When the keys may be fetched again. The lock is held during a fetch.
     next: Mutex<Next>,
-    /// Users whose missing groups have been logged since the last key fetch.
+    /// The users for whom a missing groups claim was logged since the provider's keys were last fetched.
     logged: Lock<BTreeSet<String>>,
 }
 
@@ -214,7 +214,7 @@ impl Provider {
         Ok(user)
     }
 
-    /// Explains why an accepted token has no groups, if it lacks the claim.
+    /// Returns an explanation if an accepted token lacks the configured groups claim.
     pub(crate) fn missing_groups(&self, token: &str) -> Option<String> {
         let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
         without_groups(&self.settings, &serde_json::from_slice(&payload).ok()?)
@@ -233,7 +233,7 @@ fn claim<'a>(claims: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
     claims.get(path).or_else(within)
 }
 
-/// Why a token has no groups, if it lacks the claim.
+/// Returns an explanation if `claims` lacks the configured groups claim.
 fn without_groups(settings: &Settings, claims: &Map<String, Value>) -> Option<String> {
     let name = &settings.groups_claim;
     if claim(claims, name).is_some() {
@@ -309,7 +309,8 @@ mod tests {
         ] {
             assert!(named(nobody.clone()).unwrap_err().contains("email"), "{nobody}");
         }
-        // In some directories users can edit their own address. An unverified one must not match a binding for jane@example.com.
+        // Some identity providers let users edit their own email address. So an unverified address must not match a role binding for
+        // jane@example.com.
         assert_eq!(
             named(json!({"email": "jane@example.com", "groups": "platform"})).unwrap(),
             "unverified:jane@example.com/platform,mesh-system:admin,mesh-system:authenticated"

@@ -1,4 +1,5 @@
-//! Refuses a manual write to a resource that a Kubernetes cluster owns, unless it is forced. This only prevents mistakes: roles decide who may write.
+//! Rejects a manual write to a resource that a Kubernetes cluster owns, unless the request has `force=true`. This check only prevents
+//! mistakes. Access control is done by roles.
 
 use ursa_model::{
     Kind, Origin, Resource,
@@ -8,7 +9,7 @@ use ursa_state::Op;
 
 use crate::{call::Call, error::Error};
 
-/// Returns the zone whose cluster owns a resource of the global control plane.
+/// Returns the zone whose Kubernetes cluster owns this resource, if any. The resource is one that the global control plane stores.
 pub(crate) fn owner(stored: &Resource) -> Option<&str> {
     stored.label(CLUSTER).filter(|_| stored.origin() == Some(Origin::Global))
 }

@@ -115,7 +115,7 @@ pub(crate) fn asked(call: &Call, kind: Kind, overview: bool) -> Result<Option<Po
     Ok(point)
 }
 
-/// Refuses a request that names a revision of another history.
+/// Rejects the request if the history id `asked` differs from the store's history id.
 pub(crate) fn require_history(call: &Call, asked: &str) -> Result<(), Error> {
     let ours = call.catalog.durable.history_id();
     if asked.is_empty() || asked == ours.to_string() {
@@ -160,12 +160,13 @@ pub(crate) struct Selection {
     kind: Option<Kind>,
     mesh: String,
     name: String,
-    /// The kinds that the caller may know about.
+    /// The kinds whose changes the caller is allowed to see.
     kinds: Vec<Kind>,
 }
 
 impl Selection {
-    /// Builds the selection of a request; empty texts match everything. A mesh selects its content and the Mesh itself.
+    /// Builds the selection for a request. An empty `kind`, `mesh` or `name` matches everything. A `mesh` selects the resources in that
+    /// mesh and the Mesh resource itself.
     ///
     /// # Errors
     /// The kind is unknown or has no history, or the caller may not read it.

@@ -1,7 +1,8 @@
 //! Plans: the effect that a change would have on the proxies of each zone. A write can pass the plan's hash to require exactly this effect.
 //!
-//! The hash covers the resources before and after the change, and each zone's differences. It is checked just before the write. The store's preconditions
-//! catch later changes to the resources, but not later changes in a zone.
+//! The hash covers the resources before and after the change, and the configuration differences in each zone. It is checked just before the
+//! write. If the resources change after that check, the store's preconditions reject the write. A change in a zone after that check is not
+//! detected.
 
 use serde::Serialize;
 use serde_json::json;
@@ -47,7 +48,8 @@ impl Plan {
             spec: change.after.as_ref().map(|after| after.spec.to_value()),
         };
         let planned: Vec<Planned> = changes.iter().map(planned).collect();
-        // Do not hash the content of secrets. A new mesh gets different keys in each run, and the hash would let users verify a guessed secret.
+        // Do not hash the content of secrets, for two reasons. A new mesh gets different random keys each time it is planned. Also, users
+        // could use the hash to verify a guess of a secret.
         let content = |change: &Planned| {
             json!([
                 change.key,

@@ -7,10 +7,10 @@ use ursa_state::{HistoryId, Revision};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The default value means the control plane's current history.
+    /// The id of the store history that the revision belongs to. The default value means the control plane's current history.
     pub(crate) history: HistoryId,
     pub(crate) revision: Revision,
-    /// How many changes of the revision the client has. `None` means all.
+    /// The number of this revision's changes that the client has already received. `None` means all of them.
     pub(crate) part: Option<usize>,
 }
 

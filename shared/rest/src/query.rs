@@ -116,7 +116,7 @@ impl Query {
 /// Selects the resources of a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Filter {
-    /// A substring of the stored name.
+    /// Matches the resources whose stored name contains this text.
     name: String,
     /// Matches the resources of this zone, and the Zone itself.
     zone: String,

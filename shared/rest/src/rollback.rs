@@ -1,7 +1,8 @@
 //! Plans a rollback: the changes that bring resources back to their state at an earlier revision, as one new changeset.
 //!
-//! The plan lists the operations with their preconditions, and the resources that are skipped or refused, with reasons. A rollback writes nothing that a PUT
-//! or DELETE would refuse today. It always skips the resources of other control planes. It skips token keys and revocations unless the request names them.
+//! The plan lists the operations with their preconditions, and the resources that are skipped or rejected, with reasons. A rollback makes
+//! no change that would be rejected as a PUT or DELETE now. It always skips resources that another control plane owns. It skips token
+//! signing keys and revocation lists unless the request names them.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use crate::{
 };
 use ursa_backend::keys::ADMIN_TOKEN;
 
-/// A resource that differs but is not changed, with the reason.
+/// A resource that differs from its earlier state, but that the rollback leaves unchanged. Includes the reason.
 pub(crate) struct Skipped {
     pub(crate) key: ResourceKey,
     pub(crate) reason: String,
@@ -25,7 +26,7 @@ pub(crate) struct Skipped {
 pub(crate) struct Plan {
     /// The operations. Puts come first, in key order, so that an owner is written before what it owns. Deletes follow in reverse key order.
     pub(crate) ops: Vec<Op>,
-    /// The effect of the ops by key, from the present to the earlier state.
+    /// The change that the operations make to each resource, from its current state to its earlier state.
     pub(crate) changes: Vec<Change>,
     pub(crate) skipped: Vec<Skipped>,
     /// All violations. If there are any, no op may be carried out.
@@ -42,7 +43,8 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
         .filter(|d| d.key.kind() == Kind::Mesh && d.after.is_none())
         .map(|d| d.key.name().to_owned())
         .collect();
-    // The meshes that the rollback deletes. A Mesh comes before its resources in `differences`, so this set is filled in time.
+    // The meshes that the rollback deletes. In `differences`, a Mesh comes before its resources, so the mesh is in this set before the loop
+    // reaches them.
     let mut leaving = BTreeSet::new();
     let mut deletes = Vec::new();
     for Change {
@@ -103,7 +105,7 @@ impl Plan {
         }
     }
 
-    /// Every restored resource needs its owner: it must exist or be restored too, and must not be about to be deleted.
+    /// Checks the owner of each restored resource. The owner must exist or be restored too, and the rollback must not delete it.
     fn check_owners(&mut self, catalog: &Catalog) {
         let of = |operation: fn(&Change) -> bool| -> BTreeSet<ResourceKey> {
             self.changes.iter().filter(|c| operation(c)).map(|c| c.key.clone()).collect()
@@ -146,7 +148,8 @@ fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Optio
     None
 }
 
-/// Keys and revocations of tokens, and enrolments. Rolling them back along with other resources could lock everybody out, or accept a revoked token again.
+/// Whether the key names a credential: a token signing key, a revocation list or an enrolment. Rolling credentials back together with other
+/// resources could lock out all users, or make a revoked token valid again.
 fn is_credential(key: &ResourceKey) -> bool {
     key.kind() == Kind::Enrolment
         || rules::token_family(key.kind(), key.mesh(), key.name()).is_some()

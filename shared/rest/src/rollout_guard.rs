@@ -1,7 +1,8 @@
 //! Checks who may control a rollout, and protects the resources of a running rollout from conflicting writes.
 //!
-//! While a rollout runs, the store has the old resources and zones have the new ones. So a write that changes nothing in the store still contradicts the
-//! rollout. If a request names a resource of a rollout, the write must include an op for it, even one that changes nothing.
+//! While a rollout runs, the store has the old versions of its resources, and zones have the new versions. So even a write that changes
+//! nothing in the store conflicts with the rollout. To detect this conflict, a write must include an op for each resource of a rollout that
+//! the request names, even if that op changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use ursa_state::{Catalog, Change, Expect, Op, Put};
 
 use crate::{call::Call, error::Error};
 
-/// Refuses a caller who may not make all changes of a rollout.
+/// Rejects the request unless the caller has permission for every change in the rollout.
 pub(crate) fn require_all(call: &Call, stored: &Resource) -> Result<(), Error> {
     if call.api().read_only {
         return Err(Error::read_only("this control plane takes no writes by its API"));
@@ -48,11 +49,13 @@ pub(crate) fn keep(catalog: &Catalog, key: ResourceKey) -> Op {
     }
 }
 
-/// The rollouts that a forced write aborts, each with the first of its resources that the write names.
+/// The rollouts that a forced write aborts. Each entry also has the key of the first resource that the write and that rollout have in
+/// common.
 pub(crate) struct Aborts(Vec<(Active, ResourceKey)>);
 
 impl Aborts {
-    /// Finds the active rollouts whose resources `ops` name. Fails with 409 if there is one and the request lacks `force=true`.
+    /// Finds the active rollouts that conflict with `ops`, because they change the same resources. Fails with 409 if there is such a
+    /// rollout and the request lacks `force=true`.
     pub(crate) fn of(call: &Call, ops: &[Op]) -> Result<Self, Error> {
         let mut aborts = Vec::new();
         for rollout in Active::all(&call.catalog.durable) {
@@ -85,7 +88,8 @@ impl Aborts {
         self.0.iter().map(warning).collect()
     }
 
-    /// Returns the changes as the zones see them. It adds the aborted rollouts' other resources to `changes`, because zones get their stored versions back.
+    /// Returns the changes that the zones will see. These are `changes`, plus the other resources of the aborted rollouts, which the zones
+    /// revert to the stored versions.
     pub(crate) fn at_zones(&self, catalog: &Catalog, mut changes: Vec<Change>) -> Vec<Change> {
         let mut keys: BTreeSet<ResourceKey> = self.0.iter().flat_map(|(rollout, _)| rollout.keys()).collect();
         for change in &changes {

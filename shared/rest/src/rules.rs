@@ -31,11 +31,11 @@ use ursa_model::ownership::SCOPE;
 pub(crate) const PROCESS: &str = "Could not process a resource";
 /// The mesh of a document with a `spec` that names no mesh. It is the default in Kuma's schemas.
 const DEFAULT_MESH: &str = "default";
-/// Maximum length of `<zone>.<name>`, under which a zone's resource may be synced to the global control plane.
+/// Maximum length of `<zone>.<name>`. A zone's resource may be synced to the global control plane under a name of that form.
 const MAX_GLOBAL_NAME: usize = 253;
 /// The top-level fields of a document whose kind has a `spec`.
 const BESIDE_SPEC: [&str; 5] = ["type", "mesh", "name", "labels", "spec"];
-/// Fields that only answers have. They are accepted, so that a resource that was read can be written back.
+/// Fields that appear only in responses. A request may also contain them, so that a client can write back a resource that it has read.
 const SHOWN: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
 
 /// A parsed document from a request. Kind, mesh, name and labels are as the user wrote them. The spec is canonical, and is valid if `found` is empty.
@@ -56,7 +56,7 @@ impl Document {
     /// Reads a document as a resource of `kind`.
     ///
     /// # Errors
-    /// It is not an object, or its identity cannot be read, so that nothing else can be checked.
+    /// The document is not an object, or its type, mesh, name or labels cannot be read. No other checks are possible in that case.
     pub(crate) fn read(kind: Kind, value: Value) -> Result<Self, Error> {
         let Value::Object(mut map) = value else {
             return Err(Error::unparsable(kind, "expected an object"));
@@ -333,7 +333,7 @@ pub(crate) fn check_workload(kind: Kind, document: &Document) -> Violations {
 pub(crate) fn check_token_secret(kind: Kind, mesh: &str, name: &str, spec: &Value) -> Violations {
     let mut found = Violations::default();
     if let Some(family) = token_family(kind, mesh, name)
-        // Missing data has been reported already.
+        // Skip a secret without data, because an earlier check has already reported that error.
         && let Some(content) = serde_json::from_value::<Secret>(spec.clone()).ok().and_then(|s| s.bytes())
         && let Err(why) = family.check(name, &content)
     {

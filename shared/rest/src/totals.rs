@@ -1,4 +1,5 @@
-//! The total that every page of a list reports. It is counted once and then updated from the store's changes, so a late page costs no more than the first.
+//! Maintains the `total` that every page of a list reports. The total is counted once and then updated from the store's changes, so later
+//! pages cost no more than the first.
 //!
 //! A property test in `tests/pages.rs` checks that the count stays correct after any writes.
 

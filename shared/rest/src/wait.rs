@@ -1,4 +1,4 @@
-//! Reports which revision each zone has stored, and waits until all connected zones have stored one.
+//! Reports which revision each zone has stored, and waits until all connected zones have stored a given revision.
 //!
 //! Progress comes only from a zone's own reports. A zone that is offline or does not report progress (such as a Kuma zone) is listed, but never waited for.
 //! Every node of a global can answer, from the ZoneInsights in the observed tier.
@@ -76,8 +76,8 @@ pub(crate) fn zones(catalog: &Catalog, observed: &ObservedView, wanted: GlobalRe
         ZoneState {
             name: zone.name().to_owned(),
             online: enabled && insight.is_online(),
-            // A zone supports progress reports if this field is set, which happens before it has stored anything. The instance id does not show that, because
-            // Kuma's zones send one too.
+            // A zone that supports progress reports sets this field, even before it has stored anything. The presence of an instance id
+            // cannot be used for this check, because zones that run Kuma also send one.
             reports: insight.ursa_progress.is_some(),
             sent: progress.and_then(|p| number(&p.sent)),
             stored,

@@ -45,7 +45,7 @@ pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     found
 }
 
-/// Warns about the zones that get a stricter form of the policy, because they cannot authorize individual requests.
+/// Warns about zones that run Kuma or an older Ursa. They cannot authorize individual requests, so they get a stricter form of the policy.
 fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
     let effect = match resource.kind() {
         _ if resource.zone().is_some() => return None,
@@ -65,7 +65,7 @@ fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
     ))
 }
 
-/// Warns about the zones that ignore that a Mesh is closed.
+/// Warns about zones that run Kuma or an older Ursa, if the Mesh is closed by its outbound label. These zones ignore that label.
 fn about_mesh(mesh: &Resource, catalog: &Catalog) -> Option<String> {
     let zones = is_closed(&mesh.labels).then(|| older_zones(catalog))??;
     Some(format!(
@@ -109,7 +109,8 @@ pub fn of_stored(stored: &Resource, catalog: &Catalog) -> Vec<String> {
     if kind.descriptor().policy.is_none() && !matches!(kind, Kind::HostnameGenerator | Kind::MeshIdentity) {
         return Vec::new();
     }
-    // A resource from a peer may break the rules for user writes and still work.
+    // Ignore a validation error. A resource that was synced from another control plane may violate the rules for user writes and still
+    // work.
     let written = kind.written(&stored.spec).ok();
     let of_spec = written.into_iter().flat_map(|ParsedSpec { warnings, harmful, .. }| {
         let harmful = harmful
@@ -124,7 +125,7 @@ pub fn of_stored(stored: &Resource, catalog: &Catalog) -> Vec<String> {
         .collect()
 }
 
-/// Adds the warnings of [`of_stored`] as a status condition. They stay visible on reads, and disappear when their cause does.
+/// Adds the warnings of [`of_stored`] to the resource as a status condition. So every read shows the warnings, until their cause is fixed.
 pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) -> Cow<'a, Resource> {
     let found = of_stored(&shown, catalog);
     if found.is_empty() {

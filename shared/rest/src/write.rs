@@ -153,8 +153,8 @@ async fn commit(call: &Call, decision: Decision, doubt: bool) -> Result<Response
     .await
 }
 
-/// Proposes a write. `answer` builds the response from the outcome, from a state that contains it, and from warnings. It is called twice, first
-/// without warnings.
+/// Proposes a write. `answer` builds the response from three inputs: the outcome, a view that includes the write, and the warnings.
+/// `answer` is called twice: first without warnings, to get the status for the audit log, and then for the actual response.
 pub(crate) async fn commit_with(
     call: &Call,
     write: Write,
@@ -206,7 +206,8 @@ async fn try_commit(
     let mut response = match outcome {
         Ok(applied) => {
             record_stages(call, &applied, &subject, received_ns, committed_ns);
-            // Write the audit log before the wait, which ends when the client disconnects.
+            // Write the audit log before waiting for the zones, because the request is cancelled if the client disconnects during that
+            // wait.
             let after = call.api().backend.catalog(Freshness::Stale).await.ok();
             let status = answer(&applied, after.as_ref(), Vec::new()).status();
             audit::written(&call.caller, &call.method, &subject, applied.revision, status, &id.client);

@@ -249,7 +249,7 @@ fn a_ca_below_others_is_served_with_them_and_trusted_by_their_root() {
         assert!(ca.is_trusted_by(&bundle(&company.root)) && !ca.is_trusted_by(&bundle(&company.issuing)));
         assert!(!ca.is_trusted_by(&bundle(data!("rsa.crt"))), "the same key under another name");
     }
-    // Issuing works without the root too: the operator may have put that into a MeshTrust.
+    // The CA can be loaded without its root certificate, because the operator may have put the root into a MeshTrust.
     let ca = CertificateAuthority::load(&company.mesh.cert_pem, &company.mesh.key_pem).unwrap();
     assert!(ca.roots().is_empty() && !ca.is_trusted_by(&bundle(&company.root)));
     assert!(

@@ -1,7 +1,7 @@
 //! The claims of the three kinds of tokens. A token of one kind is never read as another.
 //!
-//! Names of claims are read in any case and written with a capital letter, since Kuma's structs have no JSON names. Source: Kuma,
-//! `pkg/tokens/builtin/{issuer,zone}/token.go` and `pkg/plugins/authn/api-server/tokens/issuer/token.go`.
+//! Claim names are read case-insensitively. They are written with a capital first letter, because Kuma's Go structs have no JSON tags.
+//! Source: Kuma, `pkg/tokens/builtin/{issuer,zone}/token.go` and `pkg/plugins/authn/api-server/tokens/issuer/token.go`.
 use std::collections::BTreeMap;
 
 use serde::Serialize;
@@ -43,7 +43,8 @@ pub struct DataplaneClaims {
     pub proxy_type: String,
     /// Required value of the Dataplane's label `kuma.io/workload`.
     pub workload: String,
-    /// The machine of a fleet that the token belongs to. It is a part of the token's id, so a renewed token has the same id.
+    /// The machine that the token was issued to, if that machine is part of a fleet. The token's id includes this value, so a renewed token
+    /// keeps its id.
     #[serde(skip)]
     pub machine: Option<String>,
 }

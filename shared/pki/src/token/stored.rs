@@ -147,7 +147,7 @@ impl Family {
         let digits = !id.is_empty() && id.bytes().all(|b| b.is_ascii_digit());
         match id.parse() {
             Ok(serial) if digits => Some(Purpose::Key { serial, id }),
-            // In a mesh `a` this could also be a key of a mesh `a-b` that was stored in the wrong place.
+            // The suffix is not a number. For example, the key of mesh `a-b` may have been stored in mesh `a` by mistake.
             _ => Some(Purpose::Misnamed),
         }
     }

@@ -47,7 +47,7 @@ impl<C: Claims + Clone> Verifier<C> {
     }
 }
 
-/// Identifies the content of some secrets in a store.
+/// The version of a group of secrets in the store. It changes whenever one of these secrets changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
     /// The id of the store's history.

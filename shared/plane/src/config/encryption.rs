@@ -28,8 +28,8 @@ pub struct Encryption {
     /// The key-encryption key itself, instead of a file. It is meant to be set through `URSA_ENCRYPTION__KEY`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<Secret<String>>,
-    /// Files with earlier key-encryption keys. At the start the data keys are wrapped again with the present one; the files can be deleted
-    /// after that.
+    /// Files with earlier key-encryption keys. At startup, the node wraps the data keys again with the current key-encryption key. The
+    /// files can be deleted after that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub previous_key_files: Vec<PathBuf>,
 }

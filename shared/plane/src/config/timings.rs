@@ -128,7 +128,7 @@ mod tests {
         let mut none = Problems::new();
         check(&default, &mut none);
         assert!(none.into_result().is_ok());
-        // The periods for a round trip of 150 ms, and the extremes.
+        // Valid timings: those for a round trip of 150 ms, the smallest allowed, and the largest allowed.
         for good in [(320, 960, 1800), (20, 60, 80), (2000, 6000, 10_000)] {
             assert_eq!(problems(good.0, good.1, good.2), "", "{good:?}");
         }

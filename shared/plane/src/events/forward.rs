@@ -70,7 +70,8 @@ pub(crate) fn run(
     })
 }
 
-/// Returns the global's name for a zone's resource. A subject that does not exist, such as a refused proxy, is treated as originating in this zone.
+/// Returns the name that a zone's resource has on the global control plane. If the resource does not exist, such as the Dataplane of a
+/// rejected proxy, it is assumed to originate in `zone`.
 fn name_at_global(view: &View, zone: &ZoneName, subject: &Subject) -> String {
     let Subject { kind, mesh, name } = subject;
     let Some(kind) = kind.parse::<Kind>().ok().filter(|kind| kind.descriptor().hashed) else {
@@ -185,7 +186,7 @@ mod tests {
         assert_eq!(name(Kind::MeshIdentity, "identity-fx89fx8cww447z7x"), "identity");
         assert_eq!(name(Kind::MeshIdentity, "own"), hashed("default", "own", &["east"]));
         assert_eq!(name(Kind::MeshService, "pay-x"), hashed("default", "pay", &["west"]));
-        // A Dataplane that was refused does not exist.
+        // The name is also hashed for a Dataplane that is not stored, because its proxy was rejected.
         assert_eq!(name(Kind::Dataplane, "frontend-1"), "frontend-1-4794zvx24vxdvzb9");
         assert_eq!(name(Kind::Zone, "west"), "west");
     }

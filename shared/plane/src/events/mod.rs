@@ -83,20 +83,20 @@ impl Collector for Counts {
     }
 }
 
-/// The sources of the events, and the owners of the tasks.
+/// The inputs for starting the event log: store, configuration, metrics registry and task groups.
 pub(crate) struct Parts<'a> {
     pub(crate) store: &'a Store,
     pub(crate) config: &'a config::Events,
     pub(crate) node: u64,
     pub(crate) zone: &'a str,
     pub(crate) registry: &'a SharedRegistry,
-    /// Owns the tasks of clients that follow the events: they end with the other clients.
+    /// Task group for the clients that stream events. At shutdown, these tasks stop together with those of other clients.
     pub(crate) front: &'a Tasks,
-    /// Owns the tasks that write events: they end last.
+    /// Task group for the tasks that write events. At shutdown, these tasks stop last.
     pub(crate) back: &'a Tasks,
 }
 
-/// Starts recording events, if the configuration wants it and the node has a database for them.
+/// Starts recording events, if events are enabled in the configuration and the node has a local database.
 pub(crate) fn keep(parts: &Parts<'_>) -> (Recorder, Option<Arc<EventReader>>) {
     let (recorder, reports) = Recorder::in_zone(parts.zone);
     parts.registry.lock().register_collector(Box::new(Counts(recorder.clone())));

@@ -114,7 +114,7 @@ fn reason(change: &Change) -> Option<Reason> {
     }
 }
 
-/// The labels that users or Kuma define.
+/// Returns the resource's labels, except those with the internal prefix `ursa.io/`.
 fn labels(resource: &Resource) -> Labels {
     let theirs = resource.labels.iter().filter(|(name, _)| !name.starts_with(OURS));
     theirs.map(|(name, value)| (name.clone(), value.clone())).collect()

@@ -192,7 +192,7 @@ pub(crate) fn watch_global(
                     let message = format!("it is connected to the global control plane at {address}");
                     recorder.record(Report::new(Reason::GlobalConnected, Subject::zone(&zone), message));
                 }
-                // The same reason is reported once, until it changes.
+                // Report a disconnection only if its reason differs from the last reported one.
                 (None, Some(why)) if why != told => {
                     let message = format!("it is not connected to the global control plane, and keeps its last configuration: {why}");
                     recorder.record(Report::new(Reason::GlobalDisconnected, Subject::zone(&zone), message));

@@ -19,8 +19,8 @@ impl ByClaims {
 }
 
 impl Authority for ByClaims {
-    /// Returns the epoch of this node's claim on a zone, unless another node has a newer claim. The claim on the zone-to-global stream is used or, until that
-    /// stream opens, the claim on the zone's other stream.
+    /// Returns the epoch of this node's claim on a zone, or `None` if another node has a newer claim. The claim on the zone-to-global
+    /// stream counts. Until that stream opens, the claim on the zone's other stream counts instead.
     fn claimed(&self, zone: &str) -> Option<u64> {
         let mine = self
             .own

@@ -28,13 +28,15 @@ use super::wire;
 
 /// Interval at which changes are written.
 const PERIOD: Duration = Duration::from_secs(10);
-/// The row limit of one pass. Zones are written in the order of their last write, oldest first. A zone that was started is finished, even beyond the limit.
+/// Maximum number of rows that one pass writes. The least recently written zone goes first. A pass always finishes a zone that it has
+/// started, even if that exceeds the limit.
 const PER_PERIOD: usize = 5_000;
-/// Rows written in one batch. A larger copy is written in several batches, and counts only once the last one is written.
+/// Maximum number of rows in one write batch. A zone with more rows is written in several batches, and its saved copy is valid only after
+/// the last batch.
 const ROWS_PER_BATCH: usize = 500;
 /// Timeout for loading the saved state at startup.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(20);
-/// Largest file of an earlier version that is read.
+/// Maximum size of a checkpoint file from an earlier Ursa version.
 const MAX_FILE: u64 = 1024 * 1024 * 1024;
 const SUFFIX: &str = ".json";
 const FORMAT: &str = "ursa-observed-1";
@@ -54,7 +56,7 @@ struct Row<R> {
     resource: R,
 }
 
-/// Content of a file of an earlier version, after a line with format and checksum.
+/// The content of a checkpoint file from an earlier Ursa version. In the file, it follows a header line with the format and a checksum.
 #[derive(Deserialize)]
 struct Document {
     #[serde(flatten)]
@@ -62,7 +64,7 @@ struct Document {
     resources: Vec<Resource>,
 }
 
-/// The last checkpoint of a zone: the view that its rows came from, and the number of that pass.
+/// Records the last checkpoint of a zone: the view that was saved, and the number of the pass that saved it.
 #[derive(Clone)]
 struct Written {
     view: ObservedView,
@@ -76,7 +78,7 @@ pub(crate) struct Checkpoint {
     round: u64,
     /// Value of [`Local::emptied`] when the rows were written.
     emptied: u64,
-    /// Folder of the files of an earlier version, as long as it exists.
+    /// The folder with the checkpoint files of an earlier Ursa version, if it still exists.
     files: Option<PathBuf>,
 }
 
@@ -110,7 +112,8 @@ impl Checkpoint {
             (
                 zone.to_owned(),
                 Written {
-                    // If rows may be missing, write everything again, so that the next start also sees the copy as outdated.
+                    // If the database may have lost rows, use an empty view here. The next pass then rewrites all rows, so the copy is
+                    // still marked as outdated after a restart.
                     view: if emptied > 0 { ObservedView::default() } else { view.clone() },
                     round: 0,
                 },
@@ -246,7 +249,7 @@ fn plan(written: &BTreeMap<String, Written>, now: &ObservedView, limit: usize) -
     planned
 }
 
-/// The batches that turn the saved rows of a zone into its present copy.
+/// Returns the write batches that update a zone's saved rows from the view `before` to the view `now`.
 fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> {
     let mut batches = vec![Batch::default()];
     let mut add = |change: &mut dyn FnMut(&mut Batch)| {
@@ -305,7 +308,8 @@ fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> 
 async fn read(local: &Local, observed: &Observed) -> Result<(), local::Error> {
     let mut heads: BTreeMap<String, (Head, Vec<Arc<Resource>>)> = BTreeMap::new();
     let copies = local.all(Table::Copies).await?;
-    // If the database was reset, rows may be missing. Mark the copy as older than any other.
+    // If the database was reset, rows may be missing. Then give each loaded copy the lowest version, so that any other copy counts as
+    // newer.
     let is_doubtful = local.emptied() > 0;
     for (_, content) in copies {
         if let Ok(mut head) = serde_json::from_slice::<Head>(&content) {

@@ -1,7 +1,7 @@
 //! The receiving side of the streams between nodes. One task per peer applies the observed state and the claims that the peer sends.
 //!
-//! When a node has sent nothing or been disconnected for [`GRACE`], the state of its zones becomes unconfirmed. When a node restarts, nothing that its earlier
-//! process sent counts as confirmed.
+//! If a peer has sent nothing, or has been disconnected for [`GRACE`], the observed state of the zones connected to that peer becomes
+//! unconfirmed. If a peer restarts, all state that it sent before the restart becomes unconfirmed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -215,7 +215,8 @@ impl Group {
             .set(i64::from(peer.connected));
     }
 
-    /// Marks all observed state from this process of the node as no longer confirmed.
+    /// Marks all observed state that a disconnected peer has sent as unconfirmed, and drops that peer's claims. Does nothing if `away` is
+    /// `None`.
     fn gone(&self, node: u64, away: Option<DisconnectedPeer>) {
         if let Some(away) = away {
             info!(raft_node = node, instance = %away.instance, "the node is disconnected: the state of its zones is unconfirmed");

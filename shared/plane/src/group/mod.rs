@@ -48,14 +48,15 @@ pub(crate) use node_status::About;
 pub use node_status::NodeStatus;
 pub use serve::NodeOf;
 
-/// How long a node may be disconnected before its zones count as unobserved. By then, a zone whose node died has connected to another one.
+/// How long a peer may be disconnected before the observed state of its zones becomes unconfirmed. If the peer has crashed, its zones
+/// reconnect to another node within this time.
 pub const GRACE: Duration = Duration::from_secs(3);
 /// Interval of keep-alive frames on a stream without other frames.
 const ALIVE: Duration = Duration::from_secs(1);
 /// A peer that sends nothing for this long counts as gone, even if its connection is open.
 const SILENCE: Duration = Duration::from_secs(4);
-/// The interval of the sweep that removes the observed state of deleted Zones. A deletion normally removes that state at once. The sweep catches state that
-/// arrived during the deletion.
+/// Interval of the periodic sweep that removes the observed state of deleted Zones. Deleting a Zone normally removes its state at once. The
+/// sweep removes any state that arrived during the deletion.
 const SWEEP: Duration = Duration::from_secs(10);
 
 /// Id of a peer, as a label of metrics.
@@ -110,8 +111,8 @@ struct Inner {
 }
 
 impl Group {
-    /// Creates the group. `claims` and `observed` belong to this process; the name in `claims` distinguishes it from earlier processes of the node.
-    /// `about` supplies this node's reports to the others.
+    /// Creates the group for the Raft node `node`. `claims` contains the instance id of this process, which distinguishes it from earlier
+    /// processes of the same node. `about` provides the timings and status that this node sends to its peers.
     pub(crate) fn new(node: u64, claims: Claims, observed: Observed, views: watch::Receiver<View>, about: About) -> Self {
         Self {
             inner: Arc::new(Inner {
@@ -168,7 +169,7 @@ impl Group {
         self.inner.views.borrow().history_id()
     }
 
-    /// Removes the copies of deleted Zones, until cancelled.
+    /// Removes the observed state of deleted Zones, until cancelled.
     pub fn sweep(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Inner { observed, views, .. } = &*self.inner;
@@ -189,7 +190,8 @@ impl Group {
                 let view = views.borrow_and_update().clone();
                 let is_there = |zone: &str| ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| view.get(&key).is_some());
                 if swept {
-                    // Remove a copy only if its Zone is missing twice in a row, because the Zone may be about to be created.
+                    // Remove a zone's observed state only if its Zone resource is missing in two sweeps in a row, because the Zone may be
+                    // about to be created.
                     let without: Vec<String> = observed
                         .view()
                         .copies()

@@ -23,7 +23,8 @@ use super::{
     wire::{self, Assembler, MAX_FRAME_BYTES, Message, Readable},
 };
 
-/// Relays the state of node `of` to a peer, until one of the three nodes is gone. Returns why the stream ended.
+/// Relays the observed state of node `of` to a peer. The stream ends when node `of` or the peer disconnects, or this node shuts down.
+/// Returns why the stream ended.
 pub(super) async fn stream_state(
     group: &Group,
     of: u64,
@@ -96,7 +97,8 @@ impl Group {
         peers.get(&node).filter(|peer| peer.connected).map(|peer| peer.instance.clone())
     }
 
-    /// Receives the state of `node` through one of `ways` whenever there is no direct stream, until cancelled.
+    /// Receives the observed state of `node` through a relay node whenever there is no direct stream, until cancelled. `ways` lists the
+    /// possible relay nodes, each with its channel.
     pub fn follow_through(self, node: u64, ways: Vec<(u64, Channel)>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut ticker = heartbeat::every(ALIVE, &cancel);

@@ -37,7 +37,7 @@ pub(super) struct Server {
 }
 
 impl Group {
-    /// Routes for the listener of the other nodes. `tasks` owns the streams.
+    /// Builds the gRPC routes that peer nodes call on the cluster listener. The streams run in the task group `tasks`.
     pub fn routes(&self, node_of: NodeOf, tasks: &Tasks) -> axum::Router {
         let server = Server {
             group: self.clone(),
@@ -57,7 +57,8 @@ pub(super) fn history_bytes(history: HistoryId) -> Bytes {
     }
 }
 
-/// Whether two nodes may exchange state. They must have the same history, unless one has no history yet and so will adopt the other's.
+/// Whether two nodes may exchange observed state. Their stores must have the same history id. A node without a history id is also accepted,
+/// because it will adopt the other node's id.
 pub(super) fn same_history(ours: HistoryId, theirs: &[u8]) -> bool {
     ours.0 == 0 || theirs.is_empty() || theirs == ours.0.to_be_bytes()
 }

@@ -38,7 +38,7 @@ struct TestNode {
     views: watch::Sender<View>,
 }
 
-/// Address at which node `.1` reaches node `.0`. Each pair has its own listener, by which the caller is identified.
+/// Listener addresses, by (target node, calling node). Each pair has its own listener, so the listener identifies the caller.
 type Addresses = BTreeMap<(u64, u64), String>;
 
 async fn start(id: u64, life: &str, addresses: &mut Addresses) -> TestNode {
@@ -160,7 +160,7 @@ async fn what_one_node_observes_is_at_all_and_moves_with_the_zone() {
     for node in &nodes[1..] {
         node.wait("a delta", |v| value(v, "b") == Some(2)).await;
     }
-    // The zone connects to node 2: its older stream learns that it was replaced, and late updates on it have no effect.
+    // The zone reconnects to node 2. The zone's old stream on node 1 loses its claim, and late updates on that stream have no effect.
     let second = nodes[1].connect("east", 2);
     wait::within("the claim is lost", first.lost.cancelled()).await;
     nodes[1].put("east", "a", 3);
@@ -220,7 +220,7 @@ async fn other_periods_are_noticed() {
 async fn a_dead_node_leaves_its_copies_and_comes_back_with_nothing() {
     let (mut nodes, mut addresses) = three().await;
     let held = nodes[0].connect("east", 1);
-    // A dead node sends nothing more: its last state is shown with the time when it arrived.
+    // After node 1 is killed, the other nodes show its last state, marked with the time when they received that state.
     let before = Timestamp::now();
     nodes[0].put("east", "a", 1);
     for node in &nodes[1..] {
@@ -280,7 +280,7 @@ async fn a_node_that_is_cut_off_is_heard_through_another_one() {
         one.put("west", "b", 1);
         two.wait("the other way", |v| holder(v, "west") == Some(Holder::Node(1))).await;
         drop(held);
-        // One of the two nodes on the path dies: the copy is no longer confirmed, but stays visible.
+        // Kill node 2 (the source) or node 3 (the relay). Node 1 still shows the state of zone east, but as unconfirmed.
         let rest = if dies == 2 { (two, three) } else { (three, two) };
         rest.0.kill().await;
         one.wait("nobody vouches", |v| holder(v, "east") == Some(Holder::Nobody)).await;

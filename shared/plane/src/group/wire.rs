@@ -1,7 +1,7 @@
 //! Encodes updates of observed copies as frames of bounded size, and decodes them.
 //!
-//! A decoded resource must belong to the zone for which it was sent and to the observed tier; otherwise the frame is refused. An update
-//! counts only once all its frames have arrived.
+//! A frame is rejected unless each resource in it belongs to the frame's zone and to the observed tier. An update takes effect only after
+//! all its frames have arrived.
 
 use std::sync::Arc;
 
@@ -48,7 +48,8 @@ pub(super) enum DecodeError {
     TooLarge,
 }
 
-/// The observed kinds that a node can read. It would refuse a frame with another kind, so those are filtered out.
+/// The kinds of observed resources that a peer can decode. The peer would reject a frame with any other kind, so the sender filters other
+/// kinds out.
 #[derive(Clone, Debug)]
 pub(super) struct Readable(Vec<Kind>);
 

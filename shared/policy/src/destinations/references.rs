@@ -101,8 +101,9 @@ impl<'a> BackendSelector<'a> {
     }
 }
 
-/// Returns the ports that a proxy may call, by KRI. These are the ports that its outbounds refer to. If none of them exists, the result is that of
-/// [`callable`]. Source: Kuma, `GetReachableBackends` in `pkg/xds/context/destination_index.go`.
+/// Returns the ports that a proxy may call, by KRI. These are the ports that the Dataplane's outbounds refer to. If no outbound resolves to
+/// a port, this function returns the result of [`callable`]. Source: Kuma, `GetReachableBackends` in
+/// `pkg/xds/context/destination_index.go`.
 pub fn reachable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
     let net = &dataplane.spec.networking;
     let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
@@ -119,8 +120,8 @@ pub fn reachable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinatio
     }
 }
 
-/// Returns the ports that an application may call by name, by KRI. These are the ports in its proxy's `reachableBackends`, or all ports of the mesh if it has
-/// no such list.
+/// Returns the ports that an application may call by name. The map's keys are KRIs. The ports are those in the Dataplane's
+/// `reachableBackends`, or all ports of the mesh if the Dataplane has no such list.
 pub fn callable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destinations) -> BTreeMap<Kri, Backend<'a>> {
     let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
     let backends: Vec<Backend<'a>> = match listed(dataplane) {

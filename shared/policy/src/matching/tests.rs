@@ -205,7 +205,8 @@ fn together(all: &[Arc<Policy>]) -> Policies {
     all.iter().cloned().collect()
 }
 
-/// Whether a policy selects [`frontend`]. Other policies may name a route that does not select the proxy.
+/// Whether a policy can affect [`frontend`]. That is true if it selects the proxy and is not a shadow policy. It is also true for every
+/// MeshHTTPRoute, because other policies may target a route that does not select the proxy.
 fn is_about(policy: &Arc<Policy>) -> bool {
     let selects = || !selects(&policy.resource, policy.target.as_ref(), &frontend()).unwrap().is_empty();
     policy.kind() == Kind::MeshHTTPRoute || (!is_shadow(&policy.resource) && selects())

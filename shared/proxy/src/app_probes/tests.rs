@@ -13,7 +13,7 @@ async fn listen() -> (TcpListener, u16) {
     (listener, port)
 }
 
-/// Sends a probe by its header to a sidecar that allows one probe.
+/// Starts a sidecar that allows only the probe `allowed`, and sends it `probe` in the probe header. Returns the HTTP status.
 async fn probe_with(allowed: &str, probe: &str) -> u16 {
     let request = Request::get("/tcp/1").header(PROBE, probe).body(Body::empty()).unwrap();
     let answer = router(Ipv4Addr::LOCALHOST.into(), &[allowed.to_owned()]).oneshot(request).await;

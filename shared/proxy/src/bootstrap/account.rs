@@ -27,7 +27,8 @@ struct Answer {
 }
 
 impl Client {
-    /// Exchanges the token in `file` for a dataplane token. Retries as long as for the bootstrap, because the cluster may not know the Pod yet.
+    /// Exchanges the ServiceAccount token in `file` for a dataplane token. Retries with the same time limit as the bootstrap request,
+    /// because the Kubernetes cluster may not know the Pod yet.
     ///
     /// # Errors
     /// The control plane rejects the token, or no control plane responds in time.

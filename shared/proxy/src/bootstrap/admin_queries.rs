@@ -42,7 +42,8 @@ const ALLOWED: [(&str, &str); 5] = [
 const QUESTION_DEADLINE: Duration = Duration::from_secs(65);
 /// Timeout for sending an answer. The control plane waits only 5 s for it.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
-/// An empty response that arrives sooner than this was not held, for example because the control plane is shutting down.
+/// Minimum duration of a normal long poll. An empty response that arrives sooner means that the control plane did not wait, for example
+/// because it is shutting down.
 const SHORTEST_HOLD: Duration = Duration::from_millis(200);
 /// Maximum size of an admin query. A typical one has less than 100 bytes.
 const MAX_QUESTION: usize = 64 * 1024;
@@ -62,7 +63,7 @@ struct AdminQuery {
     id: String,
     method: String,
     path: String,
-    /// Largest answer, in bytes.
+    /// Maximum size of the response, in bytes.
     limit: usize,
 }
 
@@ -90,7 +91,7 @@ pub struct AdminRelay {
 }
 
 impl AdminRelay {
-    /// Creates the relay of the proxy `name`. `instance` is the id of this run.
+    /// Creates the relay for the proxy `name`. `instance` identifies this proxy process, and changes with every restart.
     pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str) -> Self {
         Self {
             client,
@@ -121,7 +122,7 @@ impl AdminRelay {
 impl Exchange for AdminRelay {
     type Interruption = Interruption;
     const NAME: &'static str = "questions";
-    /// Shortest and longest pause after a failure. The shortest is brief, because the control plane knows a new proxy within a second.
+    /// Minimum and maximum backoff after a failure. The minimum is short, because the control plane registers a new proxy within a second.
     const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
     fn is_refusal(interruption: &Interruption) -> bool {

@@ -1,6 +1,8 @@
-//! The answer to the bootstrap request: the YAML for Envoy, and what this program needs to know from it, such as the address of the admin interface.
+//! Parses the response to the bootstrap request. It contains Envoy's YAML configuration. This module also extracts the values that this
+//! program needs from that YAML, such as the address of the admin interface.
 //!
-//! The YAML is passed on unchanged. It contains the token, so it has no `Debug` and is written only to a file with mode 0600.
+//! The YAML is passed to Envoy unchanged. It contains the dataplane token, so its type does not implement `Debug`, and it is written only
+//! to a file with mode 0600.
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
@@ -11,7 +13,7 @@ use serde_json::Value;
 
 use crate::admin::AdminAddress;
 
-/// The bootstrap configuration, and facts from it.
+/// Envoy's bootstrap configuration, and the values that this program needs from the bootstrap response.
 #[derive(Clone)]
 pub struct Bootstrap {
     /// The configuration, as the control plane wrote it.
@@ -69,7 +71,7 @@ struct Networking {
     address: String,
 }
 
-/// Envoy's cluster of the control planes that it connects to.
+/// Name of the Envoy cluster whose endpoints are the control planes.
 const CONTROL_PLANES: &str = "system_ads";
 
 /// The few fields of Envoy's bootstrap that this program reads.
@@ -147,7 +149,7 @@ impl Bootstrap {
     /// # Errors
     /// It is not valid YAML, or has no admin interface.
     pub fn from_yaml(yaml: String, address: Option<String>) -> Result<Self, InvalidAnswer> {
-        // The error must not quote the text around it, which could be the token.
+        // Disable source snippets in parse errors, because a snippet could contain the token.
         let options = serde_saphyr::options! { with_snippet: false };
         let parsed: EnvoyBootstrap = serde_saphyr::from_str_with_options(&yaml, options).map_err(|_| InvalidAnswer::Yaml)?;
         let control_planes = parsed.control_planes();

@@ -244,8 +244,8 @@ struct Servers {
 }
 
 impl Servers {
-    /// Accepts a certificate with the name of any of the control planes. A standby forwards connections, so the client sees the active one's
-    /// certificate.
+    /// Creates the list. Its TLS configuration accepts a certificate that names any of these control planes. This is needed because a
+    /// standby control plane forwards connections to the active one, so the client sees the active one's certificate.
     fn new(control_planes: Vec<ControlPlane>, ca_pem: &[u8]) -> Result<Self, tls::Error> {
         let names = control_planes.iter().map(|control_plane| control_plane.0.server_name.clone());
         let verifier = tls::server_verifier_of(ca_pem, names.collect())?;
@@ -298,7 +298,8 @@ impl Client {
         })
     }
 
-    /// Records the control planes that Envoy connects to: the one that gave the bootstrap, and the other nodes of its zone.
+    /// Records the control planes that Envoy connects to: `origin`, which returned the bootstrap, and the other nodes of the same zone
+    /// control plane.
     fn learn(&self, origin: &ControlPlane, bootstrap: &Bootstrap) {
         let others = bootstrap.control_planes.iter().cloned();
         let others = others.filter_map(|(host, port)| ControlPlane::new(host, port).ok());
@@ -377,7 +378,7 @@ impl Client {
         &self.configured.control_planes
     }
 
-    /// Returns the control planes that Envoy connects to. Only they can know this proxy.
+    /// Returns the control planes that Envoy connects to. Other control planes have no information about this proxy.
     pub(super) fn control_planes_of_envoy(&self) -> &[ControlPlane] {
         &self.of_envoy.get().unwrap_or(&self.configured).control_planes
     }
@@ -481,7 +482,7 @@ pub(super) fn reason(body: &[u8]) -> String {
     if short.is_empty() { "no reason given".to_owned() } else { short }
 }
 
-/// Logs a failure once, and again when the reason changes or the failure lasts.
+/// Limits the logging of retries. A failure is logged the first time, when its reason changes, and periodically while it continues.
 #[derive(Default)]
 struct RetryLog {
     tries: u32,

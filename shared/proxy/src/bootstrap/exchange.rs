@@ -52,7 +52,7 @@ pub(super) async fn run<E: Exchange>(mut exchange: E, client: Client, mut phases
                     Err(failure) => failure.into(),
                 };
                 refused &= E::is_refusal(&interruption);
-                // Debug level only: nothing waits for this exchange, and problems of the control plane are reported elsewhere.
+                // Log only at debug level: no caller depends on this connection, and other code reports problems with the control plane.
                 debug!(%control_plane, exchange = E::NAME, error = %Chain(&interruption), "the connection to the control plane ended");
             }
             let pause = if refused { &mut late } else { &mut soon };

@@ -35,7 +35,8 @@ pub(crate) struct Topic {
     path: &'static str,
     /// Name of the topic in the log.
     what: &'static str,
-    /// Most proxies do not need the topic, so a control plane without its route causes no warning.
+    /// Whether the topic is optional. Most proxies do not need an optional topic, so no warning is logged if the control plane lacks its
+    /// route.
     is_optional: bool,
 }
 
@@ -59,9 +60,10 @@ const TUNNELS: Topic = Topic {
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Timeout of a long poll. A control plane holds a request for at most 55 s.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(65);
-/// A response without changes that arrives sooner than this was not held, for example because the control plane is shutting down.
+/// Minimum duration of a normal long poll. A "no change" response that arrives sooner means that the control plane did not wait, for
+/// example because it is shutting down.
 const SHORTEST_HOLD: Duration = Duration::from_millis(200);
-/// Minimum and maximum backoff after a failure. The control plane knows a new proxy within a second.
+/// Minimum and maximum backoff after a failure. The minimum is short, because the control plane registers a new proxy within a second.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// Minimum and maximum backoff after a refusal, which is seldom temporary.
 const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
@@ -78,7 +80,7 @@ pub struct Names {
     pub ttl: u32,
     /// One record for each name.
     pub records: Vec<NameRecord>,
-    /// The mesh has further names below `mesh.local`: [`NamesFeed::look_up`] finds them.
+    /// Whether `records` is incomplete. If so, the mesh has more names under `mesh.local`, which [`NamesFeed::look_up`] resolves on demand.
     #[serde(default)]
     pub partial: bool,
 }
@@ -138,7 +140,7 @@ pub struct NamesFeed {
     name: String,
     token: Token,
     declined: Arc<Notify>,
-    /// No control plane has answered the last round of requests.
+    /// Whether the zone is unreachable: no control plane responded in the last round of requests.
     is_away: watch::Sender<bool>,
     lookups: Arc<on_demand::Lookups>,
 }
@@ -203,7 +205,7 @@ impl NamesFeed {
                     };
                     refused &= match interruption {
                         Interruption::Refused(..) => true,
-                        // A lasting 404 means a version without this route, so retry slowly.
+                        // If the 404 responses continue, the control plane's version lacks this route. Then retry slowly.
                         Interruption::Unknown => pauses.lasts(),
                         _ => false,
                     };
@@ -249,7 +251,7 @@ impl NamesFeed {
             let (status, body) = match asked.unwrap_or(Err(Failure::Timeout(ANSWER_DEADLINE))) {
                 Ok(answer) => answer,
                 Err(failure) => {
-                    // The control plane held the request until now, so this is the first failure.
+                    // The long poll was open until now, so the control plane was reachable. Restart the timer that delays the warning.
                     if hold.has_passed() && matches!(failure, Failure::Exchange(_)) {
                         pauses.silence = None;
                     }
@@ -274,7 +276,8 @@ impl NamesFeed {
         }
     }
 
-    /// Records whether the zone is unreachable. Only the watch of the metrics settings decides that, because every proxy has it.
+    /// Records whether the zone control plane is unreachable. Only the watch of the metrics topic updates this flag, because every proxy
+    /// runs that watch.
     fn note_away(&self, topic: &Topic, is_away: bool) {
         if topic.path == METRICS.path {
             self.is_away.send_if_modified(|known| std::mem::replace(known, is_away) != is_away);

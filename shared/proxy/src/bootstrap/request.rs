@@ -48,7 +48,7 @@ pub struct BootstrapRequest {
     /// Port of `/ready`.
     #[serde(skip_serializing_if = "is_zero")]
     pub readiness_port: u32,
-    /// Whether the probe proxy is on. For historical reasons, the field's name in JSON says the opposite.
+    /// Whether the proxy for application probes is enabled. For historical reasons, the field's JSON name suggests the opposite meaning.
     #[serde(rename = "appProbeProxyDisabled", skip_serializing_if = "is_false")]
     pub app_probe_proxy_enabled: bool,
     /// Name of the operating system: `linux`.
@@ -66,7 +66,7 @@ pub struct BootstrapRequest {
     /// The transparent proxy settings. Omitted if traffic is not redirected to this proxy.
     #[serde(rename = "dataplaneConfig", skip_serializing_if = "Option::is_none")]
     pub transparent_proxy: Option<TransparentProxy>,
-    /// Whether this host has IPv6. The field has Kuma's name, which is also its camelCase form `ipv6Enabled`.
+    /// Whether this host has IPv6. The JSON name is `ipv6Enabled`, as in Kuma.
     #[serde(rename = "ipv6Enabled")]
     pub ipv6_enabled: bool,
     /// A SPIRE agent on this host.

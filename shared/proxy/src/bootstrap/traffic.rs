@@ -29,8 +29,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const REPEAT_SECONDS: u64 = 10;
 /// Maximum interval between reports.
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval is at least this multiple of the time that reading the counters took. Nearly all of that time is work of Envoy's main thread: 0.08 ms
-/// for each cluster. A larger factor saves CPU time and delays reports: see "Counting calls" in `docs/reference/benchmarks.md`.
+/// The interval between reports is at least this factor times the duration of reading Envoy's counters. A read mostly occupies Envoy's main
+/// thread, for 0.08 ms per cluster. A larger factor saves CPU time but delays reports: see "Counting calls" in
+/// `docs/reference/benchmarks.md`.
 const READ_TIME_FACTOR: u32 = 180;
 /// Timeout of a report request.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -67,15 +68,16 @@ struct State {
     /// A report that may or may not have arrived. It is resent unchanged, so that nothing is counted twice.
     unconfirmed: Option<Report>,
     number: u64,
-    /// New clusters that were left out of the last reading because their calls had no latency yet.
+    /// The new Envoy clusters that were left out of the last report, because Envoy had no latency data for their calls yet.
     postponed: BTreeSet<String>,
-    /// The clusters of MeshServices that fail over to other zones, as the control plane has named them.
+    /// Names of the Envoy clusters whose MeshServices fail over to other zones. The control plane provides this list.
     joined: BTreeSet<String>,
 }
 
 impl State {
-    /// Leaves a new cluster out of one reading if its calls succeeded and have no latency yet, so that the traffic graph does not show an edge
-    /// without latency. Envoy merges its histograms only at each `stats_flush_interval`, while counters are current. Failures are never postponed.
+    /// Removes a new Envoy cluster from `now` if its calls succeeded but have no latency data yet. Otherwise the traffic graph would show
+    /// an edge without latency. The data can lag because Envoy merges its histograms only at each `stats_flush_interval`, while counters
+    /// are always current. A cluster is postponed only once, and never if it has failed calls.
     fn postpone_calls_without_latency(&mut self, now: &mut Totals) {
         let postponed = std::mem::take(&mut self.postponed);
         now.retain(|name, Total { counts, outcomes, .. }| {
@@ -93,7 +95,7 @@ impl State {
     /// Builds the next report, if there is something new. The previous report must have been confirmed.
     fn next(&mut self, mut now: Totals, at: Instant) {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
-        // The control plane counts connections as open only while reports confirm them.
+        // Report open connections periodically, even without changes. Otherwise the control plane stops counting them as open.
         let mut is_due = seconds >= REPEAT_SECONDS;
         let clusters = now.iter_mut().filter_map(|(name, total)| {
             let before = self.known.get(name);
@@ -121,7 +123,7 @@ impl State {
 }
 
 impl Traffic {
-    /// Creates the reporter of the proxy `name`. `instance` is the id of this run.
+    /// Creates the traffic reporter for the proxy `name`. `instance` identifies this proxy process, and changes with every restart.
     pub fn new(client: Client, mesh: &str, name: &str, token: Token, instance: &str) -> Self {
         let report = Report {
             mesh: mesh.to_owned(),
@@ -191,7 +193,7 @@ impl Exchange for Traffic {
                     }
                 }
             }
-            // Use the shorter of the last two readings, because one may have waited for other work in Envoy.
+            // Use the shorter duration of the last two counter reads, because other work in Envoy may have delayed one of them.
             let took = begun.elapsed();
             let read = took.min(std::mem::replace(&mut read_before, took));
             let next = match self.body() {

@@ -1,7 +1,8 @@
 //! Tells the zone control plane that this proxy is shutting down: `POST /drain`, an extension of Ursa.
 //!
-//! The answer says whether other proxies have stopped sending new requests here. Repeating the request is harmless, so it is sent until it succeeds
-//! or the time is over. Kuma's control plane answers 404 and is not asked again. The other side is `dp/drain.rs` in the zone control plane.
+//! The response says whether other proxies have stopped sending new requests to this proxy. The request is idempotent, so it is retried
+//! until it succeeds or times out. Kuma's control plane returns 404, which is not retried. The server side is `dp/drain.rs` in the zone
+//! control plane.
 use std::fmt;
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use ursa_runtime::{Backoff, CancellationToken};
 
 use super::client::{Client, reason};
 
-/// Route of the request. The query allows the response to contain `last`. Older control planes ignore the query.
+/// Path of the withdrawal request. With `keep_last=true`, the control plane may respond with `last`, which means that no other proxy can
+/// take the calls. Older control planes ignore this parameter.
 const PATH: &str = "/drain?keep_last=true";
 /// Minimum and maximum backoff between rounds. It is short, because a control plane restarts quickly.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
@@ -31,20 +33,21 @@ pub struct DrainRequest {
     /// The dataplane token.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_token: Option<String>,
-    /// The id of the run that is shutting down.
+    /// The instance id of the proxy process that is shutting down. It changes with every restart.
     pub instance: String,
 }
 
 /// Result of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Withdrawn {
-    /// This number of proxies in the zone have applied a configuration without this proxy. For an ingress, the other zones have it too.
+    /// The proxy is withdrawn. `proxies` is the number of proxies in the zone that have applied a configuration without it. If the proxy is
+    /// an ingress, the other zones have also received the change.
     Applied { proxies: u64 },
     /// The proxy is not withdrawn, because no other proxy can take its calls.
     Last,
     /// The proxy is withdrawn, but these proxies refused the new configuration or did not acknowledge it in time.
     Behind { proxies: Vec<String> },
-    /// The proxy is withdrawn in its zone. The other zones did not confirm it in time, for this reason.
+    /// The proxy is withdrawn in its own zone, but the other zones did not confirm the change in time. Contains the reason.
     Unconfirmed(String),
     /// The control plane does not have this route, or does not know this proxy.
     Unknown,

@@ -1,8 +1,9 @@
-//! Ensures that Envoy ends with this program, even after SIGKILL: `<program> envoy-guard <pid> <envoy> <arguments…>` asks the kernel for that and
-//! then becomes Envoy.
+//! Ensures that Envoy exits when this program does, even if this program gets SIGKILL. The subcommand `<program> envoy-guard <pid> <envoy>
+//! <arguments…>` sets a parent-death signal and then replaces itself with Envoy.
 //!
-//! Otherwise an Envoy that was left behind would keep serving, with nobody to drain it, and would share its ports with the next one (SO_REUSEPORT).
-//! The request (PR_SET_PDEATHSIG) has to be made by the child between fork and exec, and a separate subcommand can do that without `unsafe` code.
+//! Without the guard, an orphaned Envoy would keep serving, nothing would drain it, and it would share its ports with the next Envoy
+//! (SO_REUSEPORT). The child process must set the signal (PR_SET_PDEATHSIG) between fork and exec. A separate subcommand can do that
+//! without `unsafe` code.
 //!
 //! The kernel watches the *thread* that forked, so that thread must run as long as Envoy; [`super::Process`] ensures it.
 use std::ffi::OsString;
@@ -34,7 +35,7 @@ pub fn run_guarded(guarded: &Guarded) -> std::io::Error {
     if let Err(error) = prctl::set_pdeathsig(Signal::SIGKILL) {
         return error.into();
     }
-    // If the parent died before this request, the kernel sends no signal any more.
+    // Check that the parent is still alive. If it died before the parent-death signal was set, the kernel never sends that signal.
     if getppid() != Pid::from_raw(guarded.parent) {
         return std::io::Error::other("the process that Envoy belongs to is gone");
     }

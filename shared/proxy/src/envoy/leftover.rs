@@ -1,10 +1,10 @@
-//! Finds Envoys that an earlier run of this proxy left behind, and ends them before the new one needs their ports.
+//! Finds orphaned Envoys from an earlier start of this proxy, and stops them before the new Envoy needs their ports.
 //!
-//! Only an Envoy whose program is gone is ended. It is recognised by the bootstrap file in its arguments. That file must be in this run's locked
-//! working folder, or in an unlocked temporary folder of this proxy.
+//! An Envoy is stopped only if its parent program has exited. Such an Envoy is recognised by the bootstrap file in its arguments. That file
+//! must be in the working folder that this process has locked, or in an unlocked temporary folder of the same proxy.
 //!
-//! Normally the kernel ends Envoy with its program ([`super::guard`]). It does not if the binary has privileges of its own, such as file capabilities
-//! (man 2 prctl, PR_SET_PDEATHSIG): then Envoy keeps serving after a `kill -9` of the program.
+//! Normally the kernel kills Envoy when its parent program exits ([`super::guard`]). This does not work if the Envoy binary has privileges
+//! of its own, such as file capabilities (man 2 prctl, PR_SET_PDEATHSIG). Envoy then keeps serving after a `kill -9` of the parent.
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -24,7 +24,8 @@ use ursa_runtime::{CancellationToken, heartbeat};
 pub const TEMPORARY: &str = "ursa-proxy-";
 /// Envoy's configuration, in the working folder.
 pub const BOOTSTRAP: &str = "bootstrap.yaml";
-/// How often a process that was told to end is checked. This needs a timer, since it is not a child of this process.
+/// Interval for polling whether an orphaned Envoy has exited after a signal. Polling is needed because that Envoy is not a child of this
+/// process.
 const PERIOD: Duration = Duration::from_millis(50);
 /// Where Linux keeps the capabilities of a file (man 7 capabilities).
 const CAPABILITIES: &str = "security.capability";
@@ -69,7 +70,8 @@ async fn gone(pid: Pid) {
     }
 }
 
-/// Whether the process is gone or a zombie. The arguments cannot tell: an exiting process loses them before it releases its ports.
+/// Whether the process has exited or is a zombie. An empty command line does not prove this, because an exiting process loses its command
+/// line before it releases its ports.
 fn has_ended(pid: Pid) -> bool {
     let state = |stat: String| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['Z', 'X']));
     std::fs::read_to_string(format!("/proc/{pid}/stat")).map_or(true, state)
@@ -111,14 +113,14 @@ fn is_left_behind(folder: &Path, work_dir: &Path, node: &str) -> bool {
     is_ours || (is_temporary() && is_private(folder) && node_in(folder).is_some_and(|id| id == node) && DataLock::acquire(folder).is_ok())
 }
 
-/// Whether only this user can write to the folder. Taking the lock writes a file there, and would follow a link that another user had
-/// placed.
+/// Whether only the current user can write to the folder. This matters because locking the folder writes a file in it, and that write would
+/// follow a symlink that another user had placed there.
 fn is_private(folder: &Path) -> bool {
     let user = rustix::process::geteuid().as_raw();
     std::fs::symlink_metadata(folder).is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & WRITABLE_BY_OTHERS == 0)
 }
 
-/// Id of the node that the bootstrap in a folder is for.
+/// Returns the Envoy node id from the bootstrap file in `folder`.
 fn node_in(folder: &Path) -> Option<String> {
     #[derive(Deserialize)]
     struct Bootstrap {
@@ -143,7 +145,7 @@ pub fn outlives_us(envoy: &Path) -> Option<(&'static str, &'static str)> {
     if has(SET_USER_ID) && file.uid() != user.as_raw() || has(SET_GROUP_ID) && file.gid() != group.as_raw() {
         return Some(("the set-user-ID or set-group-ID bit", "chmod ug-s"));
     }
-    // For root, a file's capabilities add nothing, so the kernel still ends Envoy with this program.
+    // File capabilities give root no extra privileges. So for root, the kernel still kills Envoy when this program exits.
     (!user.is_root() && has_capabilities(&path)).then_some(("file capabilities", "setcap -r"))
 }
 
@@ -205,7 +207,7 @@ mod tests {
         let program = crate::testing::script(dir, "fake-envoy", "while sleep 0.2; do :; done");
         let stubborn = crate::testing::script(dir, "stubborn-envoy", "trap '' TERM; while sleep 0.2; do :; done");
         let work_dir = dir.join("w");
-        // A proxy of another test with the same node id would end these processes.
+        // Use a unique Envoy node id. Otherwise a proxy in another test could stop these processes as its own orphans.
         let node = &format!("default.leftover-{}", std::process::id());
         let ended = [
             start(&stubborn, &work_dir, node),

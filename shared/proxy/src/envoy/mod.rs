@@ -1,7 +1,7 @@
 //! The Envoy binary: finds it, asks for its version, runs it.
 //!
-//! It is started directly, in a process group of its own, and does not outlive this program. Where the kernel cannot guarantee that, the next start
-//! ends it.
+//! Envoy is started directly, in its own process group, and is killed when this program exits. If the kernel cannot guarantee that, the
+//! next start of this program stops the orphaned Envoy.
 mod guard;
 pub(crate) mod leftover;
 mod log;

@@ -1,8 +1,8 @@
 //! One running Envoy process: starts it, sends signals, and waits for its end.
 //!
-//! A signal can never reach another process: the pid is forgotten, under a lock, before the process is reaped. Dropping a [`Process`] kills Envoy.
-//! Ctrl-C in a terminal does not reach Envoy, which has a process group of its own, because this program drains it first. When to stop it is decided
-//! in [`crate::supervisor`].
+//! A signal never reaches another process that reuses the pid, because the pid is cleared under a lock before Envoy is reaped. Dropping a
+//! [`Process`] kills Envoy. Envoy has its own process group, so that Ctrl-C in a terminal does not reach it and this program can drain it
+//! first. [`crate::supervisor`] decides when to stop Envoy.
 use std::ffi::OsString;
 use std::fmt;
 use std::num::NonZeroU32;
@@ -43,7 +43,7 @@ pub struct Launch {
     pub component_log_level: Option<String>,
     /// Number of worker threads. With `None`, Envoy starts one for each CPU that it may use.
     pub concurrency: Option<NonZeroU32>,
-    /// Pass the flag that makes Envoy count the CPUs that it may use, for versions that do not do so by default: see
+    /// Whether to pass `--cpuset-threads`, which makes Envoy start one worker per usable CPU. Only older Envoy versions need the flag: see
     /// [`super::counts_its_cpus`].
     pub cpuset_threads: bool,
     /// Start through the `envoy-guard` command, which makes Envoy end with this program. The program must have that command.

@@ -1,4 +1,5 @@
-//! Finds out why the control plane refuses this proxy. The reason comes with the end of Envoy's stream, so it is only in Envoy's log.
+//! Finds out why the control plane rejects this proxy. The control plane sends the reason when it closes Envoy's xDS stream, so this
+//! program can read the reason only from Envoy's log.
 //!
 //! Envoy writes `<method> gRPC config stream to <cluster> closed: <status>, <message>`, with gRPC's status numbers; Envoy 1.40 adds details in
 //! braces. Source: Envoy, `source/extensions/config_subscription/grpc/grpc_stream.h`, `logClose`.
@@ -11,7 +12,8 @@ const STREAM: &str = " gRPC config stream to ";
 /// gRPC codes that mean a refusal: invalid argument, not found, already exists, permission denied, failed precondition, unimplemented,
 /// unauthenticated. Other codes mean a broken connection, or a control plane that is busy or shutting down. These are temporary, and Envoy retries.
 const REFUSALS: [u32; 7] = [3, 5, 6, 7, 9, 12, 16];
-/// Maximum bytes read per call. Only a log at level trace grows faster. In that case reading its end is enough, because Envoy retries every two seconds.
+/// Maximum number of log bytes to read per call. The log grows faster than that only at level trace. Reading only the end of the log is
+/// then enough, because Envoy retries, and logs the rejection again, every two seconds.
 const MAX_READ: u64 = 256 * 1024;
 /// Longest part of a reason that is logged, in characters.
 const MAX_REASON: usize = 600;

@@ -29,7 +29,8 @@ pub enum VersionError {
     Format { path: PathBuf, printed: String },
 }
 
-/// The Envoy to run: the configured one, else `from_environment` (`$ENVOY_BIN`), else the one beside our own binary, else the one on PATH.
+/// Returns the path of the Envoy binary. The order of preference is: `configured`, `from_environment` (`$ENVOY_BIN`), an `envoy` next to
+/// this program, an `envoy` on PATH.
 pub fn find(configured: Option<&Path>, from_environment: Option<&Path>) -> PathBuf {
     if let Some(path) = configured.or(from_environment).filter(|path| !path.as_os_str().is_empty()) {
         return path.to_owned();

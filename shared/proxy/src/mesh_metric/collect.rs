@@ -39,8 +39,8 @@ const UP: &str = "proxy_metrics_source_up";
 const STARTED: &str = "process_start_time_seconds";
 /// Envoy's uptime, in whole seconds.
 const UPTIME: &str = "envoy_server_uptime";
-/// Start times that differ by less than this count as the same start, because Envoy updates [`UPTIME`] only every 5 seconds (`stats_flush_interval`).
-/// A collector would read a changed start time as a restart.
+/// Two computed start times of Envoy count as equal if they differ by less than this. The computed time varies because Envoy updates
+/// [`UPTIME`] only every 5 seconds (`stats_flush_interval`). An OpenTelemetry collector would interpret a changed start time as a restart.
 const SAME_START_NANOS: u64 = 10_000_000_000;
 
 /// Scrapes the sources. Runs one scrape at a time, because responses may be large.

@@ -18,7 +18,7 @@ pub enum Kind {
     Untyped,
 }
 
-/// Suffix of the OpenMetrics sample with a series' creation time. The older format has none.
+/// Suffix of the OpenMetrics sample that holds a series' creation time. The Prometheus text format has no such sample.
 const CREATED: &str = "_created";
 
 impl Kind {
@@ -121,7 +121,7 @@ pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
     }
     reader.families.retain(|family| !family.samples.is_empty());
     for family in reader.families.iter_mut().filter(|family| family.kind == Kind::Counter) {
-        // In the older format a counter has the name that its samples have.
+        // In the Prometheus text format, unlike in OpenMetrics, a counter has the same name as its samples.
         let mut names = family.samples.iter().map(|sample| sample.name);
         if let Some(name) = names.next()
             && names.all(|other| other == name)
@@ -135,7 +135,7 @@ pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
 struct Reader<'a> {
     families: Vec<Family<'a>>,
     by_name: HashMap<&'a str, usize>,
-    /// The metric that the last lines were about.
+    /// Index of the metric family that the most recent lines belong to.
     current: Option<usize>,
     /// Whether timestamps are in seconds, as in OpenMetrics, whose texts end with `# EOF`.
     in_seconds: bool,

@@ -105,7 +105,7 @@ impl NameMatcher {
 }
 
 impl Profile {
-    /// Builds the filter from a policy. Of several profiles, the widest applies.
+    /// Builds the filter from a MeshMetric policy. If the policy lists several profiles, the one that selects the most metrics applies.
     pub fn new(sidecar: Option<&Sidecar>) -> Self {
         let profiles = sidecar.and_then(|sidecar| sidecar.profiles.clone()).unwrap_or_default();
         let names = profiles.append_profiles.unwrap_or_default();

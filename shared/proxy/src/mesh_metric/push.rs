@@ -33,7 +33,7 @@ use crate::readiness::Phase;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Default interval between pushes. Source: Kuma.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// Bounds of the interval. A policy may ask for a shorter or a much longer one.
+/// Minimum and maximum push interval. An interval that a policy sets is clamped to this range.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum size of a collector's response.

@@ -14,7 +14,8 @@ const REUSE_PORT: &str = "feature-reuse-port";
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
 /// Feature flag of Ursa: the program asks the zone for names that it lacks, and tells Envoy when the zone is unreachable.
 const ON_DEMAND: &str = "feature-destinations-on-demand";
-/// Key of the run id in the dynamic metadata. With it, a late request from an earlier run cannot end the current run.
+/// Key of the proxy's instance id in the Envoy node's dynamic metadata. The id changes with every restart, so a delayed drain request from
+/// an earlier process cannot withdraw the current one.
 const INSTANCE: &str = "ursa.io/instance";
 /// Feature flag: the bootstrap request contains the transparent proxy settings. Without it, the control plane reads them from the Dataplane.
 const TRANSPARENT_PROXY: &str = "feature-transparent-proxy-in-dataplane-metadata";
@@ -32,7 +33,7 @@ pub struct ProxySpec {
     pub proxy_type: String,
     /// The Dataplane resource as JSON. `None` if the control plane already stores the resource.
     pub dataplane: Option<String>,
-    /// Random id of this run.
+    /// Random id of this proxy process. It changes with every restart.
     pub instance: String,
     /// Entries for `dynamicMetadata` in the metadata of the Envoy node.
     pub dynamic_metadata: BTreeMap<String, String>,
@@ -78,8 +79,8 @@ impl ProxySpec {
         }
     }
 
-    /// Returns the features to announce: those that this program implements, and those that affect only Envoy's configuration. The control plane
-    /// relies on each of them.
+    /// Returns the feature flags to send to the control plane, which relies on every flag that is sent. A flag is included if this program
+    /// implements the feature, or if the feature affects only Envoy's configuration.
     fn features(&self) -> Vec<String> {
         [
             (STRICT_INBOUND_PORTS, self.strict_inbound_ports),

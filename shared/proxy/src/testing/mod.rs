@@ -139,7 +139,8 @@ impl FakeControlPlane {
         self.answer_names_with(Reply::new(200, body.to_string()));
     }
 
-    /// Sets the response to `POST /names`. A 200 is held back from a client that has its version.
+    /// Sets the response to `POST /names`. If the response is a 200 and the client already has its version, the server keeps the request
+    /// waiting.
     pub fn answer_names_with(&self, reply: Reply) {
         self.names.reply.send_replace(reply);
     }

@@ -1,7 +1,7 @@
 //! Writes a shell script for a test and makes it executable.
 //!
-//! A child process writes the script, so this process never has it open for writing. Otherwise a fork by another thread would inherit the descriptor
-//! until its exec, and running the script would fail with "text file busy".
+//! A child process writes the script, so this process never has the file open for writing. Otherwise another thread could fork meanwhile,
+//! and the forked child would hold the file descriptor until its exec. Running the script would then fail with "text file busy".
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

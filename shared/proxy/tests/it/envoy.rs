@@ -113,7 +113,7 @@ async fn a_running_request_is_not_cut_by_the_drain() {
     let workload = Tasks::new();
     let (app, listen) = (App::start(&workload).await, network::next_address());
     let upstream = app.address;
-    // The test gives up long before this time is over, so only the last connection can end the drain.
+    // The drain limit is far longer than the test's own timeout. So the drain can only end because the last connection closes.
     let limit = patience::deadline() * 10;
     let (proxy, supervisor) = Proxy::new(
         envoy,

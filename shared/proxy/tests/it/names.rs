@@ -180,7 +180,7 @@ async fn another_control_plane_is_asked_when_one_refuses() {
     fixture.until(&["241.0.0.1"]).await;
 }
 
-/// Envoy connects only to the control plane that gave its bootstrap, so no other one knows the proxy.
+/// Envoy connects only to the control plane that returned its bootstrap. So the proxy must request the names from that same control plane.
 #[tokio::test]
 async fn the_control_plane_that_gave_the_bootstrap_is_asked() {
     let fixture = Fixture::new();

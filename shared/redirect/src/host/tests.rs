@@ -1,7 +1,7 @@
 use super::*;
 use std::os::unix::fs::symlink;
 
-/// A machine in a folder, on which nothing real is called.
+/// A fake machine whose files are in a temporary folder. It runs no real `nft` or `ip` commands.
 struct Fake {
     dir: tempfile::TempDir,
     host: Host,
@@ -38,7 +38,7 @@ impl Fake {
         std::fs::write(self.dir.path().join(format!("fail-{tool}")), said).unwrap();
     }
 
-    /// Why an installation failed, and how `ip` was called.
+    /// Runs an installation that must fail. Returns the error message and the recorded calls of `ip`.
     fn install(&self) -> (String, Vec<String>) {
         let config = Config {
             inbound_ports: vec!["8080".parse().unwrap()],

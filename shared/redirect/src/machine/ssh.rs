@@ -1,7 +1,8 @@
-//! Finds the ports of the SSH server, which are never captured: whoever installs the redirection over SSH must not be locked out.
+//! Finds the ports of the SSH server. These ports are never redirected, so that a user who installs the redirection over SSH is not locked
+//! out.
 //!
-//! Running servers are found by their listening sockets, which requires root. Their configuration is read too, because no server runs at boot, and
-//! with socket activation systemd holds the socket.
+//! Running SSH servers are found by their listening sockets, which requires root. The SSH configuration files are read too, for two
+//! reasons: at boot no server runs yet, and with socket activation the socket belongs to systemd.
 use std::collections::BTreeSet;
 use std::path::Path;
 

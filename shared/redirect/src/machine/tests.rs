@@ -97,6 +97,6 @@ fn addresses_and_routes_are_read() {
     ]);
     assert_eq!(both.routed(), BTreeSet::new());
     assert!(both.has_passthrough6() && !both.lacks_ipv4());
-    // Before the network is up, nothing is known.
+    // A machine whose network is not up yet does not count as IPv6-only.
     assert!(!Machine::at("/nowhere").lacks_ipv4());
 }

@@ -47,7 +47,7 @@ const ONE_PORT: u16 = 40053;
 /// The line after which the output of a task begins.
 pub const BEGIN: &str = "--- task";
 
-/// The addresses at which UDP queries are answered, each on the machine that has it.
+/// The addresses for the UDP servers. Each server binds those addresses that exist on its machine.
 const ADDRESSES: [&str; 6] = ["127.0.0.1", "::1", "198.18.0.20", "198.18.0.21", "fd18::20", "198.18.1.2"];
 
 /// Responds over TCP and UDP, on IPv4 and IPv6, with the server's name and port. Then it echoes each line.

@@ -1,4 +1,5 @@
-//! A machine with a sidecar, another machine, and one behind it, each a network namespace of this test.
+//! The test network: a machine with a sidecar (`vm`), a second machine (`peer`), and a third machine that is reached through `vm`
+//! (`behind`). Each machine is a network namespace.
 //!
 //! ```text
 //! peer (198.18.0.20, .21, .22) ── eth0 ── vm (198.18.0.10) ── eth1 ── behind (198.18.1.2)
@@ -192,7 +193,7 @@ impl Lab {
         assert!(lines.map_while(Result::ok).any(|line| line == "ready"), "a server did not start");
     }
 
-    /// Ends the sidecar, whose connections end with it.
+    /// Kills the sidecar, which closes its connections.
     pub fn stop_sidecar(&mut self) {
         let mut sidecar = self.servers.remove(0);
         sidecar.kill().unwrap();
@@ -218,7 +219,7 @@ impl Lab {
         self.keep(machine, user, &["hold", to])
     }
 
-    /// Keeps a socket for queries over UDP.
+    /// Opens a UDP socket and sends a query. The socket stays open for more queries.
     pub fn ask(&self, machine: &str, user: u32, to: &str) -> OpenConnection {
         self.keep(machine, user, &["ask", to])
     }

@@ -132,7 +132,7 @@ fn dns_is_redirected_while_the_resolver_runs() {
     let text = lab.redirect("show");
     assert!(text.contains("DNS        to 127.0.0.53, 198.18.0.20, fd18::20 -> 15053"), "{text}");
 
-    // The resolver does not run. No caller bypasses the stopped sidecar.
+    // With the sidecar stopped, its resolver does not run either. Callers must not be able to bypass the stopped sidecar.
     lab.stop_sidecar();
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "ConnectionRefused");
     assert!(lab.redirect("dns on").contains("nobody listens"));

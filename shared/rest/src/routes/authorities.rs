@@ -1,8 +1,10 @@
 //! The CAs of a mesh, and their rotation.
 //!
-//! - `GET /meshes/{mesh}/_authorities`: each zone's CAs with their expiry and certificates, and each rotation with what it waits for.
-//! - `POST /meshes/{mesh}/meshidentities/{name}/_rotation`: `{"without": [zones], "ignoreOfflineProxies", "dryRun"}`. Starts a rotation at the global
-//!   control plane, or changes what the running one waits for. `DELETE` aborts it. Both need permission to change the MeshIdentity.
+//! - `GET /meshes/{mesh}/_authorities`: lists each zone's CAs with their expiry and certificates, and each CA rotation with the conditions
+//!   that it is waiting for.
+//! - `POST /meshes/{mesh}/meshidentities/{name}/_rotation` with the body `{"without": [zones], "ignoreOfflineProxies", "dryRun"}`: starts a
+//!   rotation at the global control plane. If a rotation is running, the request changes which zones and proxies it waits for. `DELETE`
+//!   aborts the rotation. Both methods need permission to change the MeshIdentity.
 
 use std::collections::BTreeSet;
 

@@ -1,10 +1,11 @@
-//! `POST /changesets`: several resources are written and deleted in one step, all or nothing, or only shown (`?dryRun=true`).
+//! `POST /changesets`: writes and deletes several resources atomically. With `?dryRun=true`, it only shows the changes.
 //!
 //! The body is a stream of YAML documents or a JSON list, each a resource as for a PUT; or `{"put": [resources], "delete": [{"type", "mesh", "name"}]}`.
 //! The order does not matter: a Mesh is written before its resources. All violations are reported at once. With `?unchangedSince=<revision>`, the
 //! write succeeds only if none of the resources has changed since that revision.
 //!
-//! `?plan=true` is a dry run that also shows what would change at the proxies of each zone. `?plan=<hash>` writes only if that is still true.
+//! `?plan=true` is a dry run that also shows what would change at the proxies of each zone, and returns a hash of that plan. `?plan=<hash>`
+//! writes only if the plan still has this hash.
 
 use std::collections::BTreeSet;
 
@@ -142,7 +143,8 @@ impl Plan {
                 }
             }
         }
-        // Sort by the table of kinds, but put policies with `to` last, after the destinations that they may refer to.
+        // Order the resources as in the table of kinds. Put policies that have a `to` section last, because they may refer to destinations
+        // in the same changeset.
         all.sort_by_key(|(kind, _)| (kind.descriptor().policy.is_some_and(|policy| policy.to), *kind));
         let (mut catalog, mut seen, mut meshes) = (call.catalog.clone(), BTreeSet::new(), 0);
         for (kind, document) in all {
@@ -309,8 +311,8 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         outdated = plan::Plan::differs(&call, &changes, planned).await?;
     }
     if let Some(why) = &outdated {
-        // This may be a retry of a request that already made the change, and only the store can tell. Send it an op that fails unless it recognizes the
-        // request id.
+        // The request may be a retry whose first attempt already made the change. Only the store can detect that. So propose an op whose
+        // precondition always fails: the store returns the earlier result if it knows the request id, and otherwise rejects the op.
         let Some(op) = ops.first().filter(|_| id.chosen && !dry_run) else {
             return Err(Error::precondition_failed(why.clone()));
         };

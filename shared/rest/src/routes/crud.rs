@@ -169,8 +169,9 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
     })
 }
 
-/// Checks `If-Match` and `If-None-Match`. Returns `None` if they are absent or met. If they are not met and the request may be a retry, returns a precondition
-/// that fails unless the store recognizes the request id. Source: RFC 9110, section 13.1.
+/// Checks `If-Match` and `If-None-Match`. Returns `None` if the headers are absent or their conditions are met. A condition may fail only
+/// because the request is a retry. So if `repeat` is set, a failed condition gives a precondition that the store rejects unless it knows
+/// the request id. Source: RFC 9110, section 13.1.
 fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
     let present = call.catalog.get(subject).map(|resource| tag(resource));
     let names = |header: HeaderName| {
@@ -178,7 +179,7 @@ fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> R
             .headers
             .get(header)
             .map(|value| value.to_str().unwrap_or_default().to_owned())?;
-        // Weak tags match too. A tag names a version of the resource, and a proxy that compresses responses may mark it as weak.
+        // Accept weak ETags too. An ETag names a version of the resource, and an HTTP proxy that compresses responses may mark it as weak.
         let is_there = |present: &String| tags.trim() == "*" || tags.split(',').any(|tag| tag.trim().trim_start_matches("W/") == present);
         Some(present.as_ref().is_some_and(is_there))
     };
@@ -267,7 +268,8 @@ fn is_zone_export(site: &Site, stored: &Resource, document: &Document) -> bool {
         && document.spec == stored.spec
 }
 
-/// A plan that changes nothing and warns. An error would stop `kumactl apply` in the middle of a file.
+/// Builds a plan that changes nothing and returns a warning. It is used instead of an error, which would stop `kumactl apply` in the middle
+/// of a file.
 fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
     let zone = stored.zone().unwrap_or_default();
     Plan {

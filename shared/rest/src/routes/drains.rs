@@ -1,6 +1,6 @@
 //! Drains and undrains zones, at the global control plane.
 //!
-//! - `POST /zones/{name}/_drain` and `_undrain`, with a [`Request`]. Either one also continues a paused drain or undrain.
+//! - `POST /zones/{name}/_drain` and `_undrain`, with a [`Request`]. These requests also resume a paused drain or undrain.
 //! - `GET /zones/{name}/_drain`: the state of the zone's newest drain, with its report. `GET /zones/_drains` lists them.
 //!
 //! Whoever may change the Zone may drain it.
@@ -104,7 +104,8 @@ async fn change(call: Call, body: Body, goal: Goal) -> Answer {
     let (op, conflict) = match next {
         Ok(None) => return Ok(success(catalog, Vec::new())),
         Ok(Some(record)) => (record.put(zone, &catalog.durable), None),
-        // An earlier attempt of this request may have caused the conflict. The store then recognizes the request id, and otherwise rejects this op.
+        // An earlier attempt of this request may have caused the conflict. So propose an op whose precondition always fails: the store
+        // returns the earlier result if it knows the request id, and otherwise rejects the op.
         Err(Refusal::Conflict(why)) if id.chosen => {
             let expect = Expect::Version(NO_VERSION);
             (ursa_model::drain::key(zone).map(|key| Op::Delete { key, expect }), Some(why))

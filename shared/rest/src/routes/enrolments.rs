@@ -202,7 +202,7 @@ fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
         stored.is_ok_and(|stored| stored.has_ended(Timestamp(now.0.saturating_sub(KEPT))))
     };
     let all = call.catalog.list(Kind::Enrolment);
-    // The place of a fleet's machine stays as long as the machine does.
+    // Skip the Enrolments that record the slots of a fleet's machines. A slot is kept as long as its machine exists.
     let old = all
         .iter()
         .filter(|resource| resource.owner.is_none() && resource.label(ursa_backend::fleet::MACHINE).is_none())
@@ -330,7 +330,7 @@ pub(super) async fn redeem(call: Call, body: Body) -> Answer {
         used: Some(used),
         ..enrolment
     };
-    // The version check lets only one of two concurrent machines succeed.
+    // If two machines redeem the token concurrently, the version precondition lets only one of them succeed.
     let op = put(stored.key.clone(), stored.labels.clone(), &used, Expect::Version(stored.version))?;
     let write = write(stored.key.to_string(), vec![op], WriteId::of(&call, installation.as_bytes())?);
     Ok(commit_with(&call, write, |applied, _, _| match &applied.rejected {

@@ -1,11 +1,11 @@
 //! Serves `GET /events`: the recorded events of this node, newest first, as pages; or live as server-sent events (`Accept:
 //! text/event-stream`, or `?follow=true`).
 //!
-//! Filters: `subject`, `mesh`, `zone`, `type`, `reason`, `since`, `until`. Pages: `size` and `offset`. A client that follows can name its
-//! position with the header `Last-Event-ID`, and gets every event after it that is still stored.
+//! The filters are `subject`, `mesh`, `zone`, `type`, `reason`, `since` and `until`. Paging uses `size` and `offset`. A streaming client
+//! can send its position in the header `Last-Event-ID`. It then gets every later event that is still stored.
 //!
-//! The route also works without a leader, since the loss of the leader is one of the events. For each client that follows, only its
-//! position is kept, and no queue of events. Events about resources that only administrators may read are shown to administrators only.
+//! The route also works without a Raft leader, because the loss of the leader is one of the events. For each streaming client, the server
+//! keeps only a position and no queue of events. Only administrators see events about admin-only resources.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,9 +26,9 @@ use crate::{
 use ursa_backend::Events;
 
 const TITLE: &str = "Could not read the events";
-/// Maximum number of clients that may follow at the same time.
+/// Maximum number of clients that may stream events at the same time.
 pub(crate) const MAX_FOLLOWERS: usize = 64;
-/// Maximum number of events that are read at once for a client that follows.
+/// Maximum number of events that are read in one batch for a streaming client.
 const AT_ONCE: usize = 100;
 
 #[derive(Serialize)]
@@ -147,7 +147,7 @@ fn reason(text: &str) -> Result<&'static str, Error> {
     })
 }
 
-/// Parses a time, or the duration since then.
+/// Parses an absolute time, or a time relative to now. For example, `5m` means five minutes ago.
 fn time(field: &str, text: &str) -> Result<Option<Timestamp>, Error> {
     if text.is_empty() {
         return Ok(None);

@@ -8,8 +8,8 @@ use ursa_model::Violations;
 
 use crate::{body, call::Call, error::Error};
 
-/// The fields of a request. [`Fields::end`] reports all errors together, including unknown fields: if a restriction with a mistyped name
-/// were ignored, the token would be valid for more than intended.
+/// The fields of a request body. [`Fields::end`] reports all errors together. Unknown fields are errors too: if a token request's misspelt
+/// restriction were ignored, the token would allow more than intended.
 pub(super) struct Fields {
     left: Map<String, Value>,
     known: Vec<&'static str>,

@@ -40,7 +40,8 @@ pub(super) async fn judge<T: Send + 'static>(diagnosis: impl FnOnce() -> T + Sen
     verdict.map_err(|_| Error::internal("Could not judge the health"))
 }
 
-/// Asks the zones for their findings and for the `calls` of a mesh, and reads the events that explain failures.
+/// Collects the evidence for a diagnosis. It asks the zones for their findings and, if `calls` is set, for the matching traffic data. It
+/// also reads the events that explain failures.
 pub(super) async fn gather(call: &Call, mesh: Option<&str>, calls: Option<Query>) -> Result<Evidence, Error> {
     let mut evidence = Evidence::new(call.catalog.clone(), call.api().site.zone_name(), mesh, Timestamp::now());
     if call.api().backend.respondent().is_some() {

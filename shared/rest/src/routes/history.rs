@@ -1,7 +1,8 @@
-//! `GET /_changes?from=&to=` shows what differs between two revisions, `GET /_history?from=&to=` what each revision changed, newest first. Both
-//! accept `type`, `mesh`, `name`, and `history`, the history that the revisions belong to.
+//! `GET /_changes?from=&to=` shows the differences between two revisions. `GET /_history?from=&to=` shows what each revision changed,
+//! newest first. Both accept the filters `type`, `mesh` and `name`. The parameter `history` is the id of the store history that the
+//! revisions belong to.
 //!
-//! Callers see the changes of what they may read. Only administrators see who made a change.
+//! A caller sees only the changes to resources that the caller may read. Only administrators see who made a change.
 
 use http::StatusCode;
 use serde::Serialize;
@@ -17,7 +18,8 @@ use crate::{
     past::{self, Selection},
 };
 
-/// A change with its values. The values are left out for a caller who may see that the resource changed, but not its content.
+/// Converts a change for a response. The resource's old and new content is included only if `has_values` is set. Clear it for a caller who
+/// may see that the resource changed, but may not read the resource.
 pub(super) fn valued(change: &Change, has_values: bool) -> ChangeWithValues<Envelope<'_>> {
     let operation = match (&change.before, &change.after) {
         (None, _) => Operation::Create,

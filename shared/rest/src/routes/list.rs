@@ -1,5 +1,5 @@
-//! Serves lists of resources and overviews, in one mesh or in all meshes. A list is sorted by mesh and name, filtered, and split into pages. The `next` link
-//! names the last resource of the page, so a late page is found as quickly as the first.
+//! Serves lists of resources and overviews, in one mesh or in all meshes. A list is sorted by mesh and name, filtered, and split into
+//! pages. The `next` link names the last resource of the page, so any page is found as quickly as the first.
 
 use std::sync::Arc;
 
@@ -100,7 +100,8 @@ fn list(kind: Kind, overview: bool, call: &Call) -> Answer {
     let mesh = call.mesh()?.to_owned();
     call.require_read(kind)?;
     let listed = Listed { kind, mesh, filter };
-    // A link to a later page names the preceding resource, for a direct lookup. It also has an offset, because kumactl shows that.
+    // The link to the next page has two parameters. `after` names the preceding resource, for a direct lookup. `offset` is included because
+    // kumactl displays it.
     let (begin, skipped) = match call.query.first("after") {
         "" => (listed.first(), offset),
         text => (after(&listed, text)?, 0),

@@ -1,4 +1,5 @@
-//! `GET /zones/{name}/_owned`: everything that a zone needs to compare its cluster's objects with the global control plane, at one revision.
+//! `GET /zones/{name}/_owned`: lists the resources on the global control plane that the zone's Kubernetes cluster owns, all at one
+//! revision. The zone compares them with the objects in its cluster.
 
 use http::StatusCode;
 use ursa_api::owned::{Owned, OwnedResource, OwnedRollout};
@@ -19,7 +20,8 @@ pub(super) async fn get(call: Call) -> Answer {
     let (zone, view) = (call.param("name"), &call.catalog.durable);
     let kinds = ALL.iter().copied().filter(|kind| can_be_owned(*kind));
     let stored = kinds.flat_map(|kind| view.list(kind));
-    // A zone can put the owner label on its own resources, which are synced here. These must not count as owned.
+    // The owner label alone is not enough: a zone can set it on its own resources, which are then synced to the global. `owner` excludes
+    // those resources.
     let owned = stored.filter(|stored| crate::ownership::owner(stored) == Some(zone));
     let resources = owned.map(|stored| OwnedResource {
         key: stored.key.clone(),

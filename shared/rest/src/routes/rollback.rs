@@ -54,7 +54,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     let bytes = body::read(&call.headers, body, &call.api().limits).await?;
     let id = WriteId::of(&call, &bytes)?;
     let value = body::parse(format, bytes).await.map_err(Error::bad_request)?;
-    // Without this check a list would be accepted too, with its first element as `to`.
+    // Require a JSON object. Otherwise serde would also accept an array, and read its first element as `to`.
     if !value.is_object() {
         return Err(Error::bad_request("expected an object"));
     }
@@ -113,8 +113,8 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     Ok(commit_with(&call, write, answer).await)
 }
 
-/// Adds an op for each rollout that began after `to` and changes a selected resource. The zones' version of that resource differs from the revision, even if
-/// the stored version does not.
+/// Adds an op for each rollout that began after revision `to` and changes a selected resource. Such a resource needs a rollback even if its
+/// stored version is unchanged, because the zones already have the rollout's version.
 fn undo_rollouts(plan: &mut Plan, catalog: &Catalog, selection: &Selection, to: u64) {
     for rollout in Active::all(&catalog.durable).filter(|rollout| rollout.resource.create_revision > to) {
         let Some(key) = rollout.keys().find(|key| selection.has(key)) else {

@@ -1,10 +1,10 @@
-//! Starts and steers rollouts, at the global control plane. They are listed and watched like other resources.
+//! Starts and controls rollouts, at the global control plane. Rollouts are listed and watched like other resources.
 //!
 //! - `POST /meshes/{mesh}/rollouts`: `{"waves": "east; rest", "bake": "5m", "put": [resources], "delete": [{"type", "name"}]}`.
-//! - `GET /meshes/{mesh}/rollouts/{name}/_progress`: its state, with the numbers of its calls.
+//! - `GET /meshes/{mesh}/rollouts/{name}/_progress`: the rollout's state, with its traffic statistics.
 //! - `POST /meshes/{mesh}/rollouts/{name}/_pause`, `_resume`, `_promote`, `_abort`.
 //!
-//! Whoever may change all resources of a rollout may start and steer it.
+//! A user who may change all resources of a rollout may also start and control that rollout.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -199,8 +199,8 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
     Ok(step.map(|step| (rollout, step)))
 }
 
-/// Commits `ops`, and responds with the rollout's name and status. An `Err` in `ops` is a conflict, which an earlier attempt of the same request may have
-/// caused. In that case it proposes an op that fails unless the store recognizes the request id.
+/// Commits `ops`, and responds with the rollout's name and status. An `Err` in `ops` is a conflict, which an earlier attempt of the same
+/// request may have caused. For a conflict, this function proposes an op that the store rejects unless it knows the request id.
 async fn commit(
     call: &Call,
     id: WriteId,

@@ -1,5 +1,5 @@
-//! `GET /meshes/{mesh}/_suggestions/permissions`, `…/timeouts` and `…/reachable-backends`: settings that fit the calls of the last `window`
-//! ([`ursa_diagnosis::suggest`]). Nothing is changed.
+//! `GET /meshes/{mesh}/_suggestions/permissions`, `…/timeouts` and `…/reachable-backends`: suggests settings based on the traffic in the
+//! last `window` ([`ursa_diagnosis::suggest`]). These requests change nothing.
 
 use http::StatusCode;
 use ursa_model::{Timestamp, ZoneName};

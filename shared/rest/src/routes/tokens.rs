@@ -153,7 +153,8 @@ pub(super) async fn renew(call: Call, body: Body) -> Answer {
     }
 }
 
-/// Issues the successor of a token. `subject` names its owner, or returns `None` if the owner may no longer have a token.
+/// Issues a new token to replace the token `shown`. `subject` returns the name of the token's holder, or `None` if that holder is no longer
+/// allowed to have a token.
 async fn renewed<C: Claims + Send + 'static>(
     call: &Call,
     shown: &str,

@@ -5,7 +5,7 @@
 //!
 //! `GET /traffic/history`: the sum of the matching edges for each `step` of the window.
 //!
-//! `GET /traffic/alarms`: the services whose calls got worse, with the most likely cause.
+//! `GET /traffic/alarms`: the services whose incoming calls have degraded, each with the most likely cause.
 
 use http::StatusCode;
 use serde::Deserialize;
@@ -81,7 +81,8 @@ fn seconds(text: &str) -> Option<u64> {
 pub(super) async fn alarms(call: Call) -> Answer {
     let wanted = query(&call, Query::default().window)?;
     call.api().backend.respondent().ok_or_else(no_proxies)?;
-    // The cause of an alarm may lie outside of the filter, so the filter applies to the result.
+    // Gather the evidence for the whole mesh, and filter the alarms afterwards. The cause of an alarm may be in traffic that the filter
+    // excludes.
     let evidence = health::gather(&call, wanted.mesh.as_deref(), None).await?;
     let mut incidents = health::judge(move || incident::of(&evidence)).await?;
     incidents

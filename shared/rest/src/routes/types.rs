@@ -81,11 +81,11 @@ struct Types {
     resources: Vec<Type>,
 }
 
-/// `GET /_resources`. `readOnly` has Kuma's meaning, which ignores that Dataplanes cannot be written at the global (Kuma,
+/// `GET /_resources`. As in Kuma, `readOnly` does not reflect that Dataplanes cannot be written at the global control plane (Kuma,
 /// `pkg/api-server/mappers/resource_type_description.go`).
 ///
-/// The response to kumactl omits the kinds that Kuma lacks. kumactl would list them in a second comment above its export, and cannot apply such a
-/// file (Kuma, `app/kumactl/cmd/export/export.go`).
+/// The response to kumactl omits the kinds that Kuma does not have. Otherwise `kumactl export` would list those kinds in a second comment
+/// at the top of its output, and `kumactl apply` cannot read such a file (Kuma, `app/kumactl/cmd/export/export.go`).
 pub(super) async fn resources(shared: SharedState, headers: HeaderMap) -> Answer {
     let api = &shared.api;
     let agent = headers.get(header::USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();

@@ -164,7 +164,7 @@ struct Listing {
     state: Catalog,
     /// The key of the last resource examined.
     last: ResourceKey,
-    /// How many resources the client has.
+    /// The number of resources that were sent to the client so far.
     total: usize,
 }
 

@@ -1,5 +1,6 @@
-//! `GET /meshes/{mesh}/_why/{caller}/{service}`: whether a call works, or at which step it fails ([`ursa_diagnosis::why`]). Everyone may ask. Envoy's counters
-//! are added for callers who may see proxy statistics, and the last minute's calls for all, unless the query has `statistics=false`.
+//! `GET /meshes/{mesh}/_why/{caller}/{service}`: explains whether a call from a proxy to a service works, or at which step it fails
+//! ([`ursa_diagnosis::why`]). Every user may request it. The response includes the traffic of the last minute. It also includes Envoy's
+//! counters if the user may see proxy statistics. `statistics=false` omits both.
 
 use futures::future::{OptionFuture, join};
 use http::StatusCode;
@@ -48,7 +49,8 @@ pub(super) async fn get(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &explanation.answer()))
 }
 
-/// Asks the caller's zone which services the proxy has loaded. `None` if it has all services, or if the zone does not answer that.
+/// Asks the proxy's zone which services the proxy has loaded on demand. Returns `None` if the proxy has all services, or if the zone does
+/// not provide this information.
 async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
     proxy.spec.value().pointer("/networking/transparentProxying")?;
     let answer = call.api().backend.respondent()?.ask(proxy, Question::Destinations).await.ok()?;

@@ -107,7 +107,8 @@ async fn a_secret_has_at_most_a_mebibyte_of_base64() {
     assert!(refused.to_string().contains("must not be larger than 1 MiB"), "{refused}");
 }
 
-/// Without this check, an invalid key would be noticed only when another user requests the next token.
+/// Tests that token secrets are validated on write. Otherwise an invalid signing key would be noticed only when somebody requests the next
+/// token.
 #[tokio::test]
 async fn secrets_of_tokens() {
     let server = Server::global().await;

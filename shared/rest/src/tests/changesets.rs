@@ -123,7 +123,7 @@ async fn what_somebody_else_has_changed_meanwhile_stays() {
     apply(&server, &format!("{since}&dryRun=true"), &mine.to_string()).await.is(200);
     mine["labels"] = json!({"team": "mine"});
     apply(&server, &since, &mine.to_string()).await.is(200);
-    // Another client now writes its own edit of the same old version.
+    // A second client now writes an edit that is based on the same, now outdated, revision.
     let theirs = a_permission("default", "one").to_string();
     for query in [format!("{since}&dryRun=true"), since.clone()] {
         let refused = apply(&server, &query, &theirs).await.is(412).json();

@@ -1,4 +1,4 @@
-//! Writes that are decided on the leader's own view, without asking the other nodes first whether it is the newest.
+//! Tests writes that the leader plans on its own provisional view, without first confirming with a quorum that this view is the newest.
 
 use super::*;
 use crate::Info;
@@ -25,7 +25,7 @@ struct Leader {
     outcome: Outcome,
     /// The error for proposals after a read barrier, if they should fail.
     later: Option<ProposeError>,
-    /// The calls in their order: early proposals, read barriers, usual proposals.
+    /// A record of the backend calls, in order: proposals on a provisional view, read barriers, and normal proposals.
     seen: Mutex<Vec<&'static str>>,
 }
 
@@ -151,7 +151,7 @@ async fn a_refusal_is_decided_on_the_newest() {
     assert_eq!(seen(&leader), ["barrier", "propose"]);
     server.delete(PATH).await.is(200);
     assert_eq!(seen(&leader), ["barrier", "propose"]);
-    // A refusal that is confirmed on the newest view has the revision of that view.
+    // If a rejection is confirmed on the newest view, the response carries the revision of that view.
     let got = server.delete(PATH).await.is(404);
     assert_eq!(got.revision(), server.memory.now().durable.revision());
     assert!(got.revision() > now.durable.revision());

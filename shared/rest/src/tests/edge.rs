@@ -1,4 +1,4 @@
-//! Writes of gateways' certificates, and of policies that decide about single requests.
+//! Tests writes of gateway certificates, and of policies that authorize individual requests.
 
 use super::*;
 

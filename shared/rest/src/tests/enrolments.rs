@@ -194,7 +194,7 @@ fn disconnect(server: &Server, name: &str) {
     );
 }
 
-/// Runs the zone's upkeep of places as it was this many minutes ago.
+/// Runs the zone's periodic maintenance of fleet slots, with the clock set to `minutes_ago` minutes in the past.
 fn upkeep(server: &Server, minutes_ago: u64) {
     let then = Timestamp(Timestamp::now().0 - minutes_ago * 60_000);
     apply(server, ursa_backend::fleet::upkeep(&server.memory.now().durable, then));

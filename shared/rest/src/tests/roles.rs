@@ -115,7 +115,7 @@ async fn a_role_allows_what_it_says_and_no_more() {
     ] {
         assert_eq!(jane.put(&server, &path, &body).await, 403, "{path} {body}");
     }
-    // She also cannot take over a policy for other services by changing its target to her own.
+    // Jane also cannot take over a policy for another service by changing its target to her own service.
     server
         .put(&path("default", "bank"), timeout("default", "bank", "bank"))
         .await

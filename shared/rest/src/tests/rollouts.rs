@@ -135,7 +135,8 @@ async fn rolling_out() -> (Server, u64) {
     (server, revision - 1)
 }
 
-/// Returns requests that write the stored version of a resource that [`rolling_out`] changes. A query parameter can be appended to each path.
+/// Returns requests that try to revert a resource of the rollout in [`rolling_out`] to its stored version. Each path ends in `?`, so that a
+/// query parameter can be appended.
 fn reverts(before: u64) -> Vec<(Method, String, Value)> {
     let post = |path: &str, body| (Method::POST, format!("{path}?"), body);
     vec![
@@ -270,7 +271,7 @@ async fn a_rollout_needs_the_right_to_change_all_its_resources() {
     by_jane("/changesets?force=true", slow("other")).await.is(403);
     server.steer("_abort").await.is(200);
     by_jane("/changesets?plan=true", slow("new")).await.is(403);
-    // She cannot reuse the name `slow`: that would replace the ended rollout, which records a change that she may not make.
+    // Jane cannot reuse the name `slow`. That would replace the finished rollout, and she has no permission for the change that it records.
     by_jane(ROLLOUTS, request()).await.is(409);
     let mut renamed = request();
     renamed["name"] = json!("mine");

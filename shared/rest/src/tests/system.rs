@@ -72,7 +72,7 @@ async fn kinds_and_policies() {
     assert!(zone["resources"].as_array().unwrap().iter().all(|r| r["readOnly"] == true));
 }
 
-/// kumactl would write a comment about those kinds into its export, and then could not read that file.
+/// If kumactl saw kinds that it does not know, it would list them in a comment in its export, and then could not read that file.
 #[tokio::test]
 async fn kumactl_is_not_told_of_kinds_that_it_does_not_know() {
     let server = Server::global().await;
@@ -258,7 +258,8 @@ async fn defaults_are_made_once_and_in_one_piece() {
     assert_eq!((second.admin_token, second.cluster_id), (first.admin_token, first.cluster_id));
 }
 
-/// The global's other nodes may run an earlier version, which does not know the kind.
+/// An existing global control plane gets no default HostnameGenerators, because its other nodes may run an earlier version that does not
+/// know this kind.
 #[tokio::test]
 async fn a_global_that_exists_gets_no_hostname_generators() {
     let site = Site::Global;

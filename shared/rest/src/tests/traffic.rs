@@ -1,4 +1,4 @@
-//! The parameters of the routes about traffic. Their numbers are tested with real proxies, in `chaos-tests`.
+//! Tests the query parameters of the traffic routes. The traffic statistics themselves are tested with real proxies, in `chaos-tests`.
 
 use super::*;
 

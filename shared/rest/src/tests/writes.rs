@@ -187,7 +187,7 @@ async fn a_write_at_a_node_whose_disk_takes_nothing_is_refused_at_once() {
     assert!(!got.text().contains("/data"));
 }
 
-/// Reads from an old view and writes to a newer one, like a request that runs at the same time as another.
+/// A backend that reads from an old view and writes to the newest state. It simulates a request that races with another write.
 struct Overtaken(Memory, parking_lot::Mutex<Option<ursa_state::Catalog>>);
 
 impl ursa_backend::Backend for Overtaken {
@@ -453,7 +453,8 @@ async fn without_a_quorum_an_answer_says_how_far_this_node_is() {
     server.get("/meshes?stale=true").await.is(200);
 }
 
-/// An error here would stop `kumactl apply` in the middle of an exported file.
+/// Applying an export that contains a zone's resource must succeed and change nothing. An error would stop `kumactl apply` in the middle of
+/// the file.
 #[tokio::test]
 async fn what_a_zone_made_is_left_as_it_is_when_its_export_is_applied() {
     let server = Server::global().await;

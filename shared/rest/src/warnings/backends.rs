@@ -85,7 +85,7 @@ struct Services<'a> {
 }
 
 impl<'a> Services<'a> {
-    /// Collects the services that these backends of a policy may mean.
+    /// Collects the services that these backends of a policy may refer to.
     fn of<'b>(policy: &'a Resource, backends: impl Iterator<Item = &'b BackendRef>, catalog: &Catalog) -> Self {
         // If a backend has no display name label, it may select any service. `names` is then `None`, and all services are read.
         let name = |backend: &BackendRef| backend.labels.as_ref()?.get(labels::DISPLAY_NAME).cloned();
@@ -153,7 +153,7 @@ impl<'a> Services<'a> {
 
     /// Returns why requests cannot reach a backend, or `None` if they can.
     fn unreachable(&self, backend: &BackendRef) -> Option<Unreachable> {
-        // The gateway's proxies warn about a missing GatewayBackend.
+        // Do not check a GatewayBackend here. The gateway's proxies report a warning if it is missing.
         if backend.kind == TargetKind::GatewayBackend {
             return None;
         }

@@ -1,5 +1,6 @@
-//! Implements on-demand destinations in the sidecar. The sidecar asks the zone for names that it lacks (`POST /names/lookup`). It also tells Envoy
-//! when the zone is unreachable, so that Envoy stops collecting addresses to ask for.
+//! Implements on-demand destinations in the sidecar. The sidecar asks the zone control plane to resolve names that are not in its table
+//! (`POST /names/lookup`). It also tells Envoy when the zone is unreachable, so that Envoy stops collecting destination addresses to
+//! request from the zone.
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ const LOOKUP: Duration = Duration::from_secs(3);
 const REQUEST: Duration = Duration::from_secs(1);
 /// Shortest and longest pause after all control planes have failed.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
-/// How long an answer is cached. A client asks for both IP families, and many clients ask before each call.
+/// How long a lookup result is cached. Caching helps because a DNS client sends one query per IP family, and many clients resolve the name
+/// before each call.
 const CACHED: Duration = Duration::from_secs(1);
 const MAX_CACHED: usize = 1024;
 /// Maximum number of hostnames of failed lookups that are reported to the zone.

@@ -1,7 +1,8 @@
 //! Admits the machines of a fleet, which all join with the same token.
 //!
-//! A token for N machines has N places. A machine takes one by writing the Enrolment `ID-NUMBER`, which must not have changed since it was read. So the
-//! limit holds when machines join at the same time, and they do not wait for each other. [`ursa_backend::fleet`] says how long a machine keeps its place.
+//! A token for N machines has N slots, which the code calls places. A machine takes a slot by writing the Enrolment `ID-NUMBER`, with the
+//! precondition that this Enrolment has not changed since it was read. So the limit holds even if machines join concurrently, and they do
+//! not wait for each other. [`ursa_backend::fleet`] defines how long a machine keeps its slot.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,8 @@ use crate::{
 /// Maximum number of slots that a machine tries. It needs several, because another machine may take a slot at the same moment.
 const TRIES: usize = 64;
 
-/// Returns the places that a machine may take: its own if it has not connected yet, else free ones, else those of machines that have vanished.
+/// Returns the slots that a machine may take. The first choice is the slot that it already has, if it has not connected yet. The second
+/// choice is a free slot. The last choice is the slot of a machine that has disappeared.
 fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(String, Expect)> {
     let prefix = format!("{id}-");
     let places = view.list(Kind::Enrolment).filter(|place| place.name().starts_with(&prefix));
@@ -53,9 +55,10 @@ fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(Str
     free.into_iter().chain(vanished.into_iter().map(take_over)).take(TRIES).collect()
 }
 
-/// Gives a machine one of the `limit` places of the token `id`, and answers with its credential. An earlier credential of that place stops working.
+/// Assigns one of the `limit` slots of the token `id` to a machine, and responds with the machine's credential. Any earlier credential for
+/// that slot stops working.
 pub(super) async fn admit(call: &Call, id: &str, limit: u32, token: &Enrolment, used: Used) -> Answer {
-    // Only a digest is stored, so that nobody who reads the place can repeat the machine's request.
+    // Store only a digest of the installation id. Otherwise anybody who can read the slot's Enrolment could replay the machine's request.
     let installation: String = digest(&used.installation).chars().take(32).collect();
     let places = candidates(&call.catalog.durable, id, limit, &installation);
     if places.is_empty() {

@@ -45,7 +45,8 @@ fn in_zone(service: &Resource, zone: &str) -> Names {
 fn in_other_zones(call: &Call, service: &Resource) -> Names {
     let generators = call.catalog.list(Kind::HostnameGenerator);
     let generators: Vec<HostnameGenerator> = generators.iter().filter_map(|generator| generator.spec().ok()).collect();
-    // In a zone, every resource synced from the global control plane has the origin `global`, wherever it was created.
+    // Set the origin label as another zone would see it. A resource that is synced from the global control plane has the origin `global`
+    // there, wherever it was created.
     let mut there = service.clone();
     there.labels.insert(labels::ORIGIN.into(), "global".into());
     let mut names = Names::new();

@@ -1,8 +1,8 @@
 //! `dataplanes/{name}/_rules`: the merged result of all policies, by destination and by inbound. `origin` names the policies in the order in which they are
 //! merged, which is rising precedence.
 //!
-//! Source: Kuma, `rulesForResource` in `pkg/api-server/resource_inspect_endpoints.go`. Unlike in Kuma, the `warnings` beside the rules include those of all
-//! kinds.
+//! Source: Kuma, `rulesForResource` in `pkg/api-server/resource_inspect_endpoints.go`. Unlike in Kuma, the response's top-level `warnings`
+//! list includes the warnings of all policy kinds.
 
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 
-/// Compares an answer with an example of the required form. In an example, a list has one item, which is the form of all items, and other
-/// values name the type. A field whose name ends in `?` may be absent. The compared fields are added to `seen`.
+/// Checks that the response `have` has the shape of the example `want`. In the example, a list has one item that describes all items, and
+/// any other value names the expected type. A field whose name ends in `?` may be absent. The compared fields are added to `seen`.
 fn check(at: &str, have: &Value, want: &Value, seen: &mut BTreeSet<String>) {
     match want {
         Value::Object(fields) => {
