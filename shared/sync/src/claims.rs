@@ -58,8 +58,8 @@ pub struct Claim {
     /// The session number of the zone's process, or 0 for stock Kuma zones. A claim with a lower number from the same process is an old one
     /// that arrived late.
     pub session: u64,
-    /// A number that grows with every claim for the slot. It is larger than every epoch that the node knows. It is also larger than the time in
-    /// milliseconds since 1970, and so exceeds epochs that the node has not heard of.
+    /// A number that grows with every claim for the same zone and kind of stream. A node picks a value above every epoch that it knows. The
+    /// value is also above the current time in milliseconds since 1970, so that it exceeds the epochs that the node has not received yet.
     pub epoch: u64,
 }
 
@@ -169,7 +169,7 @@ impl Table {
         true
     }
 
-    /// Ends this node's streams that are older than the holder.
+    /// Ends this node's streams for the slot whose claims are older than the newest claim.
     fn end_older(&mut self, slot: &Slot) {
         let Some(newest) = self.holder(slot).cloned() else { return };
         for own in self.own.get(slot).into_iter().flatten() {

@@ -4,8 +4,8 @@
 //! Receivers report the missing resources, and the operator calls `confirm` or `keep`. This module then tells the receiver when to delete, and lists
 //! the pending deletions for the API. It deletes nothing itself. [`crate::receiver::batch`] decides which deletions have to wait.
 //!
-//! The grace period runs only while a stream of the peer reports the resource as missing. It continues with the next stream of the same process; a
-//! different or unknown process starts a new period.
+//! The grace period runs only while a stream of the peer reports the resource as missing. If the same process of the peer reconnects, the
+//! period continues. If a different or unknown process connects, the period starts again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ pub const GLOBAL: &str = "global";
 pub const KEEP_LABEL: &str = "ursa.io/held-removals";
 pub const KEEP: &str = "keep";
 
-/// Whether the Zone has the label that keeps its pending deletions from being carried out.
+/// Whether the Zone has the label that suspends its pending deletions.
 pub fn is_kept(zone: &Resource) -> bool {
     zone.label(KEEP_LABEL) == Some(KEEP)
 }
@@ -38,12 +38,13 @@ pub struct Deletions(Arc<Mutex<BTreeMap<Arc<str>, PeerState>>>);
 
 #[derive(Debug, Default)]
 struct PeerState {
-    /// The peer's process that lacked the resources; empty if unknown.
+    /// The instance id of the peer process whose first set lacked the resources. Empty if unknown.
     process: String,
-    /// The number of the peer's current stream. It keeps an older stream that ends late from changing the state of its successor.
+    /// The sequence number of the peer's current stream. An older stream that is still open has a lower number, and cannot change this
+    /// state.
     streams: u64,
     open: bool,
-    /// Whether the current stream has reported at least one kind.
+    /// Whether the current stream has reported its missing resources for at least one kind.
     noted: bool,
     kept: bool,
     kinds: BTreeMap<Kind, KindDeletions>,
@@ -190,7 +191,8 @@ impl PeerState {
         self.kinds.values().flat_map(|of| of.keys.values()).filter_map(|h| h.ends).min()
     }
 
-    /// Returns the resources whose grace period is over, and starts a new period for them in case they are kept.
+    /// Returns the resources whose grace period is over. It also starts a new grace period for each, in case the caller does not delete the
+    /// resource.
     fn due(&mut self, grace: Duration) -> BTreeSet<ResourceKey> {
         let mut due = BTreeSet::new();
         for (key, deletion) in self.kinds.values_mut().flat_map(|of| &mut of.keys) {
@@ -319,7 +321,7 @@ mod tests {
         stream.note(process, Kind::MeshService, &deletions(names, Wait::Grace));
     }
 
-    /// Names whose grace period ends within `time` seconds.
+    /// Waits up to `time` seconds for a grace period to end, and returns the names of the affected resources.
     async fn due(stream: &Stream, time: u64) -> Vec<String> {
         match within(Duration::from_secs(time), stream.next(NEVER)).await {
             Ok(Event::GraceOver(keys)) => keys.iter().map(|key| key.name().to_owned()).collect(),

@@ -81,8 +81,8 @@ fn feed(hasher: &mut Sha256, value: &Value) {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
     total: Hash,
-    /// The number of resources that an Ursa receiver refuses. `refused_sum` sums their hashes, because a receiver that accepted them earlier
-    /// may still have them.
+    /// The number of resources in the set that an Ursa receiver rejects. `refused_sum` is the sum of their hashes. It is needed because the
+    /// receiver may still have these resources from a time when it accepted them.
     refused: usize,
     refused_sum: Hash,
 }
@@ -134,8 +134,8 @@ impl Sum {
         (self.refused == 0).then_some(self.total)
     }
 
-    /// Whether a receiver with the digest `sum` is in sync. It must have every resource that it does not refuse. It must also have either none of
-    /// the refused resources, or all of them unchanged from before it began to refuse them.
+    /// Whether a receiver with the digest `sum` is in sync with this set. The receiver must have every resource that it accepts. Of the
+    /// resources that it rejects, it must have either none, or unchanged copies of all.
     pub(crate) fn is_held_by(self, sum: Hash) -> bool {
         sum == self.total || sum == self.total.wrapping_add(self.refused_sum)
     }
@@ -166,7 +166,7 @@ pub(crate) fn parse(text: &str) -> Option<Hash> {
     digits.then(|| Hash::from_str_radix(text, 16).ok())?
 }
 
-/// Digests of what a store has from one peer, kept up to date with its changes.
+/// Digests of the stored resources that came from one peer. They are updated incrementally as the store changes.
 #[derive(Clone, Debug)]
 pub struct StoredDigests {
     site: Site,

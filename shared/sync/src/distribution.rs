@@ -79,7 +79,7 @@ pub struct Distribution {
     entries: RedBlackTreeMapSync<WireKey, Arc<Entry>>,
     kinds: Arc<BTreeMap<Kind, OfKind>>,
     log: RedBlackTreeMapSync<u64, Arc<[WireKey]>>,
-    /// Changes up to and including this sequence are forgotten.
+    /// The log no longer contains the changes up to and including this sequence number.
     floor: u64,
     overlays: Arc<[Overlay]>,
     /// A cache of this snapshot with rollouts applied, keyed by the percentage of each rollout. An entry is built when a zone needs it, and
@@ -93,12 +93,12 @@ impl Distribution {
         self.at
     }
 
-    /// Sequence number of the last change: equal numbers of one distributor mean equal content.
+    /// Returns the sequence number of the last change. Two snapshots from one distributor have equal content if their numbers are equal.
     pub fn sequence(&self) -> u64 {
         self.sequence
     }
 
-    /// The snapshot with the changes of the rollouts that have reached the recipient.
+    /// Returns this snapshot as the recipient sees it, with the changes of every rollout that has reached its zone.
     #[must_use]
     pub fn seen_by(&self, recipient: &Recipient) -> Self {
         let percents: Vec<u8> = self.overlays.iter().map(|overlay| overlay.percent_for(recipient)).collect();
@@ -169,7 +169,7 @@ impl Distribution {
         Some(held)
     }
 
-    /// Changes an entry, as a part of the next sequence number.
+    /// Sets or removes an entry. The change gets the next sequence number.
     fn set(&mut self, wire: &WireKey, entry: Option<Arc<Entry>>) {
         let of_kind = Arc::make_mut(&mut self.kinds).entry(wire.0).or_default();
         of_kind.changed = self.sequence + 1;
@@ -212,8 +212,8 @@ fn lineage() -> u64 {
     LINEAGES.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Removes Zones from `keys` unless they were enabled or disabled. A Zone changes whenever its stream moves to another node, but that does
-/// not affect what other zones see.
+/// Removes each Zone from `keys`, unless it was enabled or disabled. A Zone resource changes whenever the zone connects to another node,
+/// but such a change does not affect what other zones see.
 fn keep_switched_zones(keys: &mut BTreeSet<ResourceKey>, old: &Catalog, new: &Catalog) {
     keys.retain(|key| key.kind() != Kind::Zone || is_enabled(old, key.name()) != is_enabled(new, key.name()));
 }
@@ -308,7 +308,7 @@ impl Distributor {
         Some(changes.flat_map(|c| c.changes.iter().map(|c| c.key.clone())).collect())
     }
 
-    /// Maps these keys again, from this catalog.
+    /// Converts the resources in `suspects` to their wire form again, from this catalog, and returns the new snapshot.
     fn take(&mut self, catalog: Catalog, suspects: BTreeSet<ResourceKey>) -> Distribution {
         if suspects.iter().any(|key| key.kind() == Kind::MeshTrust) || self.catalog.is_none() {
             self.trust = Bindings::of(&catalog);
@@ -361,7 +361,8 @@ impl Distributor {
         self.current.clone()
     }
 
-    /// Rebuilds the overlays. The names of an overlay that was added, removed or extended to other zones count as changed.
+    /// Rebuilds the overlays of the running rollouts. If an overlay was added, removed or extended to more zones, its resources are marked
+    /// as changed.
     fn follow_rollouts(&mut self, catalog: &Catalog, touched: &mut BTreeSet<WireKey>) {
         let trust = &self.trust;
         let new: Arc<[Overlay]> = Overlay::all(&Context { catalog, trust }, &self.class).into();
@@ -376,12 +377,12 @@ impl Distributor {
         }
     }
 
-    /// Whether resources of this kind decide what the class is sent.
+    /// Whether a change to a resource of this kind can affect what this class of peers receives.
     fn depends_on(&self, kind: Kind) -> bool {
         self.class.sends(kind) || (kind == Kind::Rollout && matches!(self.class, Class::ToZones { .. }))
     }
 
-    /// Keys whose mapped form may have changed.
+    /// Returns the keys of the resources whose wire form may have changed in the catalog `new`.
     fn suspects(&self, new: &Catalog) -> BTreeSet<ResourceKey> {
         let Some(old) = &self.catalog else { return self.everything(new) };
         if old.durable.history_id() != new.durable.history_id() || new.durable.revision() < old.durable.revision() {
@@ -437,7 +438,7 @@ impl Distributor {
         }
     }
 
-    /// Replaces the mapped form of one resource.
+    /// Replaces the wire form of one resource, or removes it if `entry` is `None`.
     fn place(&mut self, source: ResourceKey, entry: Option<Entry>, touched: &mut BTreeSet<WireKey>) {
         let old = self.by_source.get(&source).cloned();
         if let (Some(old), Some(new)) = (&old, &entry)

@@ -22,8 +22,8 @@ use crate::{
 
 /// Capacity of the queue of messages that the transport has not written yet.
 pub(crate) const OUTBOUND_QUEUE: usize = 64;
-/// Capacity of the outbound queue to a zone. It holds one round of two messages, plus the final status. It is small, because a message may have 64
-/// KiB and there may be 1,000 zones.
+/// Capacity of the outbound queue to a zone. It has room for one response, its progress marker, and the final status. The queue is small,
+/// because a message may have 64 KiB and there may be 1,000 zones.
 pub(crate) const QUEUE_TO_ZONE: usize = 3;
 /// Initial and maximum backoff before a refused resource is sent again.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
@@ -163,7 +163,7 @@ pub(crate) type Outcome = Result<Vec<(ResourceKey, String)>, String>;
 
 /// Stores the batches that a receiver produces.
 pub(crate) trait Applier: Send {
-    /// The newest state of the store. Contains every batch whose outcome is known.
+    /// Returns the newest state of the store. It includes every batch for which `apply` has completed.
     fn catalog(&self) -> Catalog;
     fn apply(&self, batch: Box<Batch>) -> BoxFuture<'static, Outcome>;
 }
@@ -176,7 +176,7 @@ pub(crate) struct Signals<'a, F> {
     pub(crate) process: &'a (dyn Fn() -> String + Sync),
     /// Returns whether the operator has chosen to keep the resources whose deletion is pending.
     pub(crate) kept: &'a (dyn Fn() -> bool + Sync),
-    /// Ends the loop when it completes.
+    /// A future whose completion ends the receiver's loop.
     pub(crate) stop: F,
 }
 

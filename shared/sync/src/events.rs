@@ -51,7 +51,8 @@ pub trait Listener: Send + Sync + 'static {
     fn told(&self, reports: EventReports) -> BoxFuture<'static, ()>;
 }
 
-/// Converts an event to a report for the global, where its subject is called `name`. `None` if zones do not report such an event.
+/// Converts an event to a report for the global. `name` is the name that the event's subject has at the global. Returns `None` if zones do
+/// not report this kind of event.
 pub fn to_global(event: &Event, name: String) -> Option<EventReport> {
     let reason = REPORTED_REASONS.iter().find(|reason| reason.name() == event.reason)?;
     (event.severity == severity(*reason)).then(|| EventReport {

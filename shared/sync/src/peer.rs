@@ -48,7 +48,7 @@ const MAX_FEATURES: usize = 64;
 /// allows only one every 15 s, and the zone learns only from the first response whether the global is Kuma.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// The pause between health checks that an Ursa global asks for in its answer. At least two seconds.
+/// Returns the interval between health checks that an Ursa global requests in its response. It is at least two seconds.
 pub fn heartbeat(answer: &MetadataMap) -> Duration {
     let seconds = answer.get(HEARTBEAT_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
     HEARTBEAT.max(Duration::from_secs(seconds.unwrap_or(0)))
@@ -113,9 +113,9 @@ impl Features {
     pub const GATEWAY_ROUTES: Self = Self(1 << 8);
     /// The peer enforces per-request permissions and external authorization, see [`ursa_model::request_rules`].
     pub const REQUEST_RULES: Self = Self(1 << 9);
-    /// Moves calls away from drained zones: [`ursa_model::drain`].
+    /// The peer can move calls away from drained zones, see [`ursa_model::drain`].
     pub const ZONE_DRAINS: Self = Self(1 << 10);
-    /// Tells a relay which hidden zone a call is for: [`ursa_model::relay`].
+    /// The peer can tell a relay which hidden zone a call is for, see [`ursa_model::relay`].
     pub const HIDDEN_ZONES: Self = Self(1 << 11);
 
     const NAMES: [(Self, &'static str); 12] = [

@@ -52,7 +52,7 @@ struct Quota {
 #[derive(Debug, Default)]
 struct Used {
     window: u64,
-    /// Requests granted in `window`. The next two fields count the previous and the next window.
+    /// Number of requests granted in `window`. `before` is the number for the previous window, and `ahead` for the next one.
     taken: u32,
     before: u32,
     ahead: u32,
@@ -72,8 +72,8 @@ impl Used {
         (self.window, self.ahead) = (window, 0);
     }
 
-    /// Returns the zone's reserve for the rest of the window. `taken` is what it has been granted, `part` its equal share, and `rest` the fraction of
-    /// the window that remains.
+    /// Returns the quota that is reserved for the zone for the rest of the window. `taken` is the quota already granted to the zone, and
+    /// `part` is the zone's equal share. `rest` is the fraction of the window that remains.
     fn kept(&self, taken: u32, part: u32, rest: f64) -> u32 {
         #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a part of a u32")]
         let needed = (f64::from(self.demand) * rest) as u32;

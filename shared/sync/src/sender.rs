@@ -144,7 +144,7 @@ pub struct Sender {
     pace: Pace,
 }
 
-/// How the parts of a large set are handed out.
+/// How the parts of a large set are passed to the transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pace {
     AllAtOnce,
@@ -278,7 +278,8 @@ impl Sender {
                 }
             }
         } else if let Ok(nonce) = request.response_nonce.parse::<u64>() {
-            // With rounds, no response waits for the ACK of a type, so such an ACK needs no flush.
+            // If the peer uses progress markers, no response waits for the ACK of an earlier one. So an ACK unblocks nothing, and needs no
+            // flush.
             let frees_nothing = self.progress.is_some() && request.error_detail.is_none();
             self.on_answer(kind, nonce, request.error_detail.map(|e| e.message), out);
             if frees_nothing {
@@ -294,7 +295,7 @@ impl Sender {
         if let Ok(nonce) = request.response_nonce.parse::<u64>()
             && let Some(position) = progress.in_flight.iter().position(|(n, _)| *n == nonce)
         {
-            // Answers arrive in order, so a later one also answers the earlier markers.
+            // ACKs arrive in order, so the ACK of a marker also covers all earlier markers.
             let answered = progress.in_flight.drain(..=position).next_back();
             if let (Some((_, revision)), None) = (answered, &request.error_detail) {
                 progress.stored = Some(revision);

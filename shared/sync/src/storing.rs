@@ -29,20 +29,20 @@ const PROPOSE_ALL: Duration = Duration::from_secs(30);
 const BARRIER: Duration = Duration::from_secs(5);
 /// Status message for a stream that a newer connection replaced.
 pub(crate) const TAKEN_OVER: &str = "a newer connection of this zone took over";
-/// Maximum number of attempts for a changeset whose condition fails.
+/// Maximum number of attempts to store a changeset whose precondition keeps failing because of concurrent writes.
 pub(crate) const RACES: usize = 5;
 
 /// The condition under which changesets may be stored.
 pub(crate) trait Guard: Sync {
-    /// Whether the condition is known to have failed for good. If so, no further attempt is made.
+    /// Whether the precondition is known to have failed permanently. If so, no further attempt is made.
     fn lost(&self) -> bool;
     /// Builds the precondition op that starts every changeset, from the newest view. The store rejects the changeset if the op fails. Returns an
     /// error if the condition can no longer hold.
     fn op(&self) -> Result<Op, String>;
 }
 
-/// Proposes a changeset until it is known to be stored. Retries are safe because of the request id. Cancellation takes effect after the running
-/// attempt. No attempt is made once the guard is lost, not even the first.
+/// Proposes a changeset until it is known to be stored. Retries are safe because of the request id. Cancellation takes effect after the
+/// running attempt. If `lost` returns true, no further attempt is made. This is also checked before the first attempt.
 pub(crate) async fn propose(
     sink: &dyn Sink,
     set: Changeset,
@@ -288,7 +288,7 @@ mod tests {
         }
     }
 
-    /// The condition: a Mesh has a certain version.
+    /// A guard whose precondition is that a Mesh has a certain version.
     struct OfMesh<'a>(&'a Memory, &'a CancellationToken);
 
     impl Guard for OfMesh<'_> {

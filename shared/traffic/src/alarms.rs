@@ -30,17 +30,18 @@ pub struct Alarm {
     pub what: Kind,
     /// `true` for an alarm. `false` for a notice, which means that something may be wrong.
     pub certain: bool,
-    /// Start of the trouble, in seconds since 1970. The API adds it in its usual time format.
+    /// When the calls began to degrade, in seconds since 1970. This field is not serialized, because the API adds it in its own time
+    /// format.
     #[serde(skip)]
     pub since: u64,
     pub callers: Vec<Caller>,
     /// Number of affected callers. `callers` lists only the first ones.
     pub caller_count: usize,
     pub calls_per_second: f64,
-    /// Share of bad calls in the last minute, from 0 to 1.
+    /// Fraction of the calls in the last minute that were bad (failed, refused or slow, by the kind of alarm), from 0 to 1.
     pub share: f64,
     pub usual_share: f64,
-    /// The 95th percentile in milliseconds. Set only for slow calls.
+    /// The 95th percentile of the latency, in milliseconds. It is set only in an alarm about slow calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub p95: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,8 +133,8 @@ pub fn percent(share: f64) -> String {
     }
 }
 
-/// Whether an edge's 95th percentile is at least 25% and 5 ms above the usual one. This filters out small rises that the detector finds but nobody
-/// would notice.
+/// Whether the 95th percentile of an edge's latency is at least 25% and 5 ms above its usual value. This filters out small rises that the
+/// detector finds but nobody would notice.
 fn is_noticeably_slow(noticed: &DegradedEdge) -> bool {
     let now = noticed.counts.latency.quantile(0.95).filter(|_| noticed.counts.timeouts == 0);
     now.zip(noticed.usual_p95)
@@ -172,14 +173,16 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
     alarms
 }
 
-/// Estimates when a change of an inbound, sent at time `at`, began to affect the calls of an edge. Open connections keep the old listener while it
-/// drains. So after a sudden outage, the estimate is halfway between `at` and the outage.
+/// Estimates when a change to an inbound listener began to affect the calls of an edge. The proxy received the change at time `at`, but
+/// open connections keep the old listener while it drains. So for a sudden outage, the estimate is halfway between `at` and the start of
+/// the outage.
 fn in_effect(at: u64, health: Health) -> u64 {
     let outage = health.worse_since.filter(|_| health.is_sudden);
     outage.map_or(at, |(since, _)| at + since.saturating_sub(at) / 2)
 }
 
-/// The changes of all zones, with the indexes of the degraded edges that they touched.
+/// Merges the configuration changes that all zones report. Each change lists the degraded edges whose configuration it altered, as indexes
+/// into `edges`.
 fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
     let mut by_service: HashMap<(&str, Callee), Vec<usize>> = HashMap::new();
     for (at, noticed) in edges.iter().enumerate() {
@@ -222,7 +225,8 @@ fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
     changes.collect()
 }
 
-/// The likely causes for each edge, best first. Each service is explained alone, because several changes can break several services at once.
+/// Returns the likely causes for each edge, best first. Each called service is examined separately, because different changes can break
+/// different services at the same time.
 fn causes(edges: &[&DegradedEdge], changes: &[Change<usize>]) -> Vec<Vec<Cause>> {
     let health = |edge: &usize| -> Option<Health> { edges.get(*edge).map(|noticed| noticed.health) };
     let service = |edge: usize| (&edges[edge].edge.mesh, edges[edge].edge.to.without_port());
@@ -488,7 +492,8 @@ mod tests {
         assert_eq!((cause.after, cause.revision), (837, 840));
     }
 
-    /// The report that covers the change has only bad calls of the quiet edge, and also good calls of the busy one.
+    /// One change breaks a quiet edge and a busy edge. In the first report after the change, all calls of the quiet edge fail, but the busy
+    /// edge still has some good calls.
     #[test]
     fn one_change_raises_its_alarms_one_after_the_other_and_then_explains_both() {
         const CHANGE: u64 = 201;

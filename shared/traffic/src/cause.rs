@@ -1,9 +1,11 @@
 //! Finds the configuration change, if any, that made calls worse.
 //!
-//! Input: the degraded edges, and the recent changes with the edges that they touched. Output: the likely causes, best first. A
-//! change is a likely cause if it took effect just before the trouble began, touched most of the degraded edges, and touched few healthy ones.
+//! Input: the degraded edges, and the recent changes with the edges that they touched. A change *touches* an edge if it alters the proxy
+//! configuration for that edge's calls. Output: the likely causes, best first. A change is a likely cause if it took effect just before the
+//! trouble began, touched most of the degraded edges, and touched few healthy ones.
 //!
-//! Time: linear in the touched edges. 100 changes of 10,000 edges each take 0.15 s, if ten of them happened near the start of the trouble.
+//! The running time is linear in the number of touched edges. 100 changes of 10,000 edges each take 0.15 s, if ten of the changes happened
+//! near the start of the trouble.
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::ops::RangeInclusive;
@@ -14,15 +16,18 @@ use crate::detector::Health;
 
 /// Edges that degrade within this many seconds are assumed to share a cause.
 const TOGETHER: u64 = 60;
-/// How many seconds a change may precede the last good call. Edges with few calls show its effect late.
+/// A change can be the cause if it came at most this many seconds before an edge's last good call. The margin is needed because an edge
+/// with few calls shows the effect late.
 const EARLIER: u64 = 60;
-/// How many seconds a change may precede an outage, whose start is known more exactly.
+/// A change can be the cause of an outage if it came at most this many seconds before it. This margin is smaller, because the start of an
+/// outage is known more exactly.
 const EARLIER_THAN_OUTAGE: u64 = 20;
-/// How many seconds a change may follow the start of the step with the first bad call.
+/// A change can still be the cause if it came at most this many seconds after the start of the interval with the first bad call.
 const LATER: u64 = 15;
-/// Evidence above which an edge counts as worse, even if it has no notice or alarm yet.
+/// An edge counts as having got worse if the detector's evidence score exceeds this value, even if the edge has no notice or alarm yet.
 const WORSE_EVIDENCE: f64 = 4.0;
-/// Score penalty per second between change and trouble, so that the nearer of two equal changes wins.
+/// Penalty on a change's score for each second between the change and the first bad calls. Of two otherwise equal changes, the closer one
+/// wins.
 const PER_SECOND: f64 = 0.001;
 /// Minimum score of a likely cause.
 const MIN_SCORE: f64 = 0.35;
@@ -39,7 +44,7 @@ pub struct Affected<E, S> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Revision {
     pub revision: u64,
-    /// The revision that the proxies had before. Any revision between the two may be the cause too.
+    /// The revision that the proxies had before the change. Any revision between `after` and `revision` may be the cause too.
     pub after: u64,
     /// The zone that numbered these revisions. Empty for the global control plane.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -52,12 +57,12 @@ pub struct Change<E> {
     pub revision: Revision,
     /// The edges whose configuration changed, each with the time at which its proxy received the change, in seconds since 1970.
     pub touched: Vec<(E, u64)>,
-    /// Counts of further touched edges, which are not degraded.
+    /// Counts of the edges whose configuration also changed, but which are not listed in `touched`.
     pub others: Others,
 }
 
 impl<E: Clone> Change<E> {
-    /// Splits the change by a key of its edges. In each part, the edges of the other parts count as [`Change::others`].
+    /// Splits the change into parts, by grouping its edges with `key`. Each part counts the edges of the other parts in [`Change::others`].
     pub fn split<K: Eq + Hash>(&self, key: impl Fn(&E) -> K, health: impl Fn(&E) -> Option<Health>) -> HashMap<K, Self> {
         let count = |mut sum: Others, touched: &[(E, u64)]| {
             for (edge, at) in touched {
@@ -83,16 +88,16 @@ impl<E: Clone> Change<E> {
     }
 }
 
-/// Counts the edges that a change touched and that had at least ten calls since.
+/// Counts the edges whose configuration a change altered, and that have had at least ten calls since the change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Others {
     pub called: usize,
-    /// The counted edges that got worse, even if they have no notice or alarm yet.
+    /// How many of the counted edges now have more failed, refused or slow calls than usual, even if they have no notice or alarm yet.
     pub worse: usize,
 }
 
 impl Others {
-    /// Counts an edge that the change touched at time `at`.
+    /// Counts an edge whose configuration changed at time `at`, if the edge has had enough calls since then.
     pub fn count(&mut self, health: &Health, at: u64) {
         if health.called_since.is_some_and(|since| since >= at) {
             self.called += 1;
@@ -109,9 +114,9 @@ pub struct Cause {
     pub revision: Revision,
     /// How well the change explains the trouble, from 0.35 to 1.
     pub score: f64,
-    /// Number of edges that the change touched and that had at least ten calls since.
+    /// Number of edges whose configuration the change altered, and that have had at least ten calls since the change.
     pub touched: usize,
-    /// Number of touched edges that got worse.
+    /// How many of the edges counted in `touched` now have more failed, refused or slow calls than usual.
     pub worse: usize,
 }
 
@@ -124,7 +129,8 @@ pub struct Finding<E> {
     pub causes: Vec<Cause>,
 }
 
-/// Explains the most recent trouble among the edges to one service. Works best half a minute after the first notice, when other edges have degraded too.
+/// Finds the likely causes of the most recent degradation among the edges to one service. It works best half a minute after the first
+/// notice, when other edges have degraded too.
 pub fn find<E, S>(affected: &[Affected<E, S>], changes: &[Change<E>], health: impl Fn(&E) -> Option<Health>) -> Finding<E>
 where
     E: Eq + Hash + Clone,
@@ -138,7 +144,7 @@ where
     let worse: Vec<_> = affected.iter().filter_map(|one| Some((one, since(&one.edge)?))).collect();
     let newest = worse.iter().map(|(_, (good, _))| *good).max().unwrap_or(0);
     let together: Vec<_> = worse.into_iter().filter(|(_, (_, bad))| bad + TOGETHER >= newest).collect();
-    // If a callee's own calls are degraded, the edge to that callee only passes the trouble on.
+    // Ignore an edge whose callee has degraded outgoing calls itself. Such an edge only propagates a problem that lies further downstream.
     let suffering: HashSet<&S> = together.iter().map(|(one, _)| &one.caller).collect();
     let mut first: HashMap<&E, (u64, u64)> = HashMap::new();
     first.extend(
@@ -165,8 +171,8 @@ fn fitting((good, bad): (u64, u64)) -> RangeInclusive<u64> {
     good.saturating_sub(EARLIER)..=bad.saturating_add(LATER)
 }
 
-/// Scores how well a change explains the trouble of `edges`, which have known start times. `when` is the period in which a change could have caused
-/// the trouble of any of these edges.
+/// Scores how well a change explains the degradation of `edges`. Each edge comes with the times of its last good and first bad call. A
+/// change outside the period `when` cannot have affected any of these edges.
 fn judge<E: Eq + Hash>(
     change: &Change<E>,
     edges: &HashMap<&E, (u64, u64)>,
@@ -280,7 +286,7 @@ mod tests {
     #[test]
     fn callers_of_callers_do_not_count() {
         let mut affected = affected(0..5);
-        // Four of the edges only pass on the trouble of edge 4.
+        // Four of the edges are degraded only because their callee's own calls, on edge 4, are degraded.
         affected[4].caller = "payments".to_owned();
         affected[4].callee = "bank".to_owned();
         assert_eq!(revisions(&affected, &[change(1, BEGAN - 5, 4..5)]), [1]);

@@ -6,15 +6,16 @@ use serde::{Deserialize, Serialize};
 use crate::latency::Latency;
 use crate::reason::Reason;
 
-/// Maximum number of zones per edge. Attempts in further zones are not counted.
+/// Maximum number of destination zones that are counted per edge. Request attempts to further zones are not counted.
 pub const MAX_ZONES: usize = 64;
 
 /// Maximum number of reasons per edge. Further ones count as [`Reason::Other`].
 const MAX_REASONS: usize = 24;
-/// Maximum number of instances per edge. Failures at further ones are not attributed.
+/// Maximum number of service instances whose failures are counted separately for an edge. Failures at further instances are not attributed
+/// to an instance.
 const MAX_INSTANCES: usize = 8;
 
-/// Attempts at the endpoints of one zone. Each retry counts.
+/// Counts the request attempts that went to the endpoints of one zone. Each retry counts as an attempt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tries {
@@ -71,8 +72,8 @@ pub struct Counts {
     /// Failed and refused calls by their reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub reasons: BTreeMap<Reason, u64>,
-    /// Calls that count as good, but may have been cut short. The caller may have disconnected during the response. The service or a timeout may have
-    /// closed a TCP connection after a response. Or a TCP service that never responds sent nothing.
+    /// Calls that count as good, but may have been cut short. There are three cases. The caller disconnected during the response. The
+    /// service or a timeout closed a TCP connection after a response. A TCP service that never sends data, such as syslog, sent nothing.
     #[serde(skip_serializing_if = "is_zero")]
     pub inconclusive: u64,
     /// TLS handshakes that failed. `ssl.connection_error`, `ssl.fail_verify_error`, `ssl.fail_verify_san`.
@@ -191,12 +192,14 @@ impl Counts {
         self.latency.is_valid() && has_room && self.zones.keys().chain(self.instances.keys()).all(|name| name.len() <= 63)
     }
 
-    /// Returns the difference from `before`. If connections or bytes decreased, Envoy or the cluster is new, and the full values are returned.
-    /// `zones` is copied unchanged, because Envoy keeps no totals for it.
+    /// Returns the increase of the counters since `before`. If the counters of connections or bytes have decreased, Envoy has restarted or
+    /// replaced the cluster, and the current values are returned in full. `zones` is copied unchanged, because Envoy keeps no totals for
+    /// it.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let mut since = self.clone();
-        // Envoy creates status counters on first use. When it replaces a cluster, any of them may reset while the others continue.
+        // Detect a reset by the connection and byte counters only. Envoy creates status counters on first use, and when it replaces a
+        // cluster, any status counter may reset while the others continue.
         let lasting = |counts: &Self| [counts.connections, counts.sent_bytes, counts.received_bytes];
         if lasting(self).into_iter().zip(lasting(before)).all(|(now, then)| now >= then) {
             for (number, then) in since.numbers_mut().into_iter().zip(before.numbers()) {

@@ -23,18 +23,18 @@ const NOTICE: f64 = 25.0;
 const ALARM: f64 = 60.0;
 /// Minimum number of bad calls for a notice or an alarm.
 const MIN_BAD_CALLS: u32 = 5;
-/// An alarm requires the observed share of bad calls to reach this fraction of the raised share. So a small increase never causes an alarm, however
-/// long it lasts.
+/// An alarm needs the observed share of bad calls to reach this fraction of the elevated share that the detector tests for. So a small
+/// increase never causes an alarm, however long it lasts.
 const NEAR: f64 = 0.8;
-/// Maximum evidence per step, so that trouble shorter than 50 s raises neither notice nor alarm.
+/// Maximum evidence that one 10 s step can add. With this limit, a problem that lasts less than 50 s raises no notice or alarm.
 const MAX_STEP_EVIDENCE: f64 = 5.0;
 /// Evidence subtracted at each step, so that old bad calls fade and are not mistaken for the start of later trouble.
 const DECAY: f64 = 0.4;
-/// Maximum calls that count per step. Further calls at the same moment add little information.
+/// Maximum number of calls that count in one step. Further calls at the same moment add little information.
 const MAX_STEP_CALLS: f64 = 25.0;
 /// Upper limit of the summed evidence.
 const MAX_EVIDENCE: f64 = 75.0;
-/// Steps longer than this many seconds are skipped: they would make brief trouble look lasting.
+/// A step that is longer than this many seconds is skipped, because it would make a brief problem look like a lasting one.
 const LONGEST_STEP: u64 = 20;
 
 /// Length of one part of an edge's history, in seconds.
@@ -45,14 +45,14 @@ const FIRST_PART: u64 = 120;
 const PARTS: usize = 12;
 /// Number of newest history parts (ten minutes) that the baseline excludes, because trouble may have grown slowly in them.
 const TOO_NEW: usize = 2;
-/// Weight of the mesh's mean in an edge's baseline, in calls.
+/// An edge's baseline is smoothed with the mean of its mesh. The mean has the weight of this many calls.
 const PRIOR: f64 = 100.0;
-/// Lower and upper limit of the usual share, so that a single bad call is never proof.
+/// Lower and upper limit of an edge's usual share of bad calls. With the lower limit, one bad call is never enough evidence.
 const USUAL: (f64, f64) = (0.0005, 0.5);
-/// Upper limit of the raised share, so that a single good call is never proof.
+/// Upper limit of the elevated share of bad calls that the detector tests for. With it, one good call never cancels all evidence.
 const MAX_BAD_SHARE: f64 = 0.95;
 
-/// Evidence of recovery that is needed to end a trouble. Chance alone reaches it once in 150 steps.
+/// The evidence score that the recovery test must reach to end a notice or alarm. Chance alone reaches it once in 150 steps.
 const RECOVERY_EVIDENCE: f64 = 5.0;
 /// How long the recovery must last, in seconds.
 const RECOVERY_SECONDS: u64 = 60;
@@ -66,7 +66,7 @@ const SLOW: f64 = 0.05;
 /// Minimum number of responses for computing a 95th percentile.
 const MIN_RESPONSES: u64 = 100;
 
-/// Number of calls that an edge needs after a change before its health counts for or against that change.
+/// Number of calls that an edge needs after a configuration change, before it can show whether that change did harm.
 const SOME_CALLS: u64 = 10;
 
 /// The kind of trouble with an edge's calls.
@@ -84,9 +84,9 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Level {
-    /// Shown in the GUI. Expect three false notices a day per 1,000 edges.
+    /// A possible problem, which only the GUI shows. Expect three false notices a day per 1,000 edges.
     Notice,
-    /// Sent to people. Expect one false alarm in ten days per 1,000 edges.
+    /// A likely problem, which is sent to people. Expect one false alarm in ten days per 1,000 edges.
     Alarm,
 }
 
@@ -114,7 +114,7 @@ pub struct MeanShares {
     pub slow: f64,
 }
 
-/// Calls of an edge that are worse than usual.
+/// A detected problem: an edge has more failed, refused or slow calls than usual.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Trouble {
@@ -122,7 +122,7 @@ pub struct Trouble {
     pub level: Level,
     /// The start of the step with the first bad calls, in seconds since 1970.
     pub since: u64,
-    /// The usual share of bad calls, from 0 to 1. It is that of the second worst five minutes in the past hour.
+    /// The edge's usual share of bad calls, from 0 to 1. It is taken from the second-worst five-minute period of the past hour.
     pub usual: f64,
     /// Share of bad calls since the trouble began.
     pub share: f64,
@@ -137,7 +137,7 @@ pub struct Trouble {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Health {
-    /// The highest evidence among all kinds of trouble.
+    /// The highest evidence score among the edge's tests for failed, refused and slow calls.
     pub evidence: f64,
     /// The start of the period with the edge's last ten calls, in seconds since 1970. `None` if it had fewer calls.
     pub called_since: Option<u64>,
@@ -165,7 +165,7 @@ impl Health {
 pub struct Watch {
     tests: [Test; 3],
     latency: LatencyBaseline,
-    /// The usual 95th percentile at the last step without evidence of slow calls.
+    /// The usual 95th percentile of the latency, as it was before the calls began to get slow.
     p95_before: Option<f64>,
     /// The newest steps that together have ten calls: start time and number of calls.
     newest: VecDeque<(u64, u64)>,
@@ -188,12 +188,12 @@ struct Test {
     part_seconds: u64,
     /// The usual share of bad calls. `None` until the first part of the history is complete.
     usual: Option<f64>,
-    /// The usual share when the evidence began. It is kept separately, because a short history continues to learn during trouble.
+    /// The value of `usual` when the bad calls began. It is saved because `usual` keeps changing during trouble if the history is short.
     usual_before: f64,
     evidence: f64,
-    /// Start of the last step with calls and without evidence.
+    /// Start time of the last step that had calls, and no evidence of trouble.
     last_good: Option<u64>,
-    /// Start of the first step with evidence, and the calls since then.
+    /// Start time of the first step with evidence of trouble. `counted` sums the calls since then.
     since: u64,
     counted: Tally,
     level: Option<Level>,
@@ -251,7 +251,7 @@ impl Watch {
         }
     }
 
-    /// Discards the current troubles and the newest calls, because an [`crate::outage`] now covers them. Those calls must not enter the baseline.
+    /// Discards the current troubles and the newest calls, because they belong to an [`crate::outage`]. They must not enter the baseline.
     pub(crate) fn forget_newest(&mut self) {
         for test in &mut self.tests {
             test.end();
@@ -394,7 +394,8 @@ impl Kind {
         }
     }
 
-    /// The raised share to test for. It multiplies the usual odds by a factor, and exceeds the usual share by a minimum amount.
+    /// Returns the elevated share of bad calls that the detector tests for. It is the larger of two values: the usual odds times a factor,
+    /// and the usual share plus a minimum increase.
     fn bad(self, usual: f64) -> f64 {
         let (worse, more) = match self {
             Self::Failed => (6.0, 0.06),
@@ -536,7 +537,8 @@ impl LatencyBaseline {
         old.get(old.len() / 2).copied()
     }
 
-    /// The threshold for a slow response, in milliseconds. It lies above the percentile's bucket, which may hold most of the calls.
+    /// Returns the latency above which a response counts as slow, in milliseconds. It lies above the histogram bucket of the 95th
+    /// percentile, because that bucket may hold most of the calls.
     fn limit(&self) -> Option<f64> {
         self.usual().map(|usual| (usual * 1.1).max(usual + 1.0))
     }

@@ -56,7 +56,7 @@ impl Edge {
 }
 
 impl Callee {
-    /// The placeholder for all services beyond the limit, whose calls are summed.
+    /// Returns the placeholder service under which calls are summed when there are too many edges.
     pub fn others() -> Self {
         Self {
             name: OTHERS.to_owned(),

@@ -32,21 +32,22 @@ pub struct DegradedEdge {
     /// The edge's baseline 95th percentile, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usual_p95: Option<f64>,
-    /// The counts of the last minute, or since the trouble began if that is later.
+    /// The counts of the last minute. If the trouble began less than a minute ago, they cover only the time since then.
     pub counts: Counts,
     /// The period that `counts` covers, in seconds. `None` means one minute.
     #[serde(default)]
     pub seconds: Option<u64>,
 }
 
-/// A change, and the edges and services that it touched in a zone.
+/// A configuration change, and the edges and services of one zone whose configuration it altered.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChangeImpact {
     #[serde(flatten)]
     pub revision: Revision,
-    /// The degraded edges that the change touched. Each entry is an index into [`Findings::edges`] and the time of the change.
+    /// The degraded edges whose configuration the change altered. Each entry has an index into [`Findings::edges`], and the time of the
+    /// change.
     pub edges: Vec<(usize, u64)>,
-    /// Counts of the touched edges that are not degraded.
+    /// Counts of the edges whose configuration the change altered, but that are not degraded.
     pub others: Others,
     /// The zone's services whose inbound configuration changed: mesh, service and time.
     #[serde(default)]

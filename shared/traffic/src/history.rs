@@ -90,7 +90,7 @@ fn shard(service: &str) -> u8 {
     hash.to_be_bytes().into_iter().fold(0, |folded, byte| folded ^ byte) % SHARDS
 }
 
-/// The summed flows of a period, one per edge.
+/// The summed traffic of a period, with one entry per edge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sums(BTreeMap<Edge, (Counts, BTreeSet<String>)>);
 
@@ -269,7 +269,7 @@ impl Reading {
             .map_or_else(|| (0..SHARDS).collect(), |to| vec![shard(&to.name)])
     }
 
-    /// Adds a flow from the row or unsaved minute that starts at `begin`.
+    /// Adds an edge's traffic for the period that starts at `begin`. It comes from a stored row, or from a minute that is not saved yet.
     pub fn add(&mut self, begin: u64, flow: Flow) {
         if begin < self.from || (self.query.ago.is_some() && begin >= self.until) || !self.query.wants(&flow.edge) {
             return;

@@ -25,7 +25,7 @@ const LONG_STEP: u64 = 60;
 pub const RECENT: u64 = 120;
 /// How long idle edges and unsaved minutes are kept, in seconds.
 const KEPT: u64 = 3600;
-/// The rate of a new edge is computed over at least this many seconds, so that one call gives no high rate.
+/// The call rate of a new edge is computed over at least this many seconds, so that a single call does not show as a high rate.
 const SHORTEST_AGE: u64 = 10;
 /// Maximum SPIFFE ids per edge. A workload has one, or two while its MeshIdentity changes.
 pub const MAX_IDENTITIES: usize = 16;

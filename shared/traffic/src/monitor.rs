@@ -1,4 +1,4 @@
-//! Watches a zone's traffic for edges that got worse, and records which edges each configuration change touched.
+//! Watches a zone's traffic for edges that degrade, and records which edges each configuration change affected.
 //!
 //! Input: each edge's counts since the last pass, and the changes sent to proxies. Output: [`Findings`], from which [`crate::alarms`] are built.
 //! Memory: see [`crate::detector`] for the cost per edge. A touch records that one change affected one edge or workload. At most [`MAX_TOUCHES`]
@@ -70,7 +70,7 @@ pub struct Touch {
 }
 
 impl Monitor {
-    /// Records what a change altered for one proxy.
+    /// Records which parts of one proxy's configuration the change `revision` altered.
     pub fn touch(&mut self, now: u64, revision: &Revision, touch: Touch) {
         if !self.changes.iter().any(|change| change.revision == *revision) {
             self.changes.push_back(Change {
@@ -96,7 +96,7 @@ impl Monitor {
                 from: touch.workload.clone(),
                 to,
             };
-            // Skip edges that have had no calls, because they cannot get worse.
+            // Skip edges that have had no calls, because they have no baseline to compare with.
             if let Some((known, _)) = self.watches.get_key_value(&edge) {
                 change.edges.entry(known.clone()).or_insert(now);
             }
@@ -179,7 +179,7 @@ impl Monitor {
                     .flatten()
                     .find(|outage| outage.trouble.kind == kind);
                 let last_end = ends.get(&(edge.clone(), kind)).copied().unwrap_or(0);
-                // Keep testing a partial outage. If it becomes total, that may have a second cause.
+                // Keep testing an edge that has a partial outage. If the outage becomes total, a second change may have caused that.
                 let new = match known {
                     Some(known) if known.is_total() => None,
                     _ => Outage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last_end), now),
@@ -197,7 +197,8 @@ impl Monitor {
         has_begun
     }
 
-    /// The troubles of an edge, at most one of each kind. An outage takes the place of the detector's trouble.
+    /// Returns the troubles of an edge, at most one of each kind. If both tests report the same kind, the outage is returned instead of the
+    /// detector's result.
     fn troubles(&self, edge: &Edge, watch: &Watch) -> Vec<Trouble> {
         let mut troubles: Vec<Trouble> = self.outages.get(edge).into_iter().flatten().map(|outage| outage.trouble).collect();
         let others: Vec<Trouble> = watch
@@ -296,7 +297,8 @@ mod tests {
 
     const START: u64 = 1_800_000_000;
 
-    /// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the lookout, and the seconds at which the edge was in trouble.
+    /// Simulates 20 calls every two seconds, of which `failed` fail quickly. Returns the monitor, and the seconds at which the edge was
+    /// degraded.
     fn play(seconds: u64, failed: impl Fn(u64) -> u64) -> (Monitor, Vec<u64>) {
         let (mut ledger, mut lookout, mut troubled) = (Ledger::default(), Monitor::default(), Vec::new());
         for second in (2..seconds).step_by(2) {

@@ -1,7 +1,8 @@
 //! Detects an outage of an edge within seconds: nearly all of its calls, or a large part of them, fail or are refused.
 //!
-//! [`crate::detector`] finds much smaller changes, but needs two minutes of history and two minutes of evidence. This test needs no history. It looks
-//! for the run of recent steps with the most bad calls above a threshold, and requires bad calls in each third of that run.
+//! [`crate::detector`] finds much smaller changes, but needs two minutes of history and two minutes of evidence. This test needs no
+//! history. It looks at *runs*, which are sequences of consecutive steps up to the present. It picks the run in which the bad calls exceed
+//! a threshold share by the most, and requires bad calls in each third of that run.
 use crate::counts::Counts;
 use crate::detector::{Kind, Level, Trouble};
 use crate::ledger::{RECENT, Recent};
@@ -10,32 +11,36 @@ use crate::reason::Reason;
 /// Seconds between two checks.
 pub const STEP: u64 = 2;
 
-/// The minimum requirements for a run of bad calls to count as an outage.
+/// The minimum duration and number of bad calls with which a series of bad calls counts as an outage.
 struct Rule {
     seconds: u64,
     bad_calls: f64,
 }
 
-/// The rule for a run in which [`TOTAL_SHARE`] of the calls are bad. The restart of a single instance is usually shorter.
+/// The minimum requirements for a total outage, in which at least [`TOTAL_SHARE`] of the calls are bad. The restart of a single instance is
+/// usually shorter than this.
 const TOTAL: Rule = Rule {
     seconds: 12,
     bad_calls: 5.0,
 };
 const TOTAL_SHARE: f64 = 0.8;
-/// The rule for a partial outage: the run's share of bad calls is [`PARTIAL_RISE`] above the usual share, and at least twice the usual share.
+/// The minimum requirements for a partial outage. In a partial outage, the share of bad calls is at least [`PARTIAL_RISE`] above the usual
+/// share, and at least twice the usual share.
 const PARTIAL: Rule = Rule {
     seconds: 30,
     bad_calls: 15.0,
 };
 const PARTIAL_RISE: f64 = 0.15;
-/// Minimum number of calls before a run, for computing a usual share.
+/// Minimum number of calls before a suspected outage that are needed to compute the usual share of bad calls.
 const LEAST_BEFORE: f64 = 10.0;
 /// An outage ends when the share of bad calls has been within [`RECOVERED_RISE`] of the usual one for this many seconds.
 const RECOVERED_SECONDS: u64 = 20;
 const RECOVERED_RISE: f64 = 0.05;
-/// An edge counts as recovering once it has had so many good calls in a row that this number of them would have been bad during the trouble.
+/// Threshold for the number of consecutive good calls that shows a recovery. That number, multiplied by the share of bad calls during the
+/// trouble, must reach this value.
 const EXPECTED_BAD: f64 = 5.0;
-/// After this many seconds, a partial outage is compared with the newest usual share.
+/// After a partial outage has lasted this many seconds, it is compared with the edge's current baseline instead of the one from before the
+/// outage. So a permanent change ends the outage.
 const ACCEPTED: u64 = 3600;
 
 /// An edge's ongoing outage of one kind.
@@ -101,7 +106,8 @@ fn tallies(kind: Kind, recent: Recent<'_>, now: u64) -> Vec<(u64, Tally)> {
     steps.map(|step| (step.begin, Tally::of(kind, &step.counts))).collect()
 }
 
-/// Returns the newest steps whose share of bad calls is at least `share`, with their start time, if they meet the rule.
+/// Looks for a series of the newest steps whose share of bad calls is at least `share`. If it meets `rule`, returns its start time and its
+/// tally.
 fn find_run(steps: &[(u64, Tally)], share: f64, rule: &Rule) -> Option<(u64, Tally)> {
     let (mut excess, mut best) = (0.0, (0.0, steps.len()));
     for (index, (_, step)) in steps.iter().enumerate().rev() {
@@ -138,7 +144,8 @@ impl Outage {
         let is_never_normal = !baseline.needs_good_past && (kind == Kind::Failed || run.denied * 2.0 > run.bad);
         let is_outage = match usual {
             _ if total.is_some() && is_never_normal => true,
-            // Do not trust a usual share near 0.5. That is its upper limit, which a history of only bad calls reaches.
+            // Ignore a usual share near 0.5. The detector caps the usual share at 0.5, so such a value may come from a history of only bad
+            // calls.
             Some(usual) => usual < 0.4 && run.share() >= least(usual),
             None => is_never_normal,
         };
@@ -175,8 +182,8 @@ impl Outage {
         let learned = baseline.usual.filter(|_| self.may_become_usual(now));
         let usual = learned.unwrap_or(self.trouble.usual).min(0.5);
         let steps = tallies(kind, recent, now);
-        // Judge the last `RECOVERED_SECONDS`, and go further back if they have too few calls. A total outage needs fewer good calls as proof than a
-        // partial one.
+        // Look at the calls of the last `RECOVERED_SECONDS`, and go further back if there are too few. A total outage needs fewer good
+        // calls to show its end than a partial one.
         let mut calls = 0.0;
         let newest = steps.iter().rev().take_while(|(at, step)| {
             let is_needed = at + RECOVERED_SECONDS >= now || calls * share < EXPECTED_BAD;

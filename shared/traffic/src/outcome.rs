@@ -1,8 +1,9 @@
 //! Counts each call once, by how it ended for the application that made it.
 //!
-//! Envoy's cluster counters follow the HTTP status of each try. They miss gRPC statuses, answers that break off, callers that give up, calls that
-//! Envoy answers itself, and TCP connections that the other side closes. So each outbound listener has an access logger that increments a counter
-//! whose name holds the call's outcome. This module has both ends of that format: the tags for the zone, and the parser for the sidecar.
+//! Envoy's cluster counters count the HTTP status of each attempt. They miss gRPC statuses, incomplete responses, callers that disconnect,
+//! responses from Envoy itself, and TCP connections that the other side closes. So each outbound listener has an access logger that
+//! increments a counter whose name holds the call's outcome. This module defines that name format: the tags that the zone configures, and
+//! the parser that the sidecar uses.
 //!
 //! ```text
 //! ursa_calls.http.call.FLAGS GRPC_STATUS STATUS CLUSTER LISTENER
@@ -33,19 +34,20 @@ pub const FAILURES: (&str, u32) = ("ursa_failures", 2_000);
 
 /// The access log format for the start of the tag `call` of an HTTP request.
 pub const HTTP_RESULT: &str = "%RESPONSE_FLAGS% %GRPC_STATUS_NUMBER% %RESPONSE_CODE%";
-/// A value of [`HTTP_RESULT`] with one of these prefixes is not a failure of an instance.
+/// The prefixes of [`HTTP_RESULT`] values that do not count as a failure of the called instance.
 pub const HTTP_NO_FAILURE: [&str; 4] = ["-  2", "- 0 ", "-  3", "-  4"];
 /// The access log format for the start of the tag `call` of a TCP connection.
 pub const TCP_RESULT: &str = "%RESPONSE_FLAGS% %DOWNSTREAM_LOCAL_CLOSE_REASON%";
-/// The input of the tag `answer` of a TCP connection. The zone's rules turn it into [`BRIEF`], [`SILENT`] or no tag.
+/// The access log format from which the tag `answer` of a TCP connection is derived. The logger's rules turn it into [`BRIEF`], [`SILENT`]
+/// or no tag.
 pub const TCP_BYTES: &str = "%BYTES_SENT% %BYTES_RECEIVED% %DURATION%";
 /// The `answer` tag and its pattern for a connection that carried no bytes and lasted under a second, such as a port check.
 pub const BRIEF: (&str, &str) = ("brief", "0 0 [0-9]{1,3}");
 /// The `answer` tag and its prefix for any other connection on which the service sent no bytes.
 pub const SILENT: (&str, &str) = ("silent", "0 ");
-/// The field that names the cluster of a call.
+/// The access log format for the upstream cluster of a call.
 pub const CLUSTER: &str = "%UPSTREAM_CLUSTER_RAW%";
-/// The field that names the instance of a call: its address, or in another zone its SNI.
+/// The access log format for the called instance. It gives the instance's address, or its SNI if the instance is in another zone.
 pub const HOST: &str = "%UPSTREAM_HOST_NAME%";
 
 /// How one call ended.
@@ -59,7 +61,8 @@ pub enum Outcome {
     BadRequest(Reason),
     /// The service sent something on a TCP connection.
     AnsweredConnection,
-    /// The service sent nothing on a TCP connection. Contains the reason to report if that counts as a failure, or `None` for a [`BRIEF`] connection.
+    /// The service sent nothing on a TCP connection. The value is the reason to report if the connection counts as failed. It is `None` for
+    /// a [`BRIEF`] connection.
     SilentConnection(Option<Reason>),
     /// A TCP connection reached no instance.
     Unconnected(Reason),
@@ -116,7 +119,7 @@ fn has(flags: &str, wanted: &[&str]) -> bool {
     flags.split(',').any(|flag| wanted.contains(&flag))
 }
 
-/// Classifies a request. `status` is 0 if no answer began. For a gRPC call without a status, Envoy derives one from the HTTP status.
+/// Classifies a request. `status` is 0 if no response began. For a gRPC call without a status, Envoy derives one from the HTTP status.
 fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> Outcome {
     const SWITCHING_PROTOCOLS: u16 = 101;
     const UNAVAILABLE: u64 = 14;
@@ -223,8 +226,8 @@ pub fn count_requests(counts: &mut Counts, outcomes: &Outcomes) {
 
 /// Replaces the connections in `counts`, which include each retry, with the `outcomes` of the same period.
 ///
-/// Some protocols never answer, such as syslog. So a connection without an answer has failed only if the service closed it, or if the service
-/// has answered on other connections.
+/// In some protocols, such as syslog, the service never sends data. So a connection without a response counts as failed only if the service
+/// closed it, or if the service has responded on other connections.
 pub fn count_connections(counts: &mut Counts, outcomes: &Outcomes, connections: Connections) {
     let calls_of = |wanted: Outcome| outcomes.get(&wanted).copied().unwrap_or(0);
     let [reset, timed_out, silent, brief] = [Some(Reason::Closed), Some(Reason::Timeout), Some(Reason::Abandoned), None]

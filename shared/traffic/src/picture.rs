@@ -171,8 +171,9 @@ pub struct ServiceFigures {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ZoneFigures {
     pub from: String,
-    /// The destination zone, or empty for servers outside the mesh. Calls to a multi-zone service count in the zone that they went to, without
-    /// latency. Their bytes are split in proportion to the tries, because Envoy does not count bytes per endpoint.
+    /// The destination zone, or empty for servers outside the mesh. Calls to a multi-zone service are counted for the zone that served
+    /// them, but without their latency. Their bytes are split over the zones in proportion to the attempts, because Envoy does not count
+    /// bytes per endpoint.
     pub to: String,
     #[serde(flatten)]
     pub figures: Figures,
@@ -185,7 +186,7 @@ pub struct Figures {
     /// Number of HTTP requests, or of connections for other protocols.
     pub calls: u64,
     pub calls_per_second: f64,
-    /// Calls that got a server error or no complete answer.
+    /// Calls that got a server error or no complete response.
     pub failed: u64,
     pub failed_share: f64,
     /// Calls that got status 400 to 499, or a gRPC status that blames the caller.
@@ -299,7 +300,8 @@ impl Figures {
 struct Sum {
     counts: Counts,
     open: u64,
-    /// A correction to the call rate. The calls of a new edge are divided by the edge's age instead of the window's length, which raises the rate by this much.
+    /// Calls per second to add to the rate over the whole window. An edge that is younger than the window has its rate computed over its
+    /// own age, and this field holds the difference.
     extra_rate: f64,
 }
 
@@ -312,7 +314,7 @@ impl Sum {
         self.open = self.open.saturating_add(flow.open);
     }
 
-    /// Adds the tries of `whole` that went to one zone, and their share of its bytes.
+    /// Adds the request attempts that went to one zone, and their share of the bytes in `whole`, the counts of all zones.
     fn add_tries(&mut self, tries: Tries, whole: &Counts) {
         let all: u128 = whole.zones.values().map(|tries| u128::from(tries.calls)).sum();
         let share = |bytes: u64| u64::try_from(u128::from(bytes) * u128::from(tries.calls) / all.max(1)).unwrap_or(u64::MAX);

@@ -28,17 +28,17 @@ const GRPC_NAMES: [&str; 17] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum Reason {
-    /// The answer had this HTTP status.
+    /// The response had this HTTP status.
     Status(u16),
-    /// The answer had this gRPC status.
+    /// The response had this gRPC status.
     GrpcStatus(u8),
     /// A timeout of the caller's proxy ended the call.
     Timeout,
-    /// The caller gave up before an answer began.
+    /// The caller disconnected before the response began.
     Abandoned,
     /// The response began, but did not complete.
     BrokeOff,
-    /// The other side closed the connection or the stream without an answer.
+    /// The other side closed the connection or the stream without a response.
     Closed,
     /// The service had no endpoint.
     NoEndpoint,

@@ -14,7 +14,7 @@ use crate::counts::Counts;
 pub const MAX_BYTES: usize = 1024 * 1024;
 /// Maximum services per report. Above it, the services with the fewest calls are summed.
 pub const MAX_CLUSTERS: usize = 1000;
-/// Maximum number of clusters in [`Received::joined`]. A proxy reads answers of up to 64 KiB.
+/// Maximum number of clusters in [`Received::joined`]. A proxy reads responses of up to 64 KiB.
 pub const MAX_JOINED: usize = 200;
 /// The name of the entry that sums everything beyond a limit.
 pub const OTHERS: &str = "others";
@@ -27,7 +27,7 @@ pub struct Report {
     pub name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_token: Option<String>,
-    /// Identifies this run of the reporting process.
+    /// An id of the reporting process. It changes when that process restarts.
     pub instance: String,
     /// Sequence number. If the response is lost, the report is sent again with the same number and counted once.
     pub number: u64,
@@ -46,12 +46,13 @@ pub struct Cluster {
     pub counts: Counts,
 }
 
-/// The control plane's answer.
+/// The control plane's response to a traffic report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Received {
     /// Seconds until the next report is due.
     pub next: u64,
-    /// The reported clusters of MeshServices that fail over to other zones. Further reports should count their tries by zone.
+    /// The clusters in the report that belong to MeshServices with failover to other zones. In later reports, the proxy should count their
+    /// request attempts per zone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joined: Vec<String>,
 }

@@ -70,9 +70,9 @@ pub(crate) fn require(builder: &mut Builder<'_>, section: &str, entrance: Entran
         let is_new = |auth: &ExternalAuth| checks.iter().all(|(known, of)| known != auth || of.namespace != policy.namespace);
         checks.extend(auth.filter(is_new).map(|auth| (auth, policy)));
     }
-    // Skip checks on the authorization service's own inbound, because each check would call that
-    // service again. Only policies of the same namespace are skipped, so that a namespace cannot
-    // escape another namespace's check by naming its own service.
+    // Skip checks on the authorization service's own inbound, because each check would call that service again. A policy that names this
+    // service skips only the checks from its own namespace. So a namespace cannot escape another namespace's check by naming its own
+    // service.
     let is_own = |(auth, policy): &&(ExternalAuth, &Kri)| {
         let service = resolve_backend(&auth.backend_ref, &policy.namespace, builder.destinations);
         service.is_some_and(|service| entrance.serves(builder, &service))

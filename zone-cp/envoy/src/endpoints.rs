@@ -46,8 +46,8 @@ const PROTOCOL: &str = "kuma.io/protocol";
 pub(super) const LOCAL_PRIORITY: u32 = 0;
 /// Priority of all other zones.
 const REMOTE_PRIORITY: u32 = 1;
-/// Last-resort priority for ingresses that are unreachable or have no ready instance. It is used
-/// only while other ingresses are available.
+/// The lowest priority, for ingresses that are unreachable or have no ready instance. If no other ingress is available, they get the normal
+/// priority of other zones instead.
 pub(super) const SILENT_PRIORITY: u32 = 2;
 /// Endpoints of deleted destinations are pruned only when the cache has more than twice this many entries.
 const LEFT_OVER: usize = 64;
@@ -59,7 +59,8 @@ pub(super) enum Reach {
     Nobody,
     /// The services of this zone.
     Zone,
-    /// The services of this zone, with each instance at the position of its lane on a hash ring.
+    /// The services of this zone, with the instances on a hash ring. An ingress uses the ring to route a connection to the instance that
+    /// its SNI names.
     Lanes,
     /// All services that accept TLS.
     Tls,
@@ -83,7 +84,7 @@ pub(super) struct CachedEndpoints {
 #[derive(Debug)]
 struct Basis {
     destination: Arc<Resource>,
-    /// The whole port is compared, because several ports may have the same name.
+    /// The destination's port. The cache compares all its fields, because several ports may have the same name.
     port: Port,
     members: Vec<Arc<Parsed<MeshService>>>,
     proxies: Vec<Option<List<Dataplane>>>,
@@ -128,7 +129,8 @@ impl Basis {
     }
 }
 
-/// Returns the newest version of another zone's service. The index of destinations keeps an older one if only the instances have changed.
+/// Returns the newest version of another zone's service. The index of destinations may have an older version, because it is not updated
+/// when only the service's instances change.
 pub(super) fn newest<'a>(mesh: &'a MeshWorld, service: &'a Arc<Parsed<MeshService>>) -> &'a Arc<Parsed<MeshService>> {
     let stored = mesh.services.get(service.resource.name());
     stored.filter(|_| !is_local(&service.resource)).unwrap_or(service)
@@ -142,7 +144,7 @@ fn same<T: ?Sized>(a: &Option<Arc<T>>, b: &Option<Arc<T>>) -> bool {
     }
 }
 
-/// Records the topics that the endpoints of a destination depend on.
+/// Records in `reads` which parts of the mesh the endpoints of a destination depend on.
 pub(super) fn note_reads(to: &Backend<'_>, reach: Reach, reads: &mut Reads) {
     reads.destination(to.destination.resource());
     for service in to.destination.members() {
@@ -249,8 +251,8 @@ impl CachedEndpoints {
     }
 }
 
-/// Adds the ready inbounds of this zone's proxies that serve the port. If `lane_suffix` is set,
-/// each endpoint gets its lane's SNI as its hash key.
+/// Adds the ready inbounds of this zone's proxies that serve the port. If `lane_suffix` is set, each endpoint's hash key is the SNI with
+/// which other zones address that instance.
 fn local(
     mesh: &MeshWorld,
     service: &Parsed<MeshService>,

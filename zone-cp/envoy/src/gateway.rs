@@ -117,7 +117,8 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
                 of_quic.extend(made.iter().filter(|_| listener.http3).cloned().map(for_http3));
                 chains.extend(made);
             }
-            // Leave the listener out. Envoy would block the whole port while it waits for a certificate.
+            // Skip a listener that has no usable certificate. Otherwise Envoy would block the whole port while it waits for that
+            // certificate.
             Err(why) => builder.plan.warn(format!("listener {} is left out: {why}", listener.name)),
         }
     }

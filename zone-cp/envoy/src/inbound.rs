@@ -219,8 +219,8 @@ fn asks_for_sni(inbound: &policy::Inbound) -> bool {
 /// exposed only if `serviceAddress` names loopback. With transparent proxying, the application
 /// keeps its port and the proxy opens no socket there.
 ///
-/// If the port is the same and nothing is redirected, Ursa uses loopback, because the proxy itself
-/// has that port at the inbound's address. In Kuma the proxy would call itself. Source: Kuma,
+/// If the application has the same port as the inbound and there is no transparent proxying, Ursa uses loopback. The proxy itself listens
+/// on that port at the inbound's address, so it would otherwise call itself, as it does in Kuma. Source: Kuma,
 /// `api/mesh/v1alpha1/dataplane_helpers.go`, `ToInboundInterface`.
 fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Result<Socket, String> {
     let port = if inbound.service_port == 0 {

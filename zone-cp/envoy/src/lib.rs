@@ -217,7 +217,7 @@ struct Builder<'a> {
     used: BTreeMap<u16, Vec<IpAddr>>,
     /// The clusters of outbounds, each with the services that provide its endpoints.
     eds_clusters: Vec<Arc<outbound::EdsCluster>>,
-    /// Rebuilds only the endpoints of the plan. Only sidecars have one.
+    /// A handle that rebuilds the plan's endpoints without the rest of the plan. It is set only for sidecars.
     endpoint_source: Option<Arc<dyn EndpointSource>>,
     /// Whether the plan has endpoints that `endpoint_source` does not rebuild.
     has_system_endpoints: bool,

@@ -29,9 +29,8 @@ pub fn zone_ingress(section: &str) -> String {
     format!("self_zoneingress_dp_{section}")
 }
 
-/// Name of the cluster from an ingress to the egresses of an external service, in a proxy that is
-/// both ingress and egress. In such a proxy, the name `service` is taken by the cluster of the
-/// external servers.
+/// Name of the cluster through which an ingress reaches the egresses of an external service. It is used in a proxy that is both ingress and
+/// egress, because there the cluster of the external servers already has the name `service`.
 pub fn to_egresses(service: &str) -> String {
     format!("self_zoneingress_to_{service}")
 }
@@ -71,8 +70,8 @@ pub fn client_certificate(cluster: &str) -> String {
     format!("system_client_certificate_{cluster}")
 }
 
-/// Name of an outbound listener, which is the destination's name. For a further listener to the
-/// same destination, pass its socket as `second`, and it is appended.
+/// Returns the name of an outbound listener, which is the destination's name. For an additional listener to the same destination, pass its
+/// socket as `second`. The socket is then appended to the name.
 pub fn outbound(destination: &str, second: Option<&Socket>) -> String {
     second.map_or_else(|| destination.to_owned(), |socket| format!("{destination}@{socket}"))
 }

@@ -1,16 +1,14 @@
-//! Holds a sidecar's first connection to a service until the zone has sent that service.
+//! Holds a sidecar's first connection to a service until the zone has sent the configuration of that service.
 //!
 //! ```text
 //! application ─▶ outbound listener ─▶ waits for the cluster `wanted:ADDRESS` ─▶ Unix socket of this Envoy ─▶ the service's new listener
 //! ```
-//! Envoy's request for that cluster tells the control plane which address is called. The control
-//! plane sends the service, and then the cluster. Later connections go directly to the service's
-//! listener. The waiting chain has no policy, log or counter, so a connection is not checked or
-//! counted twice.
+//! Envoy requests the cluster `wanted:ADDRESS`, which tells the control plane which address is called. The control plane sends the
+//! service's configuration, and then that cluster. Later connections go directly to the service's listener. The *waiting chain* is the
+//! filter chain that holds the first connection. It has no policy, log or counter, so a connection is not checked or counted twice.
 //!
-//! Invariant: the waiting chain never changes, because Envoy would close the connections that came
-//! through it. The addresses that wait are in the listener's matcher, which can change without
-//! closing connections. Source: Envoy, `filterChainOnlyChange` in
+//! Invariant: the waiting chain never changes, because Envoy would close the connections that came through it. So the addresses that it
+//! accepts are listed in the listener's matcher, which can change without closing connections. Source: Envoy, `filterChainOnlyChange` in
 //! `source/common/listener_manager/listener_impl.cc`.
 
 use std::{net::Ipv4Addr, time::Duration};
@@ -37,12 +35,11 @@ use crate::{
     },
 };
 
-/// Rate limits for connections that wait for a service. They are needed because Envoy keeps every
-/// address that it has requested, and the control plane cannot stop an address scan while it is
-/// unreachable.
+/// Rate limits for connections that wait for the configuration of their service. Envoy keeps every address that it has requested, so an
+/// address scan by the application uses up memory. The control plane cannot stop such a scan while it is unreachable.
 ///
-/// The first limit always applies. The sidecar enables the second, stricter limit with a runtime
-/// value when it notices the outage.
+/// The first limit always applies. The second one is stricter. The sidecar enables it with a runtime value when the control plane is
+/// unreachable.
 const LIMITS: [Limit; 2] = [
     Limit {
         stat_prefix: names::ON_DEMAND,
@@ -73,16 +70,16 @@ pub(super) fn choose(builder: &mut Builder<'_>, world: &World) -> Option<Chosen>
     is_on_demand.then(|| demand.choose(world, builder.mesh, &builder.dataplane.resource, &mut builder.reads))
 }
 
-/// Adds the waiting chain to the IPv4 outbound listener. Also adds the listener and clusters
-/// through which waiting connections continue.
+/// Adds the filter chain that holds connections to unconfigured services to the IPv4 outbound listener. Also adds the listener and clusters
+/// through which those connections continue.
 pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen: Option<&Chosen>) {
     let (Some(demand), Some(files)) = (builder.demand, &builder.files) else {
         return;
     };
     let path = names::socket(&files.workdir, "on-demand");
     listener.chains.iter_mut().for_each(choose_by_matcher);
-    // The second listener copies the chains, so a connection to an address without a service is
-    // handled as if it had not waited.
+    // After its wait, a connection continues at a second listener, which has copies of the outbound listener's chains. So a connection to
+    // an address without a service is handled as if it had not waited.
     let second_pass = Listener {
         socket: Socket {
             port: 0,
@@ -97,7 +94,8 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     builder.plan.clusters.extend(demand.released.iter().map(cluster));
     let takes = match chosen {
         Some(chosen) => waiting_addresses(builder, demand, chosen),
-        // No connection has port 0, so this matches nothing. The chain stays for the connections that it already carries.
+        // No connection has port 0, so this matches nothing. The chain itself must stay, because removing it would close its open
+        // connections.
         None => Traffic {
             port: Some(0),
             ..Traffic::default()
@@ -127,7 +125,7 @@ fn waiting_addresses(builder: &mut Builder<'_>, demand: &Demand, chosen: &Chosen
     builder.reads.add(&Topic::Ranges);
     let exact = |address: Ipv4Addr| prefix((address, 32));
     let to: Vec<Prefix> = if demand.scans {
-        // The list must not be empty, because that would mean any address.
+        // Always add one virtual IP, because an empty list would match every address.
         builder.mesh.directory.addresses().chain([VIRTUAL[0]]).map(exact).collect()
     } else {
         let virtual_ips = VIRTUAL.map(|address| (address, VIRTUAL_BITS));

@@ -102,7 +102,7 @@ pub(super) fn targets(backends: &[RouteBackend], nowhere: u32, clusters: &BTreeM
         }
     }
     let sum: u64 = weights.iter().map(|(_, w)| w).sum();
-    // Scale twice as much as needed, to leave room for the weights that are raised to 1.
+    // If the sum is too large, scale it down to half of Envoy's limit. This leaves room for weights that are rounded up to 1.
     let scale = if sum > u64::from(u32::MAX) {
         sum / u64::from(u32::MAX / 2) + 1
     } else {
@@ -182,7 +182,7 @@ impl<'a> Edits<'a> {
     }
 }
 
-/// Builds the rewrite for a path that was matched as `matched` says. Returns `None` if the rewrite has no value.
+/// Builds a path rewrite. `matched` says which part of the path the route matched. Returns `None` if the rewrite has no value.
 fn to_rewrite(rewrite: &ModelRewrite, matched: Matched) -> Option<PathRewrite> {
     match rewrite.kind {
         PathRewriteType::ReplaceFullPath => {

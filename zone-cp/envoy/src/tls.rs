@@ -163,8 +163,9 @@ fn by_spire(
     Ok(id.to_string())
 }
 
-/// Decides the security of a proxy without a certificate. It uses plaintext only if no identity selects it, its identity issues nothing, or the zone
-/// is still generating a new identity's CA. The last case keeps traffic flowing until the certificate arrives.
+/// Decides how a proxy without a certificate is secured. It uses plaintext in three cases: no MeshIdentity selects it, its MeshIdentity
+/// issues no certificates, or the zone is still generating the CA of a new MeshIdentity. The last case keeps traffic flowing until the
+/// certificate arrives.
 fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Security {
     let chosen = mesh.identities_of(dataplane).first().copied();
     let Some(chosen) = chosen.filter(|chosen| asks_for_tls(mesh, chosen)) else {

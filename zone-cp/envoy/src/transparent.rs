@@ -63,7 +63,8 @@ impl Redirected {
         }
     }
 
-    /// Returns how calls to virtual IPs reach Envoy. With `binds`, the proxy listens on them itself and nothing is redirected.
+    /// Returns how calls to virtual IPs reach Envoy. If `binds` is set, the proxy listens on the virtual IPs itself, and nothing is
+    /// redirected.
     pub(super) fn outbounds(self, binds: bool) -> Option<Source> {
         match binds {
             true => Some(Source::OwnSocket),

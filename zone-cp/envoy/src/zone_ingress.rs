@@ -41,11 +41,11 @@ mod tunnels;
 
 /// The filter state with the position of a connection's SNI on the hash ring of the instances.
 const LANE: &str = "ursa.lane";
-/// Minimum size of the instances' hash ring. Each instance needs an entry, and because of Envoy's
-/// rounding this is enough for 250 instances.
+/// Minimum size of the hash ring that maps SNIs to instances. Each instance needs at least one entry. Because of Envoy's rounding, this
+/// size is enough for 250 instances.
 const RING_SIZE: u32 = 512;
-/// Default connection limit for the lanes of a port. Envoy's default of 1,024 is too low, because
-/// each worker of each caller connects to every instance.
+/// Default limit for the connections that address single instances of a port. Envoy's default of 1,024 is too low, because each worker of
+/// each caller connects to every instance.
 const LANE_CONNECTIONS: u32 = 100_000;
 
 pub(super) fn build(builder: &mut Builder<'_>) {
@@ -151,7 +151,8 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
     if chains.is_empty() && of_tunnels.is_empty() {
         return;
     }
-    // A name always wins over a number: another port may have this port's number as its name.
+    // Add the SNIs that use port numbers, unless they are taken. Another port may have this port's number as its name, and then the name
+    // wins.
     let mut numbers = BTreeSet::new();
     for (number, sni) in by_number {
         if !chains.contains_key(&number)
@@ -176,8 +177,8 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
     builder.listen(&name, listener);
 }
 
-/// Builds the chain and cluster for a port's lanes from copies of the port's own chain and cluster.
-/// The lanes keep the port's policies, and are counted in its statistics.
+/// Builds the filter chain and cluster for connections whose SNI names a single instance of a port. They are copies of the port's own chain
+/// and cluster, so they keep its policies and count in its statistics.
 fn build_lanes(builder: &mut Builder<'_>, to: &Backend<'_>, mut chain: FilterChain, mut cluster: Cluster) -> FilterChain {
     let port = to.kri().to_string();
     let name = format!("{port}_lanes");

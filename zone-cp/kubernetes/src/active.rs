@@ -146,8 +146,8 @@ impl Candidate {
         }
     }
 
-    /// Waits until this Pod holds the Lease. A standby Pod is ready while another one is active. In a new installation, no Pod is ready until one
-    /// serves.
+    /// Waits until this Pod holds the Lease. Meanwhile this Pod reports ready if another Pod is active. So in a new installation, no Pod is
+    /// ready until one of them serves requests.
     async fn wait(&self, starting: ReadinessGuard, cancel: CancellationToken) -> bool {
         let mut starting = Some(starting);
         let (to, mut told) = mpsc::channel(16);
@@ -219,7 +219,7 @@ impl Candidate {
         let Holder::Other(name) = holder(lease, &self.pod) else {
             return Duration::ZERO;
         };
-        // Do not wait for a holder that was force-deleted.
+        // Do not wait for the Lease to expire if the Pod that holds it no longer exists, as after a forced deletion.
         if matches!(within(REQUEST_TIMEOUT, self.pods.get_metadata_opt(&name)).await, Ok(Ok(None))) {
             return Duration::ZERO;
         }

@@ -37,8 +37,8 @@ const LABEL: &str = "/label";
 /// Labels of OpenShift's build and deployer Pods, whose accounts lack the privileges that a sidecar needs. Kuma skips them too
 /// (`pkg/config/plugins/runtime/k8s/config.go`, `Exceptions`).
 const OF_OPENSHIFT: [&str; 2] = ["openshift.io/build.name", "openshift.io/deployer-pod-for.name"];
-/// User names of the controllers that delete dependent objects. Each has its own account, unless `kube-controller-manager` runs without
-/// `--use-service-account-credentials`.
+/// Prefix of the user names of Kubernetes' controllers, which delete dependent objects. Each controller has its own account, unless
+/// `kube-controller-manager` runs without `--use-service-account-credentials`.
 const CONTROLLERS: &str = "system:serviceaccount:kube-system:";
 const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 
@@ -244,7 +244,8 @@ fn judge_global(request: &Value, place: &Installation, has_global_api: bool) -> 
     let (new, was_global) = (object("object")?, object("oldObject").as_ref().map(objects::is_global));
     let refused = |why: &str| Some(Err((403, why.to_owned())));
     let is_global = objects::is_global(&new);
-    // A Mesh may become global, because its object takes over the zone's copy of the same name.
+    // The scope label must not change, except that a Mesh may become global. That is safe, because the Mesh object takes over the zone's
+    // copy of the same name.
     if was_global.is_some_and(|was| was != is_global) && !(kind == Kind::Mesh && is_global) {
         return refused(
             "the label ursa.io/scope cannot change, because neither version would apply for a moment: create an object with another name",
@@ -287,7 +288,8 @@ fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View)
     let user = text("/userInfo/username");
     let is_person = user != CONTROLLER_MANAGER && !user.starts_with(CONTROLLERS);
     let refused = |why: &str| Err((403, why.to_owned()));
-    // A user's copy of a synced object belongs to the user, whatever its labels say.
+    // Protect only objects that were really synced from the global control plane. A copy that a user made of such an object belongs to the
+    // user, whatever its labels say.
     let known = old.as_ref().and_then(|old| objects::read(kind, old, place).ok().flatten());
     if is_person && known.is_some_and(|known| Origin::of(&known.put.labels) == Some(Origin::Global)) {
         return refused("it comes from the global control plane, which would restore it: change it there");
@@ -384,7 +386,8 @@ mod tests {
         }
     }
 
-    /// A template that cannot be filled in would leave proxies without a SPIFFE ID. An object that was stored earlier can still get a label.
+    /// A new MeshIdentity with an invalid SPIFFE ID template is rejected, because its proxies would get no ID. If such an object is already
+    /// stored, its labels can still be changed.
     #[test]
     fn a_template_that_cannot_be_filled_in_is_refused_where_it_is_new() {
         let identity = |field: &str| {

@@ -1,4 +1,5 @@
-//! Keeps the CA of this control plane's server certificate in a Secret. Proxies get the CA when they start, and must trust the next Pod too.
+//! Keeps the CA of this control plane's server certificate in a Secret, so that the CA outlives the Pod. Proxies get the CA only when they
+//! start, and must also trust the Pod that replaces this one.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 

@@ -62,7 +62,7 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<Involve
     let key = ResourceKey::new(kind, &subject.mesh, &subject.name).ok()?;
     let stored = view.get(&key);
     let made_of = match kind {
-        // A Dataplane that is not stored was rejected, so the event belongs on its Pod too.
+        // If the Dataplane is not stored, it was rejected. Post the event on its Pod in that case too.
         Kind::Dataplane if stored.is_none_or(|r| r.zone() == Some(&place.zone)) => Some(ApiResource::erase::<Pod>(&())),
         Kind::MeshService if stored.is_some_and(|r| is_ours(r, place)) => Some(ApiResource::erase::<Service>(&())),
         _ => None,
@@ -167,7 +167,7 @@ async fn post(client: &Client, about: &InvolvedObject, event: &Event) -> Result<
     // Look up the object's uid, because `kubectl describe` selects events by it.
     let uid = match objects.get_opt(&about.name).await? {
         Some(object) => object.metadata.uid,
-        // The API server rejected the object, so it does not exist. `kubectl events` shows the reason.
+        // The API server rejected the object, so it has no uid. Post the event anyway, so that `kubectl events` shows the reason.
         None if event.reason == Reason::ResourceNotStored.name() && !about.is_source => None,
         None => return Ok(()),
     };

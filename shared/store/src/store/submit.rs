@@ -35,13 +35,13 @@ use crate::raft::TypeConfig;
 /// time in which a new leader cannot write yet.
 const RETRY: (Duration, Duration) = (Duration::from_millis(3), Duration::from_millis(50));
 
-/// Why a request must be sent again.
+/// Why a request must be retried.
 enum Retry {
-    /// Nothing was changed. The value is the node to ask next, if known.
+    /// The attempt changed nothing and should go to another node. The value is the id of that node, if known.
     Elsewhere(Option<u64>),
     /// The request may have been accepted.
     OutcomeUnknown(String),
-    /// Nothing was changed, for this reason.
+    /// The attempt changed nothing and can be retried later. The value is the reason for the rejection.
     NotNow(String),
 }
 
@@ -112,7 +112,7 @@ impl Store {
         Ok(proposal)
     }
 
-    /// Proposes in a group of one.
+    /// Commits a proposal in a Raft group that has only this node.
     async fn submit_alone(&self, proposal: Proposal, deadline: Deadline) -> Result<Applied, Error> {
         match self.submit_here(proposal, deadline, None).await {
             Ok(Proposed::Done { applied, .. }) => Ok(applied),
@@ -184,7 +184,8 @@ impl Store {
         }
     }
 
-    /// Makes one attempt to commit a proposal. The inner result of the error is `Ok` with a reason to retry, or `Err` with a final error.
+    /// Makes one attempt to commit a proposal. Returns `Err(Ok(reason))` if the caller should retry, and `Err(Err(error))` if the failure
+    /// is final.
     async fn attempt(
         &self,
         peers: &Peers,
@@ -264,7 +265,7 @@ impl Store {
         }
         match self.room_known().await {
             WriteCapacity::Enough | WriteCapacity::NotKnown(_) => {}
-            // This leader is about to transfer leadership because of its disk, see `background::space`.
+            // This leader's disk has no room for the write, so the node is about to transfer leadership. See `background::space`.
             WriteCapacity::Elsewhere(_) => return Ok(Proposed::NotLeader { leader: None }),
             WriteCapacity::Nowhere(reason) => return Ok(Proposed::NoSpace { reason }),
         }
@@ -276,7 +277,7 @@ impl Store {
                     let (responder, answer) = ProgressResponder::complete_only();
                     let write = raft.write(proposal).with_leader(crate::raft::led_in(term)).responder(responder);
                     write.await.map_err(|fatal| Some(RaftError::Fatal(fatal)))?;
-                    // When the core ends, it drops the requests that it cannot answer.
+                    // When the Raft core shuts down or crashes, it drops its pending requests without a response.
                     answer.await.map_err(|_| None)?.map_err(|error| Some(RaftError::APIError(error)))
                 }
             }
@@ -364,7 +365,7 @@ impl Store {
         }
     }
 
-    /// Waits before the next attempt until another leader is known, or for a short time.
+    /// Waits before the next attempt. Returns when the leader changes or after a short backoff.
     async fn pause(&self, leads: &mut watch::Receiver<Option<u64>>, backoff: &mut Backoff, deadline: Deadline) {
         tokio::select! {
             biased;
@@ -460,8 +461,8 @@ impl Store {
             let index = self.inner.applied.borrow().map_or(0, |applied| applied.index);
             return Barrier::At { index };
         }
-        // Use the unscaled lease, because the core measures this wait on its own clock. That clock already runs slower when members are far
-        // apart.
+        // The Raft core measures this timeout on its own clock, which already runs slower when the latency between members is high. So do
+        // not scale the lease for latency here.
         let lease = crate::raft::lease(&self.inner.config.timings);
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(lease);
         match self.inner.raft.get_read_linearizer(option).await {
@@ -516,7 +517,8 @@ fn elsewhere(to: &ForwardToLeader<TypeConfig>) -> Option<u64> {
 fn retry(error: CallError) -> Retry {
     match error {
         CallError::Refused(refusal) => Retry::NotNow(refusal.to_string()),
-        // `Unreachable` also leaves the outcome unknown, because tonic reports it as well when a connection times out during a call.
+        // The outcome is also unknown for `Unreachable`, because tonic reports that error when a connection times out in the middle of a
+        // call.
         error @ (CallError::Unreachable(_) | CallError::Broken(_) | CallError::Timeout(_) | CallError::InvalidResponse(_)) => {
             Retry::OutcomeUnknown(error.to_string())
         }

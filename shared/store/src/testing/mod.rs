@@ -1,5 +1,5 @@
-//! Ready-made stores for tests of this and other crates: a leading store of one node, in memory or on a simulated disk. Over the simulated
-//! disk nothing waits for a device or a thread, so a paused clock stands still while the store works.
+//! Ready-made stores for tests of this and other crates. Each store is the leader of a single-node group, in memory or on a simulated disk.
+//! The simulated disk never waits for a device or a thread, so tokio's paused clock does not advance while the store works.
 pub mod scanner;
 
 use std::sync::Arc;
@@ -12,7 +12,7 @@ pub use crate::disk::SimDisk;
 pub use crate::net::transport::{Listener, Transport, TransportError};
 use crate::{OpenError, Store, StoreConfig};
 
-/// A store in memory that leads a group of one.
+/// Opens an in-memory store that is the leader of a single-node group.
 ///
 /// # Panics
 /// If it does not open.
@@ -35,12 +35,14 @@ pub fn changeset(at: u64, ops: Vec<Op>) -> Changeset {
     Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp(at), ops)
 }
 
-/// Returns the state after `edit` has changed its snapshot document. Use it to test the checks that should detect such damage.
+/// Returns a copy of the state that `edit` has modified through the JSON document of its snapshot. Use it to test the checks that should
+/// detect a corrupt state.
 ///
 /// # Errors
 /// The document is not a valid state any more.
 pub fn edited(state: &State, edit: impl FnOnce(&mut serde_json::Value)) -> Result<State, SnapshotError> {
-    /// Length of magic and format. The length of the document, the document, and the packed history follow.
+    /// Length in bytes of the snapshot's magic number and format version. They are followed by the length of the JSON document, the
+    /// document, and the packed history.
     const HEAD: usize = 12;
     let mut bytes = Vec::new();
     state.write_snapshot(&mut bytes)?;

@@ -16,7 +16,7 @@ use crate::codec::Proposal;
 use crate::disk::RealDisk;
 use crate::{Store, StoreConfig};
 
-/// Measured time per row.
+/// Duration of the measurement for each row of the output.
 const TIME: Duration = Duration::from_secs(2);
 
 fn percentiles(mut times: Vec<Duration>) -> String {
@@ -25,7 +25,7 @@ fn percentiles(mut times: Vec<Duration>) -> String {
     format!("p50 {:>6.0} us  p99 {:>7.0} us  max {:>8.0} us", at(0.5), at(0.99), at(1.0))
 }
 
-/// Appends the same bytes to a file and syncs it.
+/// The baseline of the benchmark: it appends a fixed buffer to a plain file and syncs the file.
 struct Probe {
     file: std::fs::File,
     offset: u64,

@@ -1,4 +1,4 @@
-//! Tests of the end of the Raft core, and of a snapshot that outlives its sender.
+//! Tests of a panic in the Raft core, and of a snapshot whose sender disconnects before the snapshot is installed.
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;

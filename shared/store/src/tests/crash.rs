@@ -10,12 +10,12 @@ use crate::disk::Disk;
 use crate::testing::{SimDisk, on_disk};
 use crate::{FirstStart, OpenError, Store, StoreConfig};
 
-/// Processes per seed.
+/// Number of times that the store is started for each seed.
 const LIVES: u64 = 4;
 
 async fn play(seed: u64) -> u64 {
     let mut disk = SimDisk::new(seed);
-    // The newest acknowledged value of each name, and the values that were sent without an answer.
+    // The newest acknowledged value of each resource, and the values that were written but never acknowledged.
     let mut acknowledged: BTreeMap<String, u64> = BTreeMap::new();
     let mut sent: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     let (mut n, mut history, mut revision, mut term) = (0, None, 0, 0);
@@ -116,7 +116,7 @@ async fn a_log_that_vanished_is_not_taken_for_a_new_one() {
     assert_eq!(picture(&store.view()), before);
 }
 
-/// A node that waits for its group may be asked for a snapshot before it has any entry. It must still start again.
+/// A node that has not joined its group yet may take a snapshot while its log is empty. The node must be able to restart after that.
 #[tokio::test]
 async fn a_snapshot_of_nothing_is_no_sign_of_a_log() {
     let mut disk = SimDisk::new(1);

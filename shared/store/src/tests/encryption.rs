@@ -31,7 +31,7 @@ fn holding(disk: &SimDisk, wanted: &[u8]) -> Vec<String> {
         .collect()
 }
 
-/// The id of a key as it appears in files, in binary and as text.
+/// Returns the files that contain this key id, in binary or as text.
 fn naming(disk: &SimDisk, id: KeyId) -> Vec<String> {
     [holding(disk, &id.0), holding(disk, id.to_string().as_bytes())].concat()
 }

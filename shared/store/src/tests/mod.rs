@@ -56,7 +56,7 @@ pub(crate) fn value(view: &View, name: &str) -> Option<u64> {
         .and_then(|resource| resource.spec.get("n").and_then(Value::as_u64))
 }
 
-/// Everything that a view shows.
+/// Returns the complete content of a view, for comparisons.
 fn picture(view: &View) -> impl PartialEq + std::fmt::Debug + use<> {
     let resources: Vec<_> = view.iter().cloned().collect();
     let history: Vec<RevisionChanges> = view

@@ -265,7 +265,7 @@ async fn snapshots_are_taken_and_the_log_is_purged_behind_the_older() {
     let store = Store::open(config.clone(), Arc::new(disk.clone()), &Tasks::new()).await.unwrap();
     assert_eq!(picture(&store.view()), before);
     drop(store);
-    // Without any snapshot the log starts too late, which is reported.
+    // Without any snapshot, the entries before the start of the log are missing. Opening the store reports this gap.
     let disk = disk.power_loss();
     for name in disk.list(std::path::Path::new("/node/snapshots")).unwrap() {
         disk.remove(&std::path::Path::new("/node/snapshots").join(name)).unwrap();

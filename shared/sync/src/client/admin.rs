@@ -1,5 +1,5 @@
-//! The three streams on which a global asks for the configuration, statistics and clusters of an Envoy in this zone. Every question gets a response,
-//! which is an error message if it cannot be answered. Source: Kuma, `pkg/kds/service/{server,envoy_admin_processor}.go`.
+//! The three streams on which the global requests the configuration, statistics and clusters of an Envoy in this zone. Every request gets a
+//! response, with either the result or an error message. Source: Kuma, `pkg/kds/service/{server,envoy_admin_processor}.go`.
 
 use bytes::Bytes;
 use futures::{
@@ -20,20 +20,20 @@ use ursa_traffic::Window;
 use super::session::{Session, failure};
 use crate::MAX_MESSAGE_BYTES;
 
-/// Capacity of the queue of outgoing answers.
+/// Capacity of the queue of outgoing responses.
 const ANSWERS: usize = 4;
-/// Bytes reserved for the fields of a message other than the answer.
+/// Bytes that a response reserves for its fields other than the result.
 const MESSAGE_OVERHEAD: usize = 1024;
 
 type Outcome = Result<Bytes, String>;
 
-/// A question from the global.
+/// A request from the global for information about one proxy.
 struct Asked {
     id: String,
     kind: String,
     mesh: String,
     name: String,
-    /// The question, or an error if this version does not support it.
+    /// The requested information, or an error if this version does not support the request.
     question: Result<Question, String>,
 }
 
@@ -123,7 +123,7 @@ pub(super) async fn run(session: &Session<'_>) -> String {
         .0
 }
 
-/// Answers questions concurrently, so that an unresponsive proxy delays no other.
+/// Handles the global's requests concurrently, so that an unresponsive proxy does not delay the requests for other proxies.
 async fn serve<A>(
     session: &Session<'_>,
     mut questions: impl Stream<Item = Result<Asked, Status>> + Unpin,
@@ -175,7 +175,7 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
         let dataplane = key.and_then(|key| client.parts.source.peek().get(&key).cloned());
         let dataplane = dataplane.ok_or_else(|| format!("the zone has no Dataplane {name:?} in mesh {mesh:?}"))?;
         let answer = respondent.ask(&dataplane, question).await.map_err(|why| why.to_string())?;
-        // A Kuma global closes the connection if a message is too large, so the limit is lower for it.
+        // A Kuma global closes the connection if a message is too large, so use a lower size limit for a Kuma global.
         let limit = if session.is_ours() {
             MAX_ANSWER
         } else {
@@ -192,8 +192,8 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
     (id, answer.await)
 }
 
-/// Returns the reason why a stream failed. Waits forever instead if the global does not offer the stream, or gave it to another connection,
-/// so that the session continues.
+/// Returns the reason why an admin stream failed. Never returns if the global does not offer the stream or has given it to another
+/// connection, because the session must continue in those cases.
 async fn absent(session: &Session<'_>, status: Status) -> String {
     if matches!(status.code(), Code::Unimplemented | Code::Cancelled) {
         return std::future::pending().await;

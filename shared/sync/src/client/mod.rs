@@ -157,7 +157,7 @@ pub struct KdsClient {
     flowing: Mutex<Option<Deadline>>,
     deletions: Deletions,
     live: zone_acks::Sessions,
-    /// Answers what the global asks about proxies.
+    /// The handler for the global's requests about this zone's proxies.
     respondent: OnceLock<Arc<dyn Respondent>>,
     /// Counts sessions, so that a node can tell a newer session from an older one that arrives late.
     sessions: AtomicU64,
@@ -208,7 +208,7 @@ impl KdsClient {
         ))
     }
 
-    /// Sets the handler for the global's questions about proxies. Later calls are ignored.
+    /// Sets the handler for the global's requests about this zone's proxies. Only the first call has an effect.
     pub fn answer_questions(&self, respondent: Arc<dyn Respondent>) {
         let _is_first = self.respondent.set(respondent).is_ok();
     }

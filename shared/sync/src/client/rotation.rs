@@ -85,7 +85,7 @@ mod tests {
         let mut rotation = Rotation::new(3, "east");
         let first = rotation.current();
         let next = |n: usize| (first + n) % 3;
-        // After a healthy session, the two other addresses are tried at once. Then every address has failed.
+        // After a healthy session ends, the two other addresses are tried at once. The backoff begins when both have failed too.
         let seen = waits(&mut rotation, &[true, false, false]);
         assert_eq!(seen[0], (next(1), true));
         assert_eq!(seen[1], (next(2), true));

@@ -158,7 +158,8 @@ pub(super) fn failure(address: &str, status: &Status) -> String {
     if status.message().contains(NO_GRPC) || status.code() == Code::Unimplemented {
         return Server::ZoneSync.is_not_at(address);
     }
-    // The global's message explains how to create a token. Only the zone knows where to put it.
+    // The global's error message explains how to create a token. Add the name of the zone's setting for the token, which the global does
+    // not know.
     let hint = match status.code() {
         Code::Unauthenticated | Code::PermissionDenied => "; `global.token_file` names the file with the token",
         _ => "",
@@ -298,8 +299,8 @@ fn observe_down(client: &KdsClient, report: &receiver::Report) {
     }
 }
 
-/// Stores each batch of the global as one changeset, together with the global's revision. A batch that exceeds the size of a log entry is split; then
-/// its last part carries the revision.
+/// Stores each batch from the global as one changeset, together with the global's revision. A batch that is too large for one log entry is
+/// split, and its last part carries the revision.
 #[derive(Clone)]
 struct ToStore {
     sink: Arc<dyn Sink>,
@@ -422,7 +423,7 @@ async fn up(session: &Session<'_>) -> String {
     failure(session.address, &end.status())
 }
 
-/// Counts a connection while it is open.
+/// A guard that counts one open stream in the `active` metric until it is dropped.
 struct Active<'a>(&'a Metrics, &'a str);
 
 impl<'a> Active<'a> {

@@ -14,10 +14,10 @@ use ursa_state::GlobalRevision;
 
 use crate::peer::{WAIT_HEADER, Zones};
 
-/// Part of the time limit that is reserved for the global's answer.
+/// The part of the time limit that is reserved for the global's response to reach this zone.
 const MARGIN: Duration = Duration::from_millis(250);
 
-/// Why the acknowledgements are not known.
+/// Why this zone could not find out whether the other zones have stored a change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unknown {
     #[error("the global control plane cannot be reached")]

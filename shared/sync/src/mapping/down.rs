@@ -51,7 +51,7 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     if kind.descriptor().hashed && hash_suffix {
         name = hashed_name(resource.mesh(), &name, &mut labels);
     }
-    // Give the old form of the policy another name, because the rollout sends the new form under the usual name.
+    // During a rollout, the new version of the policy is sent under the usual name. So the old version needs another name.
     if matches!(Share::of(resource), Some(Share::Out(_))) {
         name = hash::hashed(resource.mesh(), resource.display_name(), &[share::LABEL, &name]);
     }

@@ -40,7 +40,7 @@ pub enum Class {
 }
 
 impl Class {
-    /// Whether the class is sent this kind at all.
+    /// Whether peers of this class receive resources of this kind.
     pub fn sends(&self, kind: Kind) -> bool {
         let flags = kind.descriptor().flags;
         match self {
@@ -49,7 +49,7 @@ impl Class {
         }
     }
 
-    /// All kinds that the class is sent, in the order in which they are written.
+    /// Returns all kinds that peers of this class receive, in the order in which they are written.
     pub fn kinds(&self) -> impl Iterator<Item = Kind> + '_ {
         kinds::ALL.iter().copied().filter(|k| self.sends(*k))
     }

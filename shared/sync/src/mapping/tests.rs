@@ -299,10 +299,10 @@ fn a_trust_domain_belongs_to_the_zone_that_published_it_first() {
     let mut distributor = Distributor::new(TO_V3);
     distributor.update(memory.catalog());
     assert!(matches!(&distributor.problems()[&thief], Problem::Quarantined { owner, .. } if owner == "west"));
-    // The same CA adds nothing, so the copy is passed on.
+    // East publishes a copy with west's own CA. The copy adds no CA, so it is sent to other zones.
     let copy = from_zone(&memory, "east", Kind::MeshTrust, "copy", &[], trust("west.local", " CA of west\n"));
     assert!(name(&copy).is_some());
-    // The owner rotates its CA: it stays the owner, though its resource is changed last.
+    // West rotates its CA. It still owns the trust domain, even though its MeshTrust now has the newest change.
     from_zone(
         &memory,
         "west",
@@ -338,7 +338,7 @@ fn a_zone_sends_its_own_resources_under_its_name() {
     labels.insert(ZONE.into(), "somewhere-else".into());
     labels.insert(ursa_model::labels::DELETION_GRACE.into(), "x".into());
     memory.put_with(own, labels, json!({"ports": []}));
-    // A MeshTrust without labels counts as created here, under the hash of its stored name.
+    // A MeshTrust without labels counts as created in this zone. Its name on the wire is a hash of its stored name.
     memory.put_with(
         key(Kind::MeshTrust, "default", "identity-fx89fx8cww447z7x"),
         Labels::new(),

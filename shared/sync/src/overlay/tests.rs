@@ -90,7 +90,8 @@ fn each_zone_gets_the_form_of_its_wave() {
     assert!(["east", "west"].iter().all(|name| policies(&content, &ours(name)) == OLD));
 }
 
-/// A stream sends only the names that `changed_since` gives, and resumes from what `at` gives.
+/// Checks `changed_since` and `at` during a rollout. A stream relies on the first to find the changed resources, and on the second to
+/// resume.
 #[test]
 fn the_log_and_the_past_hold_for_every_zone() {
     let (memory, mut distributor) = (global(), Distributor::new(CLASS));

@@ -3,9 +3,9 @@
 //! The result is a [`Batch`], which is computed without I/O. It touches only resources that belong to the peer. Upserts come first and
 //! deletions last. Resources that are already stored unchanged are left out.
 //!
-//! **Resources that are missing from a first set.** They are deleted at once if the peer is *proven*: its store has the known history, and its
-//! revision did not go back. A stock peer, a global restored from a backup, or a zone that lost its disk is not proven, so its deletions stay pending
-//! and are reported.
+//! **Resources that are missing from a first set.** They are deleted at once if the peer is *proven*: its store has the same history id as
+//! before, and its revision did not decrease. A stock peer, a global restored from a backup, or a zone that lost its disk is not proven, so
+//! its deletions stay pending and are reported.
 //!
 //! A pending deletion is dropped if the resource returns. It is carried out when the peer deletes the resource by name, or when a proven peer's first
 //! set lacks it too. Most are also carried out after a grace period: 60 s at the global, and 10 min in a zone. The operator must confirm the deletion
@@ -28,9 +28,11 @@ use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, Put, observed::
 use super::pending::{OfKind, Pending};
 use crate::scope::{KEPT_PREFIX, Site};
 
-/// Kinds whose resources are never deleted automatically just because they are missing from an unproven peer's first set.
+/// Kinds that need extra protection. If such a resource is missing from the first set of a peer that may have lost data, the end of a grace
+/// period does not delete it.
 const ROOT_KINDS: [Kind; 4] = [Kind::Mesh, Kind::MeshIdentity, Kind::MeshTrust, Kind::Secret];
-/// If more than one in this many resources of a kind is missing from an unproven peer's first set, the operator must confirm the deletions.
+/// Limit for automatic deletions. If the first set of a peer that may have lost data lacks more than one fifth of a kind's resources, the
+/// operator must confirm the deletions.
 const HOLD_FRACTION: usize = 5;
 
 /// The trigger that carries out a pending deletion, unless the resource returns first.
@@ -38,10 +40,10 @@ const HOLD_FRACTION: usize = 5;
 pub enum Wait {
     /// The deletion is carried out when the grace period ends.
     Grace,
-    /// The deletion is carried out when the operator confirms it, or when the peer proves that its store is the known one.
+    /// The deletion is carried out when the operator confirms it, or when the peer proves that it still has the same store as before.
     Operator,
-    /// Only the operator can confirm the deletion, because the peer's store has another history. An unchanged cluster id proves nothing here,
-    /// because a global that is restored from a backup keeps its id.
+    /// The deletion is carried out only when the operator confirms it, because the peer's store has a different history id than before. An
+    /// unchanged cluster id proves nothing here, because a global that is restored from a backup keeps its cluster id.
     OtherHistory,
 }
 
@@ -58,12 +60,12 @@ pub struct Batch {
     /// Ops of the durable tier: upserts, then deletions.
     pub ops: Vec<Op>,
     pub observations: Vec<Observation>,
-    /// In a zone: the global's revision that this batch completes, if it is new. While deletions are pending, it is a placeholder that keeps the
-    /// global unproven.
+    /// The global's revision that a zone records with this batch, if the revision is new. While deletions are pending, this may be a
+    /// placeholder with an invalid history id, so that the next stream does not trust the global either.
     pub global: Option<GlobalRevision>,
     /// The revision of the peer's store that this batch completes. It is set only if the peer reports progress and no deletion is pending.
     pub peer: Option<GlobalRevision>,
-    /// Every kind of which a first set arrived, with its pending deletions.
+    /// The pending deletions of each kind whose first set is in this batch.
     pub deletions: BTreeMap<Kind, PendingDeletions>,
     /// The keys that the peer's responses mentioned.
     pub mentioned: BTreeSet<ResourceKey>,
@@ -87,8 +89,8 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
         (Some(known), Some(at)) => known.history == at.history && at.revision >= known.revision,
         _ => false,
     };
-    // A restored or recovered global lacks the resources that were created after its backup. They must not be deleted after a mere grace
-    // period.
+    // A global that was restored from a backup or recovered lacks the resources that were created after the backup. The zone must not
+    // delete those resources when a grace period ends.
     let other = match (site, known, pending.global) {
         (Site::Zone, Some(known), Some(at)) => known.history != at.history && known.history != HistoryId::default(),
         _ => false,

@@ -44,8 +44,8 @@ use pending::{COST, Pending, Upsert, nack_text};
 const MAX_WAITING: usize = 64 * 1024 * 1024;
 /// Maximum bytes without a progress marker. More is a protocol error.
 const MAX_UNMARKED: usize = 4 * MAX_WAITING;
-/// A history id that no peer can have. It replaces the known history of a peer whose revision went back while deletions are pending, so that the peer stays
-/// unproven.
+/// A history id that no peer can have. It replaces the recorded history id of a peer whose revision has decreased, while deletions are
+/// pending. The peer then cannot prove that it has lost no data.
 const UNPROVEN: HistoryId = HistoryId(0);
 /// Maximum number of refused resources that are remembered per kind. Exceeding it can only cause a needless resync of the kind.
 const MAX_TAINTED: usize = 4096;
@@ -133,8 +133,8 @@ pub struct Config {
     pub kinds: Vec<Kind>,
     /// Whether the peer announced that it sends progress markers.
     pub progress: bool,
-    /// The last known history and revision of the peer's store. If the peer still has this history and its revision did not go back, resources that are
-    /// missing from a first set are deleted at once.
+    /// The history id and revision that the peer's store had when last seen. If the history id is unchanged and the revision has not
+    /// decreased, resources that are missing from a first set are deleted at once.
     pub known: Option<GlobalRevision>,
 }
 
@@ -151,14 +151,16 @@ pub struct Receiver {
     /// The batch that is being stored, with the ACKs and NACKs to send afterwards.
     storing: Option<Storing>,
     deletions: BTreeMap<Kind, PendingDeletions>,
-    /// In a zone: the global's cluster id as it was stored when the stream began. `cluster_id_named` tells whether this peer has sent its id.
+    /// In a zone: the global's cluster id that was stored here when the stream began. `cluster_id_named` tells whether the global has sent
+    /// a cluster id on this stream.
     cluster_id: Option<String>,
     cluster_id_named: bool,
     /// Digests of the peer's content that is stored here.
     tally: StoredDigests,
     /// Names on the wire of resources that are refused at present. Digests of their kinds cannot be compared.
     tainted: BTreeMap<Kind, BTreeSet<String>>,
-    /// Kinds that were requested again and still differ. They are not requested once more, because that would not help either.
+    /// Kinds that were requested again because their digests differed, and that do not match yet. They are not requested a third time,
+    /// because that would not help.
     repaired: BTreeSet<Kind>,
     /// The kinds in `repaired` whose complete set has not begun yet.
     asked: BTreeSet<Kind>,
@@ -256,8 +258,8 @@ impl Receiver {
         &self.deletions
     }
 
-    /// Whether the global has sent the same cluster id as before. A stock global cannot prove that its store is the known one, but it gets a new cluster id
-    /// when it loses its store.
+    /// Whether the global has sent the same cluster id as before. A stock global reports no history id, but it gets a new cluster id when
+    /// it loses its store. So an unchanged cluster id shows that it still has its store.
     fn is_the_same_global(&self, catalog: &Catalog) -> bool {
         matches!(self.config.site, Site::Zone)
             && self.cluster_id_named
@@ -296,8 +298,7 @@ impl Receiver {
         }
     }
 
-    /// Sends one subscription request for each type that the peer supports. The request for markers comes last, which tells the sender that all types were
-    /// requested.
+    /// Sends one subscription request for each type that the peer supports. The request for markers comes last, and marks the end.
     fn subscribe(&self, out: &mut Vec<Action>) {
         let known = self
             .config
@@ -424,7 +425,8 @@ impl Receiver {
         for resource in response.resources {
             let any = resource.resource.ok_or_else(|| protocol(&resource.name, &"no resource in it"))?;
             pending.bytes += COST + resource.name.len() + any.value.len();
-            // The name is used only to protect the stored copy of a resource that cannot be decoded.
+            // Derives a key from the name in the response. It is used only for a rejected resource whose body has no usable key, so that
+            // the stored copy of that resource is not deleted as missing.
             let named = || {
                 wire::parse_kds_name(kind, &resource.name)
                     .and_then(|key| self.config.site.received_key(key))
@@ -489,7 +491,7 @@ impl Receiver {
         }
         self.drop_returned(&batch, catalog, out);
         self.update_known_peer(&mut batch);
-        // At the global, a new history of the zone must be stored even if the batch is empty.
+        // If the zone has a new history id, the global must store that id even if the batch is empty.
         let identity =
             matches!(self.config.site, Site::Global { .. }) && batch.peer.is_some_and(|at| known.map(|k| k.history) != Some(at.history));
         self.storing = Some(Storing {
@@ -503,8 +505,8 @@ impl Receiver {
         }
     }
 
-    /// Updates the known history and revision of the peer's store, for this stream and the next one. An unproven peer stays unproven while its deletions are
-    /// pending. Otherwise the next stream would trust it and carry out all those deletions.
+    /// Updates the recorded history id and revision of the peer's store, for this stream and the next one. The peer's values are not
+    /// recorded while deletions are pending. Otherwise the next stream would trust the peer and carry out all those deletions.
     fn update_known_peer(&mut self, batch: &mut Batch) {
         let Some(at) = batch.peer else { return };
         if self.deletions.values().all(|deletions| deletions.keys.is_empty()) {
@@ -512,7 +514,8 @@ impl Receiver {
             return;
         }
         (batch.peer, batch.global) = (None, None);
-        // If the peer's revision went back, it will reach the old revision again later. Forget its history, so that this does not count as a proof.
+        // A peer whose revision has decreased will reach the old revision again later, and would then look as if it had lost nothing.
+        // Forget its history id to prevent that.
         if let Some(known) = self.config.known.filter(|known| known.history == at.history) {
             let unproven = GlobalRevision {
                 history: UNPROVEN,
@@ -539,7 +542,7 @@ impl Receiver {
         }
     }
 
-    /// Sends the answers for the batch that was just stored.
+    /// Sends the ACKs and NACKs for the batch that was just stored.
     fn answer(&mut self, refused: &[(ResourceKey, String)], catalog: &Catalog, out: &mut Vec<Action>) {
         let Storing { mut answers, digests } = self.storing.take().unwrap_or_default();
         for (key, why) in refused {
@@ -572,8 +575,7 @@ impl Receiver {
         self.check(&digests, catalog, out);
     }
 
-    /// Updates the set of refused resources. It removes the resources that the peer sent again or left out of a complete set, and adds the newly refused
-    /// ones.
+    /// Updates the set of rejected resources: removes those that the peer sent again or left out of a complete set, and adds new ones.
     fn track_refused(&mut self, answer: &pending::Answer) {
         let Ok(kind) = answer.type_url.parse::<Kind>() else { return };
         let tainted = self.tainted.entry(kind).or_default();

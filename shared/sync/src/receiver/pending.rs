@@ -21,7 +21,7 @@ const MAX_REASON: usize = 512;
 pub(super) struct Upsert {
     pub(super) incoming: Incoming,
     pub(super) wire_name: String,
-    /// The index of the answer for the response that contained this resource.
+    /// The index of the ACK or NACK that is due for the response which contained this resource.
     pub(super) answer: usize,
 }
 
@@ -32,12 +32,12 @@ pub(super) struct Answer {
     pub(super) nonce: String,
     /// Whether the response began a complete set.
     pub(super) full: bool,
-    /// The wire names that the response removed, or upserted in readable form.
+    /// The wire names of the resources that the response removed, and of the upserts that could be decoded.
     pub(super) named: Vec<String>,
     /// The wire name of each refused resource, with the reason.
     pub(super) refused: Vec<(String, String)>,
-    /// The keys of the response's upserts, with their wire names. They are used to report a refusal by the store, and are filled in when
-    /// the batch is built.
+    /// The wire name of each upsert in the response, by key. A NACK needs these names if the store rejects a resource. They are filled in
+    /// when the batch is built.
     pub(super) keys: BTreeMap<ResourceKey, String>,
 }
 
@@ -160,7 +160,7 @@ impl Pending {
                 upsert.answer += offset;
                 old.upserts.insert(key, upsert);
             }
-            // If a newer version is refused, an older valid version is still stored.
+            // If a later response has an invalid version of a resource, the valid version from an earlier response is still stored.
             old.kept.extend(new.kept);
         }
         self.answers.extend(later.answers);

@@ -69,7 +69,8 @@ pub(super) struct InFlight {
 pub struct Refused {
     pub version: Arc<str>,
     pub text: String,
-    /// Set while it is unknown which resource of a response was refused. It identifies the group of suspects, which is retried in halves.
+    /// Set if the peer rejected a response without naming the bad resource. All resources of that response get the same group id here. The
+    /// group is then retried in halves to find the bad resource.
     pub suspect: Option<u64>,
 }
 

@@ -246,7 +246,7 @@ fn without_names_the_halves_are_tried_until_the_culprit_is_alone() {
         bench.sender.refused().map(|(_, name, _)| name.to_owned()).collect::<Vec<_>>(),
         ["d."]
     );
-    // New content replaces the refused one.
+    // A new version of the rejected resource is sent as usual, and clears the rejection.
     bench.memory.put(Site::Global, Kind::Mesh, "", "d", json!({}));
     let fixed = bench.content();
     assert_eq!(names(&fixed[0]), ["d."]);
@@ -352,8 +352,8 @@ fn a_large_first_set_comes_in_pieces_closed_by_one_marker() {
     assert_eq!(rest.iter().filter(|r| r.type_url == PROGRESS_TYPE_URL).count(), 1);
 }
 
-/// A global gets no marker for revisions that contain nothing for it. Such a revision must still be reported as stored, because callers may
-/// wait for it.
+/// The global gets no marker for a revision that contains nothing for it. The sender must still report that revision as stored, because
+/// callers may wait for that report.
 #[test]
 fn what_is_not_for_the_peer_is_stored_when_all_before_it_is() {
     let mut bench = Bench::new();
@@ -396,7 +396,8 @@ fn what_is_not_for_the_peer_is_stored_when_all_before_it_is() {
     assert!(!stored(&actions, idle), "the peer may lack the mesh: {actions:?}");
 }
 
-/// A stream resumes even if the receiver refuses a resource, here one that an earlier version with looser validation has stored.
+/// A stream resumes even if the receiver rejects a resource. Here, the resource is invalid, but an older version of Ursa with looser
+/// validation has stored it.
 #[test]
 fn what_a_peer_refuses_does_not_keep_it_from_going_on_where_it_was() {
     use crate::digest::Stored;

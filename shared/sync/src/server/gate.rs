@@ -38,7 +38,7 @@ impl Closing {
 
 pub(super) struct Gate {
     quorum: Arc<dyn Quorum>,
-    /// How often streams were ended for lack of a quorum, and whether the node drains.
+    /// The number of times that this node has ended its streams for lack of a quorum, and whether the node is draining.
     state: watch::Sender<(u64, bool)>,
 }
 
@@ -138,7 +138,7 @@ mod tests {
         *quorum.0.lock() = Instant::now();
         let mut stream = gate.admit().unwrap();
         assert!(within(CHECK_INTERVAL * 5, stream.ended()).await.is_err());
-        // The next loss ends streams again; after that the node drains.
+        // A second loss of quorum ends the new stream too. Then cancelling the gate drains the node.
         assert_eq!(within(END_AFTER * 2, stream.ended()).await, Ok(Closing::NoQuorum));
         *quorum.0.lock() = Instant::now();
         let mut stream = gate.admit().unwrap();

@@ -28,7 +28,8 @@ const COALESCE: Duration = Duration::from_millis(250);
 const COALESCE_EACH: Duration = Duration::from_millis(1);
 /// Maximum number of insights in one write. Streams that begin or end wait for the write.
 const WRITE_BATCH: usize = 32;
-/// Minimum interval between updates of the displayed health-check time. It equals the interval at which Kuma's zones send health checks.
+/// Minimum interval between updates of the last health-check time in a ZoneInsight. It equals the interval at which Kuma's zones send
+/// health checks.
 const HEALTH: Duration = Duration::from_secs(300);
 
 /// The events that a ZoneInsight counts.
@@ -51,7 +52,8 @@ pub(super) enum Stream {
 pub(super) struct Insights {
     observed: Observed,
     instance: String,
-    /// Each zone has its own lock, so a stream that counts does not wait while the insights of other zones are written.
+    /// The insight of each zone. Each has its own lock, so a stream can update its counters while the insights of other zones are being
+    /// written.
     zones: RwLock<BTreeMap<ZoneName, Mutex<Zone>>>,
     /// Held from reading an insight until it is written to the observed tier, so that an older insight cannot overwrite a newer one. Take this lock
     /// before any other.
@@ -62,14 +64,14 @@ pub(super) struct Insights {
 #[derive(Default)]
 struct Zone {
     insight: ZoneInsight,
-    /// Counters of the open subscription: the total, then by kind.
+    /// The total counters of the open subscription. `by_kind` has the same counters for each kind.
     total: [u64; 3],
     by_kind: BTreeMap<Kind, [u64; 3]>,
     dirty: bool,
-    /// The newest subscription that began at this node, and whether it is open.
+    /// The id of the newest subscription that began at this node. `open` tells whether it is still open.
     subscription: Option<String>,
     open: bool,
-    /// The time until which the displayed health-check time needs no update.
+    /// The last health-check time in the ZoneInsight is not updated before this deadline.
     health: Option<Deadline>,
 }
 
@@ -225,7 +227,7 @@ impl Insights {
         let _writing = self.writing.lock();
         let mut zones = self.zones.write();
         let entry = zones.entry(zone.clone()).or_default().get_mut();
-        // The zone is not connected here and may have been at another node in the meantime.
+        // Reload the insight from the observed tier. The zone is not connected here, and another node may have updated its insight.
         if !entry.open && !entry.dirty {
             entry.insight = self.stored(zone);
         }

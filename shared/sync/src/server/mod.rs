@@ -148,7 +148,7 @@ struct Inner {
     lines: QuestionStreams,
     quotas: OnceLock<Arc<dyn Quotas>>,
     listener: OnceLock<Arc<dyn Listener>>,
-    /// Text of the last refusal that was logged.
+    /// The last authentication failure that was logged, so that repeats are not logged again.
     last_denied: Mutex<String>,
 }
 
@@ -252,7 +252,7 @@ impl KdsServer {
         let _is_first = self.inner.listener.set(listener).is_ok();
     }
 
-    /// Returns a handle that asks the zones connected to this node about their proxies.
+    /// Returns a handle that requests information about proxies from the zones connected to this node.
     pub fn zone_lines(&self) -> QuestionStreams {
         self.inner.lines.clone()
     }
@@ -412,7 +412,7 @@ impl KdsServer {
         Ok((held, admission))
     }
 
-    /// Serves one of the streams on which zones are asked about their proxies.
+    /// Serves one of the streams on which the global requests information about a zone's proxies.
     fn listen<E: Exchange>(
         &self,
         request: Request<Streaming<E::Answer>>,
@@ -428,7 +428,7 @@ impl KdsServer {
         let answers = request.into_inner();
         self.inner.parts.tasks.spawn("kds-questions", OnExit::Contain, |cancel| async move {
             let status = questions::run::<E>(asked, answers, tx.clone(), admission, cancel).await;
-            // Do not wait for room in the queue, so that unread questions do not keep the stream open.
+            // Do not wait for room in the queue. Otherwise a zone that does not read its requests would keep the stream open.
             let _is_read = tx.try_send(Err(status)).is_ok();
         });
         Ok(response)

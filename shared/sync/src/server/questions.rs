@@ -1,5 +1,6 @@
-//! Sends questions about proxies from this global to zones. A zone opens three streams for them: for the configuration, the statistics and the
-//! clusters of an Envoy. Source: Kuma, `pkg/kds/service/server.go` and `pkg/util/grpc/reverse_unary_rpcs.go`.
+//! Sends *questions* from this global to zones. A question is a request for information about a proxy. A zone opens three streams for
+//! questions: for the configuration, the statistics and the clusters of an Envoy. Source: Kuma, `pkg/kds/service/server.go` and
+//! `pkg/util/grpc/reverse_unary_rpcs.go`.
 //!
 //! Questions that Kuma has no message for are sent as an extension of the configuration request. A zone that does not know the extension ignores it,
 //! and its answer lacks the flag `ursa_answer`.
@@ -239,7 +240,7 @@ pub(super) async fn run<E: Exchange>(
             answer = answers.message() => match answer {
                 Ok(Some(answer)) => {
                     let (id, outcome, extended) = E::read(answer);
-                    // The asker may have given up.
+                    // The caller that asked the question may have stopped waiting.
                     if let Some((asker, is_extension)) = open.remove(&id) {
                         let outcome = match outcome {
                             // The zone ignored the extension and answered a different question, so neither its result nor its error

@@ -40,8 +40,9 @@ const PREDECESSOR: Duration = Duration::from_secs(40);
 const REMOTE_PREDECESSOR: Duration = Duration::from_secs(1);
 /// A label of a Zone that holds the history id of the zone's store. A zone that lost its disk reports a different id.
 const HISTORY_LABEL: &str = "ursa.io/history-id";
-/// A label of a Zone that names the process which serves the zone's ZoneToGlobalSync stream. Every changeset first checks the Zone. So a stream
-/// cannot store anything after another node took over, even before it learns of the takeover.
+/// A label of a Zone that names the global's process which serves the zone's ZoneToGlobalSync stream. Every changeset from the zone is
+/// conditional on this label. So after another node has taken over, the old stream cannot store anything, even if it does not know of the
+/// takeover yet.
 const STREAM_LABEL: &str = "ursa.io/stream";
 
 pub(super) async fn run(
@@ -212,7 +213,7 @@ async fn take_over(inner: &Inner, zone: &ZoneName) -> Result<(), Status> {
     Err(Status::unavailable(format!("zone {zone} was changed concurrently too often")))
 }
 
-/// An op that sets these labels on the Zone, unless it was changed in the meantime.
+/// Returns an op that sets these labels on the Zone. The op fails if the Zone has changed since it was read.
 fn labelled(zone: &Resource, with: impl IntoIterator<Item = (&'static str, String)>) -> Op {
     let mut labels = zone.labels.clone();
     labels.extend(with.into_iter().map(|(name, value)| (name.to_owned(), value)));

@@ -144,7 +144,7 @@ fn timeouts_and_answers_over_the_usual_percentile_are_slow() {
             timeouts,
             ..Counts::default()
         };
-        // Most calls take as long as the 95th percentile, as with whole milliseconds.
+        // Most calls have exactly the latency of the 95th percentile. This is common, because Envoy measures in whole milliseconds.
         counts.latency.count(3.0, 100 - slow - timeouts);
         counts.latency.count(200.0, slow);
         watch.count(now, 10, &counts, &usual);
@@ -153,7 +153,7 @@ fn timeouts_and_answers_over_the_usual_percentile_are_slow() {
     assert!((0..400).all(|number| step(number % 4, 0).is_none()));
     let slow = (0..10).map(|_| step(60, 0)).last();
     assert_eq!(slow, Some(Some(Kind::Slow)));
-    // The percentile is not learned from trouble.
+    // The baseline does not learn from the slow calls, so the trouble continues.
     assert!((0..60).all(|_| step(60, 0).is_some()));
     assert!((0..20).map(|_| step(0, 0)).last() == Some(None));
     assert!((0..10).map(|_| step(0, 60)).last() == Some(Some(Kind::Slow)));

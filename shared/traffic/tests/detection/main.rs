@@ -34,7 +34,7 @@ struct Size {
 
 #[derive(Default)]
 struct Table {
-    /// The false reports of each rule on a quiet day.
+    /// The mean number of false reports of each rule on a day without incidents.
     falsely: [f64; 4],
     incidents: usize,
     /// Seconds until each rule found an incident.
@@ -43,7 +43,8 @@ struct Table {
     ended: Vec<u64>,
     /// Notices that ended too early: their edge got another one in the same incident.
     again: usize,
-    /// The number of right answers and of all answers: first for incidents that no change caused, then for those that a change caused.
+    /// How often the cause was identified correctly, as pairs of correct and total. The first pair counts incidents that no change caused,
+    /// and the second counts incidents that a change caused.
     causes: [(usize, usize); 2],
 }
 
@@ -85,7 +86,7 @@ fn median(sorted: &[u64]) -> u64 {
 }
 
 impl Table {
-    /// The share of right answers in the worse of the two groups.
+    /// Returns the share of correctly identified causes, for whichever of the two pairs in `causes` is worse.
     fn right(&self) -> f64 {
         self.causes
             .map(|(right, all)| right as f64 / all as f64)

@@ -42,7 +42,8 @@ pub fn quiet_day(seed: u64, edges: usize) -> [usize; 4] {
 pub struct Outcome {
     /// Seconds until each rule found the incident at an affected edge.
     pub found: [Option<u64>; 4],
-    /// Whether the right change was named, or none if no change was the cause. `None` if there was no notice.
+    /// Whether the cause was identified correctly. For an incident that no change caused, it is correct to name no change. `None` if there
+    /// was no notice.
     pub is_right: Option<bool>,
     /// Seconds from the incident's end to the end of the last notice.
     pub ended: Option<u64>,

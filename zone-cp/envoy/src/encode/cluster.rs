@@ -172,7 +172,7 @@ fn load_balancing(cluster: &Cluster) -> Option<CommonLbConfig> {
     let panic = outliers.and_then(|outliers| outliers.healthy_panic_millionths);
     let at_once = outliers.is_some_and(|outliers| outliers.at_once);
     let locality = if cluster.weighs_localities {
-        // With locality weights, Envoy cannot fail requests on panic.
+        // Envoy's `fail_traffic_on_panic` cannot be combined with locality weights, so it is not set here.
         Some(LocalityConfigSpecifier::LocalityWeightedLbConfig(LocalityWeightedLbConfig {}))
     } else {
         cluster.fails_on_panic.then(|| {
@@ -193,7 +193,8 @@ fn load_balancing(cluster: &Cluster) -> Option<CommonLbConfig> {
     (conf != CommonLbConfig::default()).then_some(conf)
 }
 
-/// Encodes outlier detection. An absent detector is enforced at 0 % and a present one at 100 %, because Envoy's defaults would enable some detectors.
+/// Encodes outlier detection. Each configured detector gets an enforcement of 100 %. The others explicitly get 0 %, because Envoy enables
+/// some detectors by default.
 fn outliers(plan: &Outliers) -> OutlierMessage {
     let on = |present: bool| Some(uint(if present { 100 } else { 0 }));
     let rate = plan.success_rate.as_ref();
@@ -252,7 +253,8 @@ fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobu
     HashMap::from([("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".into(), pack_any(options))])
 }
 
-/// Builds the TLS transport socket of a mesh cluster. If `has_lanes` is set, an endpoint's hostname is used as its SNI.
+/// Builds the TLS transport socket of a mesh cluster. `has_lanes` means that endpoints address single instances behind an ingress. Each
+/// endpoint's hostname is then used as its SNI.
 fn tls(plan: &UpstreamTls, has_lanes: bool) -> TransportSocket {
     let accept = plan.sans.iter().cloned().map(TextMatch::Exact);
     let context = UpstreamTlsContext {

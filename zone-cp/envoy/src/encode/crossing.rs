@@ -69,8 +69,8 @@ fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
 pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
     let options: &[_] = match leg {
-        // This hop needs only the buffer limit above. It bounds the data that Envoy reads from the
-        // application and queues before it pauses.
+        // The hop to the application needs only the buffer limit that is set above. That limit bounds how much data Envoy queues from the
+        // application before it stops reading.
         Leg::ToApplication => return,
         // Socket options of a cluster have no effect on a Unix socket.
         Leg::ToTunnel => {
@@ -94,7 +94,8 @@ pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
     bind.socket_options.extend(options.iter().copied().map(option));
 }
 
-/// Adds the settings to a listener. Accepted connections inherit the options of its socket, if it has one.
+/// Adds the buffer and keep-alive settings to a listener. If the listener has its own socket, accepted connections inherit the socket's
+/// options.
 ///
 /// Never change these options for a running Envoy: it refuses that unless `enable_reuse_port` is set (`ListenerImpl::socketOptionsEqual`).
 pub(super) fn listener(message: &mut Listener, has_socket: bool) {
@@ -109,8 +110,8 @@ pub(super) fn listener(message: &mut Listener, has_socket: bool) {
     message.socket_options = options.into_iter().filter(|_| has_socket).map(option).collect();
 }
 
-/// Returns a dummy first address for a lane, to distinguish it from other lanes through the same
-/// ingress. Envoy drops endpoints whose first addresses are equal.
+/// Returns a dummy first address for a lane, which is an endpoint for one instance behind an ingress. Lanes through the same ingress need
+/// different first addresses, because Envoy drops endpoints whose first addresses are equal.
 ///
 /// The dummy is a multicast address. Linux refuses a TCP connection to it without sending a packet
 /// (`tcp_v4_connect`), and Envoy immediately tries the next, real address.
@@ -122,7 +123,8 @@ pub(super) fn lane_address(ingress: &Socket, lane: &str) -> Socket {
     }
 }
 
-/// Builds the field of a PROXY header that `zone-ingress/src/tunnels/header.rs` reads.
+/// Builds the custom TLV field of a PROXY protocol header that states the purpose of a connection. `zone-ingress/src/tunnels/header.rs`
+/// reads it.
 pub(super) fn purpose(format: &str) -> TlvEntry {
     TlvEntry {
         r#type: 0xE0,

@@ -57,7 +57,8 @@ fn host(endpoint: &Endpoint) -> LbEndpoint {
         address: addresses.next(),
         additional_addresses: addresses.map(|address| AdditionalAddress { address: Some(address) }).collect(),
         hostname: endpoint.lane.clone().unwrap_or_default(),
-        // Give health checks the real address. By default they use only the first address, which for a lane is a dummy.
+        // Give health checks the real address. By default they use the endpoint's first address, which is a dummy for an instance behind an
+        // ingress.
         health_check_config: lane.as_ref().map(|_| HealthCheckConfig {
             address: Some(address(&endpoint.socket)),
             ..HealthCheckConfig::default()

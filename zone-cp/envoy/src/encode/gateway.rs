@@ -38,7 +38,7 @@ const CONNECTION_BUFFER: u32 = 32 * 1024;
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 2 * STREAM_WINDOW;
 const MAX_STREAMS: u32 = 100;
-/// Timeout of the TLS handshake, and of the request headers unless a MeshTimeout sets that.
+/// Timeout of the TLS handshake. It is also the timeout for receiving the request headers, unless a MeshTimeout sets another one.
 const SLOW_CLIENT: Duration = Duration::from_secs(10);
 const IDLE_CONNECTION: Duration = Duration::from_secs(3600);
 

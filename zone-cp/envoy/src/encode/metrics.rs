@@ -95,7 +95,7 @@ pub(super) fn http_listener(name: &str, at: Address, routes: RouteSpecifier) -> 
     };
     Listener {
         name: name.into(),
-        // The drain uses this prefix to tell these connections from those of the application.
+        // While the sidecar drains, it uses this prefix to tell this listener's connections from the application's connections.
         stat_prefix: name.into(),
         address: Some(at),
         traffic_direction: TrafficDirection::Unspecified.into(),

@@ -120,7 +120,8 @@ impl EncodingCache {
         clusters.chain(routes).collect()
     }
 
-    /// Encodes a plan, and reuses unchanged resources of `before`. A resource of the plan replaces one of the same name in `encoded`.
+    /// Encodes a plan, and adds the already encoded resources in `encoded`. If both have a resource of the same name, the plan's resource
+    /// wins. Unchanged resources are reused from the earlier snapshot `before`.
     pub(super) fn resources_after<'a>(
         &self,
         plan: &Plan,
@@ -251,8 +252,8 @@ fn short(hash: &[u8; 32]) -> u64 {
 fn digest(kind: XdsType, name: &str, plan: &impl Serialize) -> [u8; 32] {
     // Serialise into a buffer and hash it once. The serialiser writes a few bytes at a time, and hashing each write is slower.
     let mut text = Vec::with_capacity(USUAL_LENGTH);
-    // Neither call can fail: the writer never fails, and a plan holds only values that JSON can express. After a failure the hash would cover only
-    // a prefix, and a test over all plan types would find equal versions.
+    // Neither call can fail: the writer never fails, and a plan holds only values that JSON can express. If a new plan type broke this
+    // rule, different plans would get equal versions, and the test over all plan types would fail.
     let header = serde_json::to_writer(&mut text, &(ENCODING, kind.short(), name));
     let body = serde_json::to_writer(&mut text, plan);
     debug_assert!(header.is_ok() && body.is_ok(), "a plan must be representable in JSON");

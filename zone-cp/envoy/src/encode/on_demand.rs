@@ -1,5 +1,6 @@
-//! Encodes Envoy's messages for a connection that waits for its service ([`crate::on_demand`]). Source: Envoy, `on_demand` in
-//! `extensions/filters/network/tcp_proxy/v3/tcp_proxy.proto`, and its pages "Proxy Protocol" and "Well Known Filter State Objects".
+//! Encodes Envoy's messages for a connection that waits until the zone has sent the configuration of the called service
+//! ([`crate::on_demand`]). Source: Envoy, `on_demand` in `extensions/filters/network/tcp_proxy/v3/tcp_proxy.proto`, and its pages "Proxy
+//! Protocol" and "Well Known Filter State Objects".
 
 use std::time::Duration;
 
@@ -102,7 +103,8 @@ pub(super) fn listen_at_pipe(listener: &mut Listener, path: &str) {
     listener.listener_filters.insert(0, read_header);
 }
 
-/// Builds the transport that begins each connection with a PROXY header. `with_purpose` adds the fields that the TCP proxy sets.
+/// Builds the transport socket that begins each connection with a PROXY protocol header. If `with_purpose` is set, the header also carries
+/// the custom TLV fields that the TCP proxy sets.
 pub(super) fn send_addresses(with_purpose: bool) -> TransportSocket {
     let socket = |name: &str, config: Any| TransportSocket {
         name: name.into(),

@@ -69,9 +69,8 @@ pub(super) fn of_connections(listener: &str) -> Vec<AccessLog> {
     loggers(listener, logger(CALLS, "tcp", vec![call, answer]), only_silent)
 }
 
-/// Returns the `calls` logger, plus a logger that counts failures by instance. `filter` drops
-/// successful calls from the second logger. Passthrough listeners do not get it, so addresses
-/// outside of the mesh are never collected.
+/// Returns the `calls` logger, plus a second logger that counts failures by instance. `filter` drops successful calls from the second
+/// logger. A passthrough listener gets only the first logger, so that addresses outside of the mesh are never collected.
 fn loggers(listener: &str, calls: AccessLog, filter: Tag) -> Vec<AccessLog> {
     let failures = || logger(FAILURES, "calls", vec![filter, tag("at", &format!("{CLUSTER} {HOST}"))]);
     [calls].into_iter().chain((listener != PASSTHROUGH).then(failures)).collect()

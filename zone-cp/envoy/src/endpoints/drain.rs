@@ -2,8 +2,8 @@
 //!
 //! A moved call goes where it would go if the drained zone had no endpoints, so a caller's locality and fail-over rules still apply.
 //!
-//! Invariants: no endpoint is removed, so a service that no other zone can serve stays reachable. The first priority keeps its number, because Envoy's
-//! workers get the priorities of an update one by one, and must find a host in between.
+//! Invariants: no endpoint is removed, so a service that no other zone can serve stays reachable. The first priority keeps its number.
+//! Envoy's workers apply an update one priority at a time, and must always find a host while they do so.
 //!
 //! Source: Envoy, <https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/priority>.
 
@@ -22,7 +22,7 @@ pub(crate) type Unusable = BTreeSet<(String, Socket)>;
 
 /// Returns the endpoints with each zone's `percent` of calls moved to other zones, or `None` if nothing changes.
 pub(crate) fn shift(endpoints: &Endpoints, unusable: &Unusable, percent: impl Fn(&str) -> u8) -> Option<Endpoints> {
-    // The per cent that a group gives away, or `None` if it can take no calls.
+    // Returns the percentage of a group's calls that move to other zones, or `None` if all endpoints of the group are unusable.
     let moved = |group: &Group| {
         let mut sockets = group.endpoints.iter().map(|host| (group.zone.clone(), host.socket.clone()));
         sockets.any(|socket| !unusable.contains(&socket)).then(|| percent(&group.zone))
@@ -48,7 +48,7 @@ pub(crate) fn shift(endpoints: &Endpoints, unusable: &Unusable, percent: impl Fn
     (shifted != *endpoints).then_some(shifted)
 }
 
-/// Puts fully drained zones after all other usable groups. Only unusable groups come later.
+/// Gives the groups of fully drained zones a priority after all other usable groups. Only unusable groups come later.
 fn make_last_resort(groups: &mut [(Option<u8>, Group)], first: u32) {
     let rank = |moved: Option<u8>, group: &Group| (moved.is_none(), moved == Some(DRAINED), group.priority);
     let ranks: BTreeSet<_> = groups.iter().map(|(moved, group)| rank(*moved, group)).collect();
@@ -58,7 +58,8 @@ fn make_last_resort(groups: &mut [(Option<u8>, Group)], first: u32) {
     }
 }
 
-/// Gives a part of the calls of partly drained zones in the first priority to the best groups that are not drained. These join the first priority.
+/// Handles the partly drained zones in the first priority. Their drained share of the calls goes to the undrained groups with the best
+/// priority, and those groups move into the first priority.
 fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32) {
     let takers = groups.iter().filter(|(moved, _)| *moved == Some(0));
     let Some(best) = takers.map(|(_, group)| group.priority).min() else {
@@ -99,7 +100,8 @@ fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32) {
     scaled.into_iter().for_each(|(_, weight)| *weight /= divisor.max(1));
 }
 
-/// The weights that decide a group's share: its own if the cluster weighs localities, otherwise those of its hosts.
+/// Returns the weights that decide a group's share of the calls. That is the group's own weight if the cluster uses locality weights, and
+/// otherwise the weights of its hosts.
 fn weights(group: &mut Group) -> impl Iterator<Item = &mut u32> {
     let hosts = if group.weight.is_some() {
         &mut []

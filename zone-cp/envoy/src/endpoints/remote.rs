@@ -30,22 +30,23 @@ const MAX_SNI: usize = 253;
 /// by every number up to eight.
 const INSTANCE_WEIGHT: u32 = 840;
 
-/// Returns the common SNI suffix of a port's lanes at its zone's ingress, or `None` if the port has no lanes.
+/// Returns the suffix of the SNIs that address single instances of a port at this zone's ingress. Returns `None` if the port's instances
+/// cannot be addressed singly.
 pub(crate) fn lane_suffix(mesh: &MeshWorld, to: &Backend<'_>) -> Option<String> {
     let sni = to.sni()?;
     with_lanes(to, relayed_sni(mesh, to, &mesh.zone, &sni).unwrap_or(sni))
 }
 
-/// Returns the SNI that leads through a relay to `zone`, if that zone is hidden and `sni` is shared by all zones. A relay and its hidden zones have
-/// one address, so only the SNI tells them apart.
+/// Returns the SNI with which a call reaches the hidden zone `zone` through its relay. Returns `None` if the zone is not hidden, or if
+/// `sni` already names the zone. A relay and its hidden zones have one address, so only the SNI tells them apart.
 pub(crate) fn relayed_sni(mesh: &MeshWorld, to: &Backend<'_>, zone: &str, sni: &str) -> Option<String> {
     mesh.relays.relay_of(zone)?;
     let is_shared = to.destination.outside().is_none() && relay::zone_of_sni(sni) != Some(zone);
     Some(relay::sni_via(sni, zone)).filter(|relayed| is_shared && relayed.len() <= MAX_SNI)
 }
 
-/// Returns `sni` if the port can have lanes with this suffix. A TCP port needs no lanes, because
-/// the ingress balances its connections.
+/// Returns `sni` if it can be the suffix of per-instance SNIs for this port. A TCP port needs no such SNIs, because the ingress balances
+/// its connections.
 fn with_lanes(to: &Backend<'_>, sni: String) -> Option<String> {
     let is_http = HttpProtocol::parse(&to.port.app_protocol).is_some() && to.destination.outside().is_none();
     (is_http && sni.len() + instances::ID_LENGTH < MAX_SNI).then_some(sni)
@@ -54,8 +55,8 @@ fn with_lanes(to: &Backend<'_>, sni: String) -> Option<String> {
 /// The endpoints of one destination in other zones.
 #[derive(Default)]
 pub(super) struct RemoteEndpoints {
-    /// Each endpoint with its priority and zone. For each instance behind it, an endpoint gets its
-    /// ingress' share of [`INSTANCE_WEIGHT`].
+    /// Each endpoint with its priority and zone. The ingresses of a zone split [`INSTANCE_WEIGHT`] among them, and an endpoint gets its
+    /// ingress' part once for each instance that it leads to.
     all: Vec<(u32, String, Endpoint)>,
     /// Whether any of the services lists its instances.
     has_instances: bool,
@@ -123,7 +124,8 @@ pub(super) fn greatest_common_divisor(a: u32, b: u32) -> u32 {
     if b == 0 { a } else { greatest_common_divisor(b, a % b) }
 }
 
-/// Returns the ingresses of another zone, through which `service` is called, with their priorities. Those of one priority share [`INSTANCE_WEIGHT`].
+/// Returns the ingresses of another zone through which `service` is called, each with its priority. Ingresses with the same priority split
+/// [`INSTANCE_WEIGHT`] among them.
 fn ingresses(mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Vec<String>) -> Vec<(u32, Endpoint)> {
     let (mut answering, mut silent) = (BTreeMap::new(), BTreeMap::new());
     for (address, port) in mesh.zone_addresses(zone) {

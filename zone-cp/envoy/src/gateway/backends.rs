@@ -178,7 +178,8 @@ fn only_port(destination: &Destination) -> Option<Backend<'_>> {
     destination.ports().first().map(|port| Backend { destination, port })
 }
 
-/// Builds an external service that no policy names, so that only mesh-wide policies apply to it.
+/// Represents a gateway's backend as a MeshExternalService. No policy can target this service by name, so only mesh-wide policies apply to
+/// it.
 fn as_external(mesh: &str, http2: bool, endpoints: &[&mesh_gateway::Endpoint]) -> Option<Parsed<MeshExternalService>> {
     let key = ResourceKey::new(Kind::MeshExternalService, mesh, "gateway.backend").ok()?;
     let endpoints = endpoints.iter().map(|endpoint| Endpoint {

@@ -114,12 +114,12 @@ pub(super) fn chain(
     let mut chain = first?;
     if let Handler::Http(http) = &mut chain.handler {
         http.forward_client_cert = false;
-        // Never mark a response as undelivered. A gateway retries, so an earlier attempt may have
-        // reached the application.
+        // Never tell the client that its request did not reach the application. A gateway retries, so an earlier attempt may have reached
+        // it.
         http.marks_undelivered = false;
         http.clear_paths_only = clear_paths_only;
         http.filters.splice(0..0, filters::of_listener());
-        // This filter comes after authentication, so that an unauthenticated request starts no Pod.
+        // The scale-from-zero filter comes after authentication, so that an unauthenticated request cannot start a Pod.
         let hold = holds::of_listener();
         guards.push((hold.name.to_owned(), hold));
         http.public = Some(PublicHttp {

@@ -109,7 +109,8 @@ pub(super) fn require(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, 
     }
 }
 
-/// Adds a provider for the ID token in the cookie. Its audience is always the client, even if bearer tokens have another audience.
+/// Adds a JWT provider that reads the ID token from the login cookie. The audience of that token is always the OpenID Connect client id,
+/// even if bearer tokens have another audience.
 fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
     let name = format!("{} (login)", provider.name);
     for requirement in conf
@@ -131,7 +132,8 @@ fn accept_cookie(conf: &mut Conf, provider: Provider, login: &Login) {
     });
 }
 
-/// Returns the `:path` patterns for which a browser is not redirected to the login. A pattern may match too much; such a request then gets 401.
+/// Returns the `:path` patterns that need no login, so that a browser is not redirected to the login page. If a pattern also matches a
+/// protected path, requests for that path get 401.
 fn open_paths(conf: &Conf) -> Vec<String> {
     let open = conf
         .requirements

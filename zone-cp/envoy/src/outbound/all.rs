@@ -27,10 +27,11 @@ use crate::{
     tls::Security,
 };
 
-/// Maximum number of cached sets. With more policy combinations, the other sets are rebuilt each time.
+/// Maximum number of cached sets of outbounds. If proxies have more combinations of policies than this, the other sets are rebuilt each
+/// time.
 pub(super) const KEPT: usize = 16;
 
-/// The cached sets of one mesh, most recently used last.
+/// The cached sets of outbounds of one mesh, most recently used last.
 #[derive(Debug, Default)]
 pub(crate) struct SharedOutbounds(Mutex<Vec<Arc<Outbounds>>>);
 
@@ -43,11 +44,11 @@ pub(crate) struct Outbounds {
     /// The listeners, clusters and routes. They are reused when only endpoints change.
     fixed: Arc<Part>,
     endpoints: Arc<EndpointsPart>,
-    /// The topics that the outbounds depend on.
+    /// The parts of the mesh that the outbounds depend on.
     reads: Reads,
 }
 
-/// The inputs of everything except the endpoints.
+/// The inputs from which the listeners, clusters and routes of a set of outbounds were built.
 #[derive(Clone, Debug)]
 struct Basis {
     caller: Caller,
@@ -66,14 +67,14 @@ pub(super) struct Caller {
     compared: Labels,
 }
 
-/// The endpoints of a set, encoded once.
+/// The endpoints of a shared set of outbounds, encoded once.
 #[derive(Debug)]
 struct EndpointsPart {
     plan: Plan,
     encoded: Arc<Common>,
 }
 
-/// Rebuilds the endpoints of a set.
+/// Rebuilds the endpoints of a shared set of outbounds.
 struct CommonEndpoints {
     for_all: Arc<MeshCache>,
     /// Identifies the set. The reference is weak, so that a set is freed when [`SharedOutbounds`] drops it.
@@ -81,7 +82,7 @@ struct CommonEndpoints {
     warnings: Vec<String>,
 }
 
-/// Everything in a set except its endpoints, encoded once.
+/// The listeners, clusters and routes of a shared set of outbounds, encoded once.
 #[derive(Debug, Default)]
 struct Part {
     plan: Plan,
@@ -138,7 +139,7 @@ impl Outbounds {
         fixed.chain([(XdsType::Endpoint, &self.endpoints.encoded)])
     }
 
-    /// Returns the source that rebuilds its endpoints.
+    /// Returns a handle that rebuilds the endpoints of these outbounds.
     pub(super) fn endpoint_source(&self, for_all: &Arc<MeshCache>) -> Arc<dyn EndpointSource> {
         Arc::new(CommonEndpoints {
             for_all: for_all.clone(),
@@ -216,7 +217,7 @@ fn up_to_date(known: Arc<Outbounds>, mesh: &MeshWorld, for_all: &MeshCache) -> A
     with_endpoints(known.basis.clone(), known.fixed.clone(), Some(&known.endpoints), mesh, for_all)
 }
 
-/// Builds a set and caches it. `before` has its previous endpoints.
+/// Builds the endpoints for a set of outbounds, and caches the complete set. `before` has the set's previous endpoints, if any.
 fn with_endpoints(
     basis: Basis,
     fixed: Arc<Part>,

@@ -23,9 +23,8 @@ const PINGS: Pings = Pings {
     timeout: Duration::from_secs(5),
     after_idle: Some(Duration::from_secs(1)),
 };
-/// Maximum connection age while an ingress behind the connection's address drains. A load balancer
-/// may still send new connections to that ingress for a few seconds, and the ingress waits only 30
-/// s.
+/// Maximum age of a connection while an ingress behind its address drains. The age is short, because a load balancer may still send new
+/// connections to that ingress for a few seconds, and the ingress shuts down after 30 s.
 const RENEWAL: Duration = Duration::from_secs(5);
 
 /// The other zones through whose ingresses a destination is called.

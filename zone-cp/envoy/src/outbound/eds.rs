@@ -24,7 +24,7 @@ pub(crate) struct EdsCluster {
     port: Port,
     reach: Reach,
     order: Option<Order>,
-    /// The topics that its endpoints depend on.
+    /// The parts of the mesh that the cluster's endpoints depend on.
     topics: Vec<Topic>,
     last: Mutex<Option<Last>>,
 }
@@ -134,7 +134,7 @@ pub(crate) fn add_endpoints(
     made.warnings
 }
 
-/// Adds the endpoints of a sidecar's own outbounds to its plan. Returns a source that can rebuild them.
+/// Adds the endpoints of a sidecar's unshared outbounds to its plan. Returns a handle that can rebuild these endpoints.
 pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
     let clusters: Box<[_]> = std::mem::take(&mut builder.eds_clusters).into();
     let for_all = builder.for_all.clone();

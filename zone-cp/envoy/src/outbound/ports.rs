@@ -27,14 +27,14 @@ use crate::{
     snapshot::{XdsResource, XdsType},
 };
 
-/// The port sets of one mesh, most recently used last.
+/// The cached outbounds of one mesh, with one set for each combination of policies and identity. The most recently used set is last.
 #[derive(Debug, Default)]
 pub(crate) struct SharedPorts(Mutex<Vec<(Caller, Arc<Ports>)>>);
 
-/// The ports that proxies with the same policies and identity call.
+/// The cached outbounds, one per called port, for all proxies with the same policies and identity.
 #[derive(Debug)]
 pub(crate) struct Ports {
-    /// The stamp of [`Topic::Everything`]. The set is dropped when it changes.
+    /// The version of [`Topic::Everything`] when this cache was created. The cache is dropped when that version changes.
     stamp: Stamp,
     /// The cached outbounds, by destination and port number.
     known: Mutex<HashMap<(ResourceKey, u32), Arc<CalledPort>>>,
@@ -52,9 +52,9 @@ pub struct CalledPort {
     routes: Option<RouteConfig>,
     pub(super) warnings: Vec<String>,
     pub(super) eds_clusters: Vec<Arc<EdsCluster>>,
-    /// The whole port is compared, because two ports of a destination can have the same number.
+    /// The called port. The cache compares all its fields, because two ports of a destination can have the same number.
     port: Port,
-    /// The topics that it depends on, with their stamps.
+    /// The parts of the mesh that this outbound depends on, each with its version at build time.
     read: Vec<(Topic, Stamp)>,
     encoded: OnceLock<Vec<(XdsType, XdsResource)>>,
 }
@@ -76,7 +76,8 @@ impl SharedPorts {
                 Arc::new(Ports { stamp, known })
             }
         };
-        // Store the newest `Caller`. The next proxy probably shares its rules, so the fast pointer comparison succeeds.
+        // Keep the newest `Caller` as the cache key. The next proxy probably has the same `Arc`s of rules, so the fast pointer comparison
+        // succeeds.
         kept.push((caller, ports.clone()));
         ports
     }
@@ -144,7 +145,7 @@ impl CalledPort {
         self.read.iter().all(|(topic, stamp)| proxy.mesh.stamp(topic) == *stamp)
     }
 
-    /// Returns the topics that the outbound depends on.
+    /// Returns the parts of the mesh that the outbound depends on.
     pub(super) fn topics(&self) -> impl Iterator<Item = &Topic> {
         self.read.iter().map(|(topic, _)| topic)
     }

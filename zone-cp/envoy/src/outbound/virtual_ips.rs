@@ -55,7 +55,7 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
     })
 }
 
-/// Builds a listener at each port of the services that a proxy gets on demand. Returns the names for its resolver.
+/// Builds a listener at each port of the services that a proxy gets on demand. Returns the records for the proxy's DNS resolver.
 pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc<Records> {
     let (mesh, own) = (builder.mesh, own_address(builder));
     let mut destinations = Vec::new();

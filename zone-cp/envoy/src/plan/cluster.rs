@@ -64,7 +64,7 @@ pub enum Leg {
     FromIngress,
     /// From the instance's sidecar to its HTTP application. The responses share one connection back to the caller.
     ToApplication,
-    /// From an ingress to a Unix socket of its program, which carries tunnels.
+    /// From an ingress' Envoy to a Unix socket of the `zone-ingress` program, which runs the tunnels to hidden zones.
     ToTunnel,
 }
 

@@ -120,9 +120,9 @@ pub struct FilterChain {
     /// The chain accepts only connections to this port. If absent, it accepts all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// The conditions for this chain in the listener's matcher, where the first matching chain gets
-    /// the connection. Either all chains of a listener set this, or none. It replaces matching by
-    /// SNI and address, where the most specific chain wins.
+    /// The conditions for this chain in the listener's matcher, where the first matching chain gets the connection. Either all chains of a
+    /// listener set this field, or none. If it is set, Envoy does not use its usual matching by SNI and address, where the most specific
+    /// chain wins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub takes: Option<Traffic>,
     /// Whether the chain accepts only mesh callers, which it recognises by their ALPN protocol.
@@ -190,7 +190,7 @@ impl FilterChain {
 /// The tracing settings of an HTTP listener.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Tracing {
-    /// The overall sampling rate, in millionths of a percent, like `client` and `random`. If absent, the rate is 100 %.
+    /// The overall sampling rate, in millionths of a percent. If absent, the rate is 100 %. `client` and `random` have the same unit.
     pub overall: Option<i64>,
     pub client: Option<i64>,
     pub random: Option<i64>,
@@ -348,7 +348,8 @@ pub struct TcpProxy {
     /// The filter state whose hash chooses the host, if the cluster has a hash ring.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hashed_state: Option<&'static str>,
-    /// A format string for the PROXY header, which tells the `zone-ingress` program what the connection is.
+    /// A format string for a custom field of the PROXY protocol header. The field tells the `zone-ingress` program the purpose of the
+    /// connection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub purpose: Option<String>,
     /// The callers that may connect. If absent, every caller that reaches this filter may.

@@ -75,7 +75,8 @@ impl Effect for AccessLogs {
         }
     }
 
-    /// A route's settings apply to its requests. The destination's settings apply to all other requests.
+    /// Adds the access logs of an outbound. Requests that take a MeshHTTPRoute with its own log settings use those settings. All other
+    /// requests use the destination's settings.
     fn outbound_with_routes(&self, rules: &ResourceRules, destination: &Kri, routes: &BTreeSet<&Kri>, handler: &mut Handler) {
         let traffic = Traffic::own(destination.name.clone());
         let named = routes.iter().filter_map(|route| Some((over(route), rules.exactly(route)?)));
@@ -121,10 +122,11 @@ pub(crate) fn asks_for_sni(handler: &Handler) -> bool {
         .any(|log| log.only.as_ref().is_some_and(|only| only.contains(SNI)))
 }
 
-/// Returns the name of the destination of an inbound or a zone proxy's chain: the Dataplane's port, or a service.
+/// Returns the destination name for log entries. For an inbound it names the Dataplane's port, and for a zone proxy's filter chain it names
+/// the service.
 fn destination(handler: &Handler) -> String {
     match handler.stat_prefix().strip_prefix(&names::inbound("")) {
-        // An unnamed port has its number as its section.
+        // A numeric section name means that the port has no name.
         Some(section) if section.parse::<u16>().is_ok() => OWN_SERVICE.into(),
         Some(section) => format!("{}{section}", of_node("dataplane")),
         None => handler

@@ -31,8 +31,8 @@ impl Effect for CircuitBreakers {
 
     fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
         limit_to(rules, to, cluster, to.destination.spans_zones());
-        // Lower the panic threshold only for the failover defaults, which `at_once` marks. A
-        // policy's own outlier detection keeps Envoy's threshold.
+        // Lower the panic threshold only if the outlier detection comes from the failover defaults, which are the only ones that set
+        // `at_once`. A policy's own outlier detection keeps Envoy's threshold.
         if let Some(outliers) = cluster.breaker.outliers.as_mut().filter(|outliers| outliers.at_once) {
             outliers.healthy_panic_millionths.get_or_insert(failover::PANIC_MILLIONTHS);
         }

@@ -34,8 +34,8 @@ use crate::{
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 /// Headers that describe one connection or one body. They are not sent to the authorization service.
 const OF_CONNECTION: [&str; 5] = ["connection", "upgrade", "transfer-encoding", "expect", "te"];
-/// Headers of the authorization response that `*` does not copy into the request, because they
-/// describe that response itself.
+/// Headers of the authorization response that are never copied into the request, even if the policy lists `*`. They describe that response
+/// itself.
 const OF_ANSWER: &str = "content-.*|transfer-encoding|connection|date|server|host|set-cookie|x-envoy-.*";
 /// The headers in which HTTP authorization services, such as oauth2-proxy and Authelia, expect the
 /// original request. The proxy sets them, so that a caller cannot claim another path.
@@ -45,7 +45,8 @@ const ORIGINAL_REQUEST: [(&str, &str); 4] = [
     ("x-forwarded-uri", "%REQ(:path)%"),
     ("x-original-url", "%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%"),
 ];
-/// Headers with the client's address. A gateway corrects them only when it forwards a request, which is after this filter.
+/// Headers with the client's address. At a gateway, the client's values are not sent to the authorization service. They could be forged,
+/// because the gateway corrects these headers only after this filter.
 const CLIENT_ADDRESS: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
 
 /// A check that a proxy sends to an authorization service for each request.

@@ -31,8 +31,8 @@ pub(crate) const PANIC_MILLIONTHS: i64 = 1_000_000;
 /// The delay between connection attempts of a TCP proxy. Envoy chooses a host for each attempt, and
 /// does not remember which hosts failed (`source/common/tcp_proxy/tcp_proxy.cc`).
 ///
-/// The delay gives Envoy's workers time to learn that a host was ejected (see
-/// [`Outliers::at_once`]). Without it, one connection in five uses up its attempts first.
+/// The delay gives Envoy's workers time to learn that a host was ejected (see [`Outliers::at_once`]). Without the delay, one connection in
+/// five runs out of attempts before the workers know.
 const CONNECT_BACK_OFF: BackOff = BackOff {
     base: Duration::from_millis(25),
     max: Some(Duration::from_millis(250)),

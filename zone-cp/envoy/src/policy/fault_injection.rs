@@ -52,7 +52,8 @@ impl Effect for FaultInjections {
         FILTERS.map(|name| Extension::new(name, (), none)).into()
     }
 
-    /// Only the most specific list applies, so a rule can exempt one caller from the faults of all others.
+    /// Adds the faults to an inbound's routes. Each caller gets only the most specific list of faults, so a rule can exempt one caller from
+    /// the faults that all other callers get.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         let common: Option<Conf> = rules.for_all();
         let callers = rules.of_callers();

@@ -29,7 +29,7 @@ fn spellings(name: &str) -> Vec<String> {
     name.chars().fold(vec![String::new()], |known, c| {
         let is_sign = matches!(c, '-' | '_');
         signs += usize::from(is_sign);
-        // Each `-` or `_` doubles the number of spellings. No real header has more than four.
+        // Each `-` or `_` doubles the number of spellings, so vary only the first four. No real header name has more.
         let ways = if is_sign && signs <= 4 { vec!['-', '_'] } else { vec![c] };
         let with = |way: &char| known.iter().map(|name| format!("{name}{way}")).collect::<Vec<_>>();
         ways.iter().flat_map(with).collect()

@@ -1,6 +1,6 @@
-//! Scale from zero: a route to a service without a ready Pod holds its requests, and asks the control plane to start one
-//! ([`ursa_zone_cp::scale_from_zero`]). Invariant: a service that stops or starts changes only routes, so no connection closes. While the service
-//! runs, the control plane is not asked. Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
+//! Scale from zero: a route to a service without a ready Pod holds its requests, and asks the control plane to start a Pod
+//! ([`ursa_zone_cp::scale_from_zero`]). Invariant: when a service stops or starts, only routes change, so no connection closes. While the
+//! service runs, the control plane is not asked. Source: Envoy, `extensions/filters/http/ext_authz/v3/ext_authz.proto`.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -34,7 +34,7 @@ pub struct Route {
     pub filters: Vec<Filter>,
     /// The backends that get the requests. No backend has weight 0. The list is empty only if `all_unresolved` is set.
     pub backends: Vec<RouteBackend>,
-    /// Weights of the backends that resolve to no HTTP port.
+    /// Total weight of the backends that resolve to no HTTP port.
     pub unresolved_weight: u64,
     /// Whether the rule names backends and none of them resolves. Every request then gets an error, unless it is redirected.
     pub all_unresolved: bool,
@@ -78,7 +78,7 @@ impl Route {
 /// Returns the routes to a port in the order in which they are tried, ending with a catch-all.
 /// Returns no routes if the port is not HTTP, and it is then proxied as TCP.
 pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &Destinations) -> Vec<Route> {
-    /// An item of `to`, without its target.
+    /// The merged rules of a policy's `to` item, without its `targetRef`.
     #[derive(Clone, Deserialize)]
     struct Merged {
         rules: Vec<Rule>,

@@ -38,7 +38,8 @@ const FILTER: &str = "envoy.filters.http.jwt_authn";
 /// An Ed25519 public key that is not on the curve, so no signature is valid for it. It is added to every key set: Envoy skips keys that it cannot
 /// read, but rejects the listener if a set has no readable key.
 const NO_KEY: &str = "AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-/// Key ID of [`NO_KEY`]. With its own ID and algorithm it matches no token, so Envoy still reports a token's unknown key as missing.
+/// Key ID of [`NO_KEY`]. No token has this ID, so Envoy never tries that key. A token with an unknown key ID therefore still gets the error
+/// for a missing key.
 const NO_KEY_ID: &str = "nobody's key";
 /// A name that no token has as its issuer or audience. It is used to refuse all tokens when a provider is missing.
 const NOBODY: &str = "nobody: the provider is missing";
@@ -162,7 +163,8 @@ impl Authentication {
                     requirement_type: (*need != TokenNeed::Ignored).then(|| RequirementType::Requires(self.requirement(*need, of))),
                 })
                 .collect(),
-            // `bypass_cors_preflight` stays off: Envoy would forward any OPTIONS request with two headers, and its body, without a token.
+            // Leave `bypass_cors_preflight` off. With it, Envoy would forward any OPTIONS request that looks like a CORS preflight,
+            // including its body, without a token.
             ..JwtAuthentication::default()
         })
     }
@@ -197,7 +199,8 @@ impl Authentication {
 /// Spellings of the `Bearer` scheme. Its name is case-insensitive (RFC 9110, 11.1), but Envoy compares it exactly.
 const SCHEMES: [&str; 3] = ["Bearer ", "bearer ", "BEARER "];
 
-/// Returns the default token sources. They equal Envoy's own defaults, except that those have only the first spelling of the scheme.
+/// Returns the default places to read a token from. They are Envoy's own defaults, but set explicitly, because Envoy's defaults accept only
+/// one spelling of `Bearer`.
 fn usual_sources() -> Sources {
     Sources {
         headers: vec![HeaderSource {

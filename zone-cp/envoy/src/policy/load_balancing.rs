@@ -70,7 +70,7 @@ impl Balancer {
             }
             LoadBalancerType::RingHash => {
                 let ring = conf.ring_hash.clone().unwrap_or_default();
-                // Limit the minimum size to the maximum, because the two may come from different policies.
+                // Lower the minimum ring size to the maximum if needed, because the two values may come from different policies.
                 let smallest = match ring.max_ring_size {
                     Some(largest) => Some(ring.min_ring_size.unwrap_or(SMALLEST_RING).min(largest)),
                     None => ring.min_ring_size,

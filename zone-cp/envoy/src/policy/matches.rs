@@ -15,7 +15,7 @@ pub(crate) const WHOLE: u32 = 1_000_000;
 pub(crate) enum Matched {
     /// The whole path.
     Whole,
-    /// The part up to and including a slash; the rest follows.
+    /// The start of the path, up to and including a slash.
     UpToSlash,
 }
 

@@ -66,8 +66,8 @@ impl TlsTerms {
         }
     }
 
-    /// Returns the TLS settings for outgoing connections. They always allow TLS 1.3 and let the
-    /// server choose, so fewer calls fail while a change has not reached all proxies.
+    /// Returns the TLS settings for outgoing connections. They always allow TLS 1.3, so that the server chooses the version. Fewer calls
+    /// then fail while a changed policy has reached only some proxies.
     pub(crate) fn of_caller(&self) -> Self {
         Self {
             newest: TlsVersion::V13,

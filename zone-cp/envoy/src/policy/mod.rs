@@ -91,7 +91,7 @@ pub(super) trait Effect: Sync {
 /// - MeshPassthrough handles a machine's other connections ([`passthrough`]).
 /// - MeshTrace changes all listeners ([`trace`]).
 /// - MeshMetric builds its own listeners ([`metric`]).
-/// - MeshJWT needs keys from elsewhere ([`jwt`]).
+/// - MeshJWT also needs the providers' key sets ([`jwt`]).
 /// - MeshProxyPatch changes the encoded result ([`proxy_patch`]).
 pub(super) static EFFECTS: &[&dyn Effect] = &[
     &rate_limit::RateLimits,
@@ -146,7 +146,7 @@ pub(super) fn inbound_filters() -> Vec<Extension> {
     EFFECTS.iter().flat_map(|effect| effect.inbound_filters()).collect()
 }
 
-/// Lets every kind change an inbound. `kinds` has the rules that apply to it.
+/// Applies the policies of every kind to an inbound. `kinds` has the inbound's rules, by policy kind.
 pub(super) fn inbound(kinds: Option<&BTreeMap<Kind, Arc<InboundRules>>>, inbound: &mut Inbound) {
     let none = InboundRules::default();
     for effect in EFFECTS {
@@ -155,7 +155,7 @@ pub(super) fn inbound(kinds: Option<&BTreeMap<Kind, Arc<InboundRules>>>, inbound
     }
 }
 
-/// Lets every kind change a chain of a zone ingress, and the cluster behind it.
+/// Applies the policies of every kind to a filter chain of a zone ingress, and to the chain's cluster.
 pub(super) fn ingress(matched: &Matched, section: &str, sni: &str, chain: &mut FilterChain, cluster: &mut Cluster) {
     let none = InboundRules::default();
     let kinds = matched.inbound.get(section);

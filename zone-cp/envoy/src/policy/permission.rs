@@ -52,9 +52,8 @@ impl Effect for TrafficPermissions {
     }
 }
 
-/// Applies the deny entries for methods and paths to callers without an identity, whom the
-/// permissions of routes do not cover. Returns warnings about entries that cannot apply as written.
-/// `title` names the inbound in the warnings.
+/// Applies the deny entries with a method or path to plaintext callers. These callers have no identity, so the per-route permissions do not
+/// cover them. Returns warnings about entries that cannot apply as written. `title` names the inbound in the warnings.
 pub(crate) fn complete(rules: &InboundRules, title: &str, inbound: &mut Inbound) -> Vec<String> {
     let has_identity = inbound.chain.tls.is_some();
     if has_identity && !inbound.is_open && inbound.protocol.is_some() {

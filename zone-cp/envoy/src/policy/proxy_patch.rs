@@ -28,8 +28,8 @@ mod merge;
 
 /// Kuma's `origin` for resources that a MeshProxyPatch adds.
 const OWN: &str = "mesh-proxy-patch";
-/// Up to this many modifications of a resource, there is one fallback without each modification.
-/// The last fallback always omits all of them.
+/// If at most this many modifications change a resource, it gets one fallback version per modification, which omits that modification. A
+/// final fallback always omits all modifications.
 const MAX_ALONE: usize = 8;
 
 /// Returns the modifications that apply to a proxy.
@@ -46,7 +46,7 @@ struct Original<'a> {
     message: DynamicMessage,
     /// The original encoding, or `None` if a modification added the resource.
     encoded: Option<XdsResource>,
-    /// The text with which a modification added the resource.
+    /// The resource's definition in the modification that added it, if a modification did.
     added: Option<&'a str>,
     /// Index of the first modification that can apply to the resource.
     since: usize,

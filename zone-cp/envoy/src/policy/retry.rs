@@ -42,8 +42,8 @@ impl Effect for Retries {
     /// Kuma. With `numRetries: 0` the route has no retries, whereas Kuma would use the
     /// destination's.
     ///
-    /// If a MeshRetry applies and has no `grpc` section, gRPC calls that were not delivered are
-    /// retried. `grpc.retryOn` has no value that expresses this.
+    /// If a MeshRetry applies and has no `grpc` section, only gRPC calls that never reached the application are retried. No value of
+    /// `grpc.retryOn` can configure this behaviour.
     fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
         let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
         let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);

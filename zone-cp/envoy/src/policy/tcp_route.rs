@@ -25,7 +25,7 @@ pub(crate) struct Split {
     pub(crate) nowhere: u32,
 }
 
-/// An item of `to`, without its target.
+/// The merged rules of a policy's `to` item, without its `targetRef`.
 #[derive(Clone, Deserialize)]
 struct Rules {
     rules: Vec<Rule>,

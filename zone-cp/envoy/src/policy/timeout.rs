@@ -52,8 +52,8 @@ impl Default for TimeoutConf {
 }
 
 impl TimeoutConf {
-    /// An inbound's timeouts for all other callers, when policies name only some callers. As in
-    /// Kuma, each is twice the outbound default or off, so the caller's timeouts fire first.
+    /// The timeouts of an inbound for callers that no policy names, if policies name other callers. As in Kuma, each timeout is off or
+    /// twice the outbound default, so that the caller's timeouts fire first.
     const UNTOUCHED_INBOUND: Self = Self {
         connect: Duration::from_secs(10),
         idle: Duration::from_secs(2 * 3600),

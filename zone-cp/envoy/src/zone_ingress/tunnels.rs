@@ -7,7 +7,8 @@
 //! | a hidden zone | with the SNI of its probe | `probe:` |
 //! | a hidden zone behind an HTTP proxy | to the port of another zone's address | `forward:HOST:PORT` |
 //!
-//! A relay has no chains for the services of hidden zones, so their changes drain no connection. The program's side is in `zone-ingress/src/tunnels`.
+//! A relay has no filter chains for the services of hidden zones, so a change of those services drains no connection. The side of the
+//! `zone-ingress` program is in `zone-ingress/src/tunnels`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,11 +44,12 @@ use crate::{
     tls::{MeshTls, Security},
 };
 
-/// The cluster of the program's socket.
+/// Name of the cluster that leads to the Unix socket of the `zone-ingress` program.
 const PROGRAM: &str = "self_zoneingress_program";
-/// The listener that takes a hidden zone's tunnels from the program, and the cluster that returns them with TLS.
+/// Name of a listener and a cluster in a hidden zone. The listener accepts tunnel connections from the `zone-ingress` program. The cluster
+/// adds TLS, and sends them back to that program.
 const DIAL: &str = "self_zoneingress_dial";
-/// Envoy's limit of connections to the program. The program has its own, lower limit.
+/// Envoy's limit of connections to the `zone-ingress` program. The program has its own, lower limit.
 const MAX_CONNECTIONS: u32 = 100_000;
 /// Maximum number of other ingresses that a relay asks for a tunnel.
 const MAX_SIBLINGS: usize = 32;
@@ -79,7 +81,8 @@ fn pipe_cluster(path: String) -> Cluster {
     cluster
 }
 
-/// Returns a TCP proxy to the program, whose statistics have this name. `purpose` is a format string.
+/// Returns a TCP proxy to the `zone-ingress` program. `name` is the prefix of its statistics. `purpose` is a format string that tells the
+/// program what the connection is for.
 fn to_program(name: &str, purpose: String) -> TcpProxy {
     TcpProxy {
         stat_prefix: format!("self_zoneingress_{name}"),
@@ -128,7 +131,8 @@ fn relay_zone(builder: &mut Builder<'_>, section: &str) -> Vec<FilterChain> {
         Vec::new(),
         to_program("relay", "call:%REQUESTED_SERVER_NAME%".into()),
     );
-    // The cluster also carries tunnels, so policies change only the chain.
+    // The real cluster also carries tunnels, so policies must not change it. Give them a dummy cluster, and keep only their changes to the
+    // chain.
     let mut unused = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
     policy::ingress(builder.matched, section, "", &mut calls, &mut unused);
     let mut chains = vec![calls];
@@ -165,7 +169,7 @@ fn tunnel_chain(builder: &Builder<'_>, zone: &str) -> Result<FilterChain, String
         ..Access::default()
     };
     let mut tcp = to_program("tunnel", format!("tunnel:{zone}"));
-    // The handshake checks a prefix of the ID, so the permission checks all of it.
+    // The TLS handshake checks only a prefix of the caller's SPIFFE ID, so add a permission that checks the whole ID.
     tcp.permissions = Some(Permissions {
         allow: vec![Permission {
             policy: "tunnel".into(),
@@ -183,8 +187,8 @@ fn tunnel_chain(builder: &Builder<'_>, zone: &str) -> Result<FilterChain, String
     })
 }
 
-/// Returns the hidden zones that serve each SNI without a zone. Older zones and Kuma send such SNIs for a MeshMultiZoneService, and all zones for a
-/// pinned external service.
+/// Finds the SNIs that name no zone, and returns the hidden zones that serve each of them. Older zones and Kuma send such SNIs for a
+/// MeshMultiZoneService. All zones send them for an external service that is pinned to one zone's egress.
 fn shared_names<'a>(builder: &mut Builder<'a>, hidden: &BTreeSet<&str>) -> BTreeMap<String, BTreeSet<&'a str>> {
     let (mesh, mut names) = (builder.mesh, BTreeMap::new());
     for destination in builder.destinations.iter() {
@@ -200,7 +204,7 @@ fn shared_names<'a>(builder: &mut Builder<'a>, hidden: &BTreeSet<&str>) -> BTree
                 let members: Vec<_> = members.map(|member| crate::endpoints::newest(mesh, member)).collect();
                 members.iter().for_each(|member| builder.reads.behind(&member.resource));
                 let is_empty = |member: &&Arc<Parsed<MeshService>>| member.spec.state == ServiceState::Unavailable;
-                // As for callers, a zone without a ready instance is the last resort.
+                // Use zones without a ready instance only if no zone has one. Callers' proxies follow the same rule.
                 let are_all_empty = members.iter().all(is_empty);
                 let usable = members.into_iter().filter(|member| are_all_empty || !is_empty(member));
                 usable.filter_map(|member| member.resource.zone()).collect()
@@ -218,7 +222,7 @@ fn hidden_zone(builder: &mut Builder<'_>, relay: &str, socket: &Socket, path: im
     let settings = match dial_cluster(builder, relay, path("uplink")) {
         Ok(cluster) => {
             builder.plan.clusters.insert(DIAL.into(), cluster);
-            // The socket only tells this listener from others in the plan.
+            // This listener uses a Unix socket. The address with port 0 only distinguishes it from the other listeners in the plan.
             let mut dial = listener(Socket { port: 0, ..*socket }, TcpProxy::to(DIAL));
             dial.pipe = Some(path("dial"));
             builder.listen(DIAL, dial);
@@ -256,7 +260,8 @@ fn dial_cluster(builder: &Builder<'_>, relay: &str, uplink: String) -> Result<Cl
     })
 }
 
-/// Adds a listener for each address of another zone. This zone's proxies call it instead, and the program passes the call to the HTTP proxy.
+/// Adds a listener for each ingress address of another zone. This zone's proxies call the listener instead of that address, and the
+/// `zone-ingress` program forwards the call through the HTTP proxy.
 fn forward_listeners(builder: &mut Builder<'_>, socket: &Socket) {
     let ports = &builder.mesh.relays.forward_ports;
     if ports.len() == FORWARD_PORTS.len() {
@@ -266,7 +271,7 @@ fn forward_listeners(builder: &mut Builder<'_>, socket: &Socket) {
         ));
     }
     for ((host, remote_port), port) in ports {
-        // A host has no percent sign, which would begin a command of the format string.
+        // Remove percent signs, which would begin a command in the format string. A valid host has none.
         let tcp = to_program("forward", format!("forward:{}", authority(host, *remote_port).replace('%', "")));
         builder.listen(&names::forward(*port), listener(Socket { port: *port, ..*socket }, tcp));
     }

@@ -1,4 +1,4 @@
-//! Tests of writes that are decided on the leader's local view.
+//! Tests of writes that the leader computes from its local view, without a read barrier.
 use futures::FutureExt;
 use ursa_runtime::lease::Deadline;
 use ursa_state::Applied;
@@ -9,7 +9,7 @@ use crate::log::EntryId;
 use crate::tests::{set, value};
 use crate::{LeaderWriteError, Store};
 
-/// Adds one to a number as a REST request would: decided on the view of the leader, and proposed in its term.
+/// Increments a number as a REST request would: reads it from the leader's local view, and proposes the new value in the same Raft term.
 async fn add_one(store: &Store) -> Option<Result<Applied, LeaderWriteError>> {
     let (term, view) = store.lead().await?;
     let n = value(&view, "n").unwrap_or_default() + 1;
@@ -31,7 +31,7 @@ async fn only_the_leader_decides_early_and_only_in_its_term() {
     let other = leader % 3 + 1;
     old.hand_over_to(Some(other), Deadline::after(patience::deadline())).await.unwrap();
     let new = group.leader_other_than(leader).await;
-    // A decision from an earlier term is not accepted later.
+    // A write that was computed in an earlier term is rejected.
     let late = old.propose_in(term, set("n", 100)).await;
     assert!(matches!(late, Err(LeaderWriteError::Deposed)), "{late:?}");
     let next = group.store(new).clone();
@@ -59,7 +59,7 @@ async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
     group.isolate(leader, Some(Cut::Requests));
     let new = group.leader_other_than(leader).await;
     write(group.store(new), "n", 7).await.unwrap();
-    // Decided on an outdated view, and proposed before the other nodes can be reached again.
+    // The old leader computes a write from its outdated view, and proposes it before the partition heals.
     let unsure = tokio::spawn({
         let (old, n) = (old.clone(), value(&stale, "n").unwrap() + 1);
         async move { old.propose_in(term, set("n", n)).await }
@@ -74,7 +74,8 @@ async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
     group.level().await;
 }
 
-/// Raft sends the commit index to the followers before it records it in the leader's own log, where the write may wait for a stalled disk.
+/// The leader must first apply every entry that it has announced as committed, and only then compute a write. Raft sends the commit index
+/// to the followers before the leader records it on its own disk, which may be stalled.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_decided_before_what_followers_may_show_is_applied() {
     let group = Group::of_three().await;

@@ -128,8 +128,8 @@ async fn a_leader_that_hears_nothing_is_muted_and_replaced() {
     }
 }
 
-/// Responses to hellos must not unmute the leader before the others have had time to elect a new one. In this test, its leadership transfer
-/// does not reach them.
+/// A leader that gets responses only to hello calls is muted: it stops acting as leader. It must stay muted until the other nodes have had
+/// time to elect a new leader. In this test, its leadership transfer requests are lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_hears_only_hellos_is_replaced() {
     let group = Group::of_three_with(timings()).await;
@@ -139,8 +139,8 @@ async fn a_leader_that_hears_only_hellos_is_replaced() {
     }
 }
 
-/// The muted leader has the longer log of the two connected nodes, so no other node can be elected. It must lead again even though its
-/// responses come late.
+/// The leader has lost its quorum and stopped acting as leader. Of the two connected nodes it has the longer log, so only it can be
+/// elected. It must become leader again, even though the responses to its calls arrive late.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_muted_leader_with_the_longest_log_leads_again() {
     let mut group = Group::new(3, timings());
@@ -306,7 +306,8 @@ async fn a_nodes_own_database_is_made_anew_when_it_is_gone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_sync_causes_no_election() {
     let mut group = Group::new(3, patient());
-    // A node's next sync takes the receiver from its slot, and blocks until the test drops the sender.
+    // To block a node's next disk sync, the test puts a channel receiver into the node's slot. The sync waits until the test drops the
+    // sender.
     let mut slots = BTreeMap::new();
     for (id, node) in &mut group.nodes {
         let slot = Arc::new(Mutex::new(None::<mpsc::Receiver<()>>));

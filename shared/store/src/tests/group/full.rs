@@ -11,7 +11,7 @@ use super::*;
 use crate::Error;
 use crate::testing::changeset;
 
-/// States of a disk.
+/// The simulated disk accepts all writes.
 const WELL: u8 = 0;
 /// The disk accepts only writes to preallocated space.
 const FULL: u8 = 1;
@@ -41,12 +41,13 @@ impl Disks {
             now.insert(*id, its.clone());
             node.disk = Arc::new(Hooked::new(move |doing, path| answer(its.load(Ordering::SeqCst), doing, path)));
             (node.config.log.segment_bytes, node.config.log.room_bytes) = (32 << 10, 4 << 10);
-            // Use a very long timeout, so that no answer in this test is caused by it.
+            // Use a very long timeout, so that no write in this test fails by timing out.
             node.config.propose_timeout = Duration::from_secs(600);
         }
         group.start_all().await;
         group.leader().await;
-        // A node must store a new member before it listens to it, and a full disk prevents that. So wait until all members know each other.
+        // A node accepts calls from a peer only after it has recorded that peer on disk, which a full disk prevents. So wait until all
+        // members know each other.
         group
             .wait("all have met", || {
                 let met = |id: &u64| group.store(*id).status().peers.values().all(|peer| peer.answered_ago.is_some());
@@ -64,7 +65,7 @@ impl Disks {
         self.group.store(id).refusing().is_some()
     }
 
-    /// Writes through this node, and retries for as long as tests may wait.
+    /// Writes through node `id`, and retries until the tests' usual deadline.
     async fn write(&self, id: u64, n: u64) -> Result<(), Error> {
         let writing = tokio::time::timeout(patience::deadline(), self.group.store(id).propose(set("a", n)));
         let Ok(written) = writing.await else {
@@ -79,7 +80,7 @@ impl Disks {
         }
         self.group
             .wait("all take writes again", || {
-                // Every node must know the state of the other nodes' disks, because the leader decides by it.
+                // Wait until every node knows the state of the other nodes' disks, because the leader's decisions depend on that state.
                 let heard = |id| self.group.store(id).status().peers.values().all(|peer| peer.disk_refuses.is_none());
                 self.now.keys().all(|id| !self.refuses(*id) && heard(*id)).then_some(())
             })
@@ -87,7 +88,7 @@ impl Disks {
     }
 }
 
-/// Every write through the other nodes succeeds, no matter what happens to the leader.
+/// Puts the leader's disk into the state `takes`, and checks that every write through the other nodes still succeeds.
 async fn the_leaders_disk(takes: u8) {
     let disks = Disks::new().await;
     let group = &disks.group;
@@ -182,7 +183,7 @@ async fn with_all_disks_full_writes_are_refused_at_once_and_reads_go_on() {
     for id in disks.now.keys() {
         disks.set(*id, FULL);
     }
-    // Writes are submitted as long as any disk accepts them. Later ones wait.
+    // Submit writes until all three disks refuse them. The refused writes stay pending.
     let mut unsure = Vec::new();
     let mut refused = std::collections::BTreeSet::new();
     let mut last = 0;

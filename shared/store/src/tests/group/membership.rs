@@ -1,4 +1,4 @@
-//! Tests of membership changes: nodes join, vote, move, take the lead, leave and are replaced while the group runs.
+//! Tests of membership changes in a running group: nodes join, become voters, change their address, become leader, leave and are replaced.
 use std::time::Duration;
 
 use ursa_runtime::config::Secret;
@@ -14,7 +14,8 @@ use crate::{FirstStart, MemberChange, MemberDone, MemberError, Objection, Refusa
 const HOUR_MS: u64 = 3_600_000;
 
 impl Group {
-    /// Starts nodes 1 to `size`. One more node gets a certificate and a configuration that lists them all, but no member knows it.
+    /// Starts nodes 1 to `size`, and prepares one more node that the members do not know yet. The extra node has a certificate, and its
+    /// configuration lists all nodes.
     async fn with_newcomer(size: u64) -> (Self, u64) {
         let new = size + 1;
         let mut group = Self::new(new, patient());
@@ -172,7 +173,7 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     refused(&mut group, &token, "was valid until").await;
     assert_eq!(group.voters(1), [1, 2, 3]);
     assert!(!group.store(1).status().members.contains_key(&new));
-    // A used token lets the same folder in again after a restart, but no other folder.
+    // A token that was already used still admits a node with the same data folder after a restart. It admits no node with another folder.
     group.join(3, new).await;
     group.node(new).kill().await;
     group.node(new).start().await.unwrap();
@@ -228,7 +229,7 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
 async fn no_step_takes_the_majority_away() {
     let (mut group, new) = Group::with_newcomer(3).await;
     write(group.store(1), "a", 1).await.unwrap();
-    // The node was let in and then stopped. It must not become a voter.
+    // The new node joins and is then killed. It must not be promoted to voter while it is down.
     group.join(1, new).await;
     group.node(new).kill().await;
     write(group.store(1), "a", 2).await.unwrap();
@@ -262,7 +263,7 @@ async fn no_step_takes_the_majority_away() {
     assert_eq!(group.change(alive, to_learner).await, Err(Objection::NoVoter { node: new }));
     let to_dead = MemberChange::Transfer { to: Some(dead) };
     assert_eq!(group.change(alive, to_dead).await, Err(Objection::Silent { node: dead }));
-    // The node that is down may be removed, and then no other.
+    // The node that is down may be removed from the group.
     assert_eq!(
         group.change(alive, MemberChange::Remove { node: dead }).await,
         Ok(MemberDone::Removed)
@@ -307,7 +308,8 @@ async fn a_member_moves_to_another_address() {
     };
     let error = group.change(1, wanted(&taken)).await.unwrap_err();
     assert_eq!(error, Objection::AddressTaken { address: taken, node: 2 });
-    // A node is unreachable while it moves. With node 3 down, there is no majority without node 2.
+    // Node 2 would be unreachable while its address changes. Node 3 is down, so the group would lose its majority, and the change is
+    // rejected.
     let living = MemberChange::Move {
         node: 2,
         address: there.to_string(),
@@ -377,7 +379,7 @@ async fn one_that_was_away_while_the_others_changed_finds_them_again() {
     write(group.store(3), "a", 3).await.unwrap();
     group.level().await;
     assert!(group.store(3).status().members.contains_key(&new));
-    // A node that was never let in takes no part.
+    // A node that never joined the group is rejected by the members.
     let which = |refusal: &Refusal| matches!(refusal, Refusal::NotMember { .. });
     let mut config = group.nodes[&new].config.clone();
     let dir = tempfile::tempdir().unwrap();
@@ -451,7 +453,8 @@ async fn a_store_that_closes_says_so_to_whoever_changes_the_members() {
     assert!(matches!(answer, Err(MemberError::Store(_))), "{answer:?}");
 }
 
-/// The members still name the joining node as the leader. The node must not follow that redirect to itself and conclude that it runs twice.
+/// The leader loses its data folder and tries to join again, while the members still redirect to it as leader. It must not follow that
+/// redirect to itself and report that a second process uses its id.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_lost_its_folder_and_comes_with_its_old_token_is_told_what_is_wrong() {
     let (mut group, new) = Group::with_newcomer(3).await;

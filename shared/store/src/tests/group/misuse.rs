@@ -19,7 +19,7 @@ pub(super) async fn problem(store: &Store, node: u64, which: impl Fn(&Refusal) -
     .await
 }
 
-/// Waits until the node was told to stop, and returns the reason.
+/// Waits until the node has been ordered to shut down, and returns the reason.
 pub(super) async fn stopped(node: &Node) -> String {
     wait::until("the node stops", async || match node.tasks().stop_reason() {
         Some(StopReason::Failed { error, .. }) => Some(error),
@@ -198,7 +198,7 @@ async fn two_nodes_with_one_id() {
     let tasks = ursa_runtime::Tasks::new();
     let error = Store::open(config.clone(), twin.disk.clone(), &tasks).await.unwrap_err();
     assert!(matches!(error, OpenError::Folder(folder::Error::Locked(_))), "{error}");
-    // A second process on a copy of the folder. The group cannot tell which one is right, but it never listens to both.
+    // A second process runs on a copy of the data folder. The group cannot tell which process is the original, but it never accepts both.
     config.data_dir = dir.path().join("copy");
     copy(&group.folder(3), &config.data_dir);
     twin.config = config;
@@ -272,7 +272,7 @@ async fn a_certificate_of_the_cluster_is_not_enough() {
 
     let mut group = Group::new(3, patient());
     let stranger = network::next_address();
-    // The node knows all members, and none of them knows it.
+    // Configure a fourth node that knows all members, but that no member knows.
     let mut config = group.nodes[&3].config.clone();
     let dir = tempfile::tempdir().unwrap();
     (config.node_id, config.data_dir) = (4, dir.path().join("4"));
@@ -299,7 +299,7 @@ async fn a_certificate_of_the_cluster_is_not_enough() {
     assert!(!node.store().status().admitted);
     let known = std::fs::read_to_string(group.folder(1).join("peers.json")).unwrap();
     assert!(known.contains("\"3\"") && !known.contains("\"4\""), "{known}");
-    // The other services of that listener refuse it as well.
+    // The other gRPC services on the cluster listener also reject the unknown node.
     let call = |store: Store| async move {
         let mut channel = store.peers().unwrap().channel(1);
         std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
@@ -335,7 +335,7 @@ async fn founders_that_were_given_different_members() {
     for id in 1..=3 {
         assert!(!group.store(id).is_founded() && !group.store(id).status().admitted, "node {id}");
     }
-    // With a correct list of members they found the group.
+    // With a correct list of members, the nodes form the group.
     group.node(2).kill().await;
     group.node(2).config.cluster.as_mut().unwrap().members = right;
     group.node(2).start().await.unwrap();

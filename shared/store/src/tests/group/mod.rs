@@ -79,7 +79,7 @@ impl Node {
         self.start_after(|_| ()).await
     }
 
-    /// Like [`Node::start`]. `first` is called before the node is served.
+    /// Like [`Node::start`], but calls `first` before the node begins to serve its peers.
     async fn start_after(&mut self, first: impl FnOnce(&Store)) -> Result<(), OpenError> {
         let (tasks, disk) = (Tasks::new(), Arc::new(ProcessDisk::new(self.disk.clone())));
         let deadline = Deadline::after(patience::deadline());
@@ -115,7 +115,7 @@ impl Node {
     }
 }
 
-/// Nodes 1 to n.
+/// A Raft group for tests, with the node ids 1 to n.
 pub(super) struct Group {
     pub(super) nodes: BTreeMap<u64, Node>,
     ca: Ca,
@@ -140,7 +140,7 @@ fn patient() -> Timings {
 }
 
 impl Group {
-    /// Folders and certificates for `size` nodes. None of them runs yet.
+    /// Creates the data folders and certificates for `size` nodes. No node runs yet.
     fn new(size: u64, timings: Timings) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::new("test");

@@ -1,7 +1,7 @@
-//! The disk as one run of a node sees it. After the node is killed, it can no longer create, rename or remove files.
+//! A disk wrapper for one simulated process of a node. After the node is killed, the wrapper refuses to create, rename or remove files.
 //!
-//! A killed process does nothing more, but in a test its threads keep running. Without this disk, a thread that still writes a snapshot
-//! could rename the file that the node's next run is writing under the same name.
+//! In a test, the threads of a killed node keep running. Without this wrapper, such a thread could finish a snapshot and rename a file that
+//! the restarted node is writing under the same name.
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

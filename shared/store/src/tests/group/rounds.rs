@@ -19,7 +19,8 @@ fn given(name: &str, usual: u64) -> u64 {
     std::env::var(name).map_or(usual, |text| text.parse().unwrap())
 }
 
-/// Writes increasing values to one key through the given node until it is stopped. Returns the newest acknowledged value.
+/// Writes increasing values to one key through the nodes in `through`, until `stop` is set. Records the newest acknowledged value in
+/// `acknowledged`.
 async fn writer(name: String, through: Arc<Mutex<Vec<Store>>>, acknowledged: Arc<Mutex<BTreeMap<String, u64>>>, stop: Arc<AtomicBool>) {
     for n in 1.. {
         // One changeset, sent again through other nodes until it is accepted.

@@ -18,10 +18,10 @@ fn newest(folder: &Path) -> PathBuf {
     files.filter(|path| path.extension().is_some_and(|end| end == "log")).max().unwrap()
 }
 
-/// Upper limit for the header and head of a file in bytes. Everything after that is records.
+/// Upper bound in bytes for the metadata at the start of a log file. The records come after it.
 const BEGINNING: usize = 1500;
 
-/// The newest file with records and the end of its data. Files with almost no data are deleted first.
+/// Returns the newest log file that has records, and the offset at which its data ends. Deletes any newer files, which have almost no data.
 fn data_end(folder: &Path) -> (PathBuf, usize) {
     loop {
         let file = newest(folder);
@@ -126,7 +126,7 @@ async fn the_others_know_what_a_node_had_that_has_lost_its_note_too() {
     }
 }
 
-/// A node with a truncated log gives no vote, even if the leader that knows most about it is down by then.
+/// A node with a truncated log must not vote, even if the leader that recorded its acknowledgements is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     let (mut group, leader, cut_one, other) = with_follower().await;
@@ -141,7 +141,7 @@ async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     super::misuse::copy(&folder, &aside);
     cut_file(&folder);
     std::fs::remove_file(folder.join("confirmed")).unwrap();
-    // The third node returns and learns of the truncated log. It does not have the missing entries itself.
+    // The third node restarts and learns what the truncated node had acknowledged. The third node does not have those entries itself.
     group.node(leader).config.propose_timeout = Duration::from_millis(1);
     group.node(other).config.propose_timeout = patient().election_max * 9 / 2;
     let members = group.node(other).config.cluster.clone().unwrap().members;

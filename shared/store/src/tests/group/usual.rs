@@ -230,7 +230,7 @@ async fn a_node_that_was_away_until_its_certificate_ended_is_let_in_with_a_new_o
     assert!(ends(&group) > before + 86_400);
 }
 
-/// A caller that gives up during a call must not leave an answer that the next call could take for its own.
+/// A caller may cancel a call on an append stream. The next call must not mistake the late response for its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_on_an_append_stream_belongs_to_its_call() {
     let group = Group::of_three().await;

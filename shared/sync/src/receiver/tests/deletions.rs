@@ -1,4 +1,4 @@
-//! Pending deletions of resources that a first set lacks: kept, dropped, carried out.
+//! Tests of pending deletions, for resources that are missing from a peer's first set: when they wait, are cancelled, or are carried out.
 
 use super::*;
 
@@ -126,7 +126,7 @@ fn cluster_id(id: &str) -> Resource {
     resource(Kind::Config, "kuma-cluster-id", &[(ORIGIN, "global")], json!({ "config": id }))
 }
 
-/// A stock peer's stream, up to its first sets.
+/// Returns a receiver that has received these first sets from a stock peer.
 fn after_first_sets(memory: &Memory, sets: Vec<(&str, Vec<Resource>)>) -> Receiver {
     let mut receiver = receiver(Site::Zone, false, None);
     receiver.handle(Event::Start, &memory.catalog());
@@ -216,7 +216,7 @@ fn what_is_held_is_not_removed_while_its_return_is_on_its_way() {
         2,
         "another history: the peer is not believed"
     );
-    // The revision that brings a0 back is not complete yet.
+    // The peer sends a0 again, but the progress marker for that revision has not arrived yet.
     receiver.handle(response("MeshZoneAddress", "3", addresses(0..1), &[]), &memory.catalog());
     assert!(
         batch(&grace_over(&mut receiver, &memory)).is_none(),
@@ -227,7 +227,8 @@ fn what_is_held_is_not_removed_while_its_return_is_on_its_way() {
     assert_eq!(removed.global, None, "no revision is claimed by it");
 }
 
-/// A new stream of a peer that reports progress, up to the first marker: its addresses, at a revision.
+/// Opens a stream from a peer that reports progress. The peer sends the MeshZoneAddresses `names`, and then a marker for `revision`.
+/// Returns the receiver and the stored batch.
 fn stream(memory: &Memory, known: Option<GlobalRevision>, names: std::ops::Range<usize>, revision: u64) -> (Receiver, Batch) {
     let mut receiver = receiver(Site::Zone, true, known);
     receiver.handle(Event::Start, &memory.catalog());
@@ -255,7 +256,7 @@ fn what_is_held_stays_held_over_streams() {
         memory.change(each(vec![], Some(GlobalRevision { history, revision })));
         memory
     };
-    // One peer has another history; the other one went back, and then reaches and passes its old revision.
+    // In the first case, the peer has another history id. In the second, its revision decreases and later passes its old value.
     for (history, revisions) in [(1, [5, 6, 7]), (9, [5, 6, 30])] {
         for ending in 0..4 {
             let memory = before(history, 10);
@@ -369,8 +370,8 @@ mod properties {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-        /// Whatever follows a first set that lacks resources: nothing is deleted before the grace period ends or the operator confirms, and
-        /// a resource that returned is never deleted.
+        /// After a first set that lacks resources, random events follow. Nothing is deleted before the grace period ends or the operator
+        /// confirms. A resource that the peer sends again is never deleted.
         #[test]
         fn nothing_goes_early_and_nothing_that_returned_goes(lacking in 1..11_usize, steps in proptest::collection::vec(prop_oneof![
             3 => (0..10_usize).prop_map(Step::Put),
@@ -383,8 +384,8 @@ mod properties {
             stored_addresses(&memory, 0..10);
             let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(lacking..10))]);
             let (mut nonce, mut storing) = (1, None::<Batch>);
-            // The state of each resource according to the peer: missing, sent, or deleted by name. The flags below tell whether pending
-            // deletions may have been carried out.
+            // `named` records what the peer last did with each resource: `true` if it sent the resource, `false` if it deleted it by name.
+            // `grace` and `confirmed` record whether pending deletions may have been carried out.
             let mut named: BTreeMap<usize, bool> = (lacking..10).map(|i| (i, true)).collect();
             let (mut grace, mut confirmed) = (false, false);
             for step in steps.into_iter().chain([Step::Stored, Step::Stored, Step::Stored]) {
@@ -420,7 +421,8 @@ mod properties {
     }
 }
 
-/// A global that was restored from a backup, or recovered from one node, still has its old cluster id, but lacks what was made since.
+/// A global that was restored from a backup, or recovered from one node, keeps its cluster id but lacks the newer resources. The end of the
+/// grace period must not delete these resources in the zone.
 #[test]
 fn time_removes_nothing_for_a_global_with_another_history_however_little_it_lacks() {
     let memory = Memory::new(Role::Zone, 1);

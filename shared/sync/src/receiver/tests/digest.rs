@@ -79,8 +79,8 @@ fn what_differs_is_asked_for_again_once_and_repaired() {
         kind: Kind::MeshZoneAddress,
         repair: true
     })));
-    // A change that was already in flight is not mistaken for the complete set, which comes next. A resource that is missing from the set
-    // is deleted, even though that change contained it.
+    // A change that was already in flight arrives before the requested complete set, and must not be mistaken for that set. The change adds
+    // a resource that the set lacks, so the resource is deleted again.
     step(
         &mut receiver,
         &memory,
@@ -97,7 +97,7 @@ fn what_differs_is_asked_for_again_once_and_repaired() {
     memory.delete(Kind::MeshZoneAddress, "default", "a");
     let actions = step(&mut receiver, &memory, marker_with(6, "7", &["a", "b"]));
     assert_eq!(asks_again(&actions), ["MeshZoneAddress"]);
-    // Even if the digests agree before the complete set arrives, the set still counts as requested.
+    // The digests match again before the requested complete set arrives. The receiver must still accept that set.
     step(
         &mut receiver,
         &memory,
@@ -140,7 +140,7 @@ fn sums_of_kinds_with_refusals_or_holds_mean_nothing() {
     );
     let actions = step(&mut refusing, &memory, marker_with(6, "6", &["a"]));
     assert_eq!(asks_again(&actions), ["MeshZoneAddress"]);
-    // The peer has another history: deletions are pending, so this end has more than the peer.
+    // The peer has another history id, so its deletions stay pending, and the receiver has more resources than the peer.
     let other = GlobalRevision {
         history: HistoryId(1),
         revision: 1,

@@ -54,7 +54,8 @@ fn what_the_global_has_counts_and_the_secrets_of_the_zone_are_kept() {
     let label = |name: &str| memory.get(Kind::Secret, "default", name).unwrap().labels[ORIGIN].clone();
     assert_eq!([label(KEY), label("same"), label(&kept)], ["global", "global", "zone"]);
 
-    // From now on the key belongs to the global, and the kept copy to the zone: a later set that lacks both deletes nothing of the zone's.
+    // The signing key now belongs to the global, and its saved copy belongs to the zone. When the global deletes the key, the zone keeps
+    // the copy.
     let gone = response("Secret", "4", vec![], &["dataplane-token-signing-key-default-1.default"]);
     let released = batch(&receiver.handle(gone, &memory.catalog())).unwrap();
     assert_eq!(delete_keys(&released), [KEY]);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// What a peer should hold: labels and spec by key, and the keys whose content it must refuse.
+/// The resources that the receiver should have, with labels and spec by key, and the keys of the resources that it must reject.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Content {
     pub good: BTreeMap<ResourceKey, (Labels, Value)>,
@@ -288,7 +288,7 @@ impl Link {
             }
         }
         for kind in ALL {
-            // Bounds the number of unanswered responses: a round has at most one per slot.
+            // Limit for the number of unanswered responses. A round has at most one response for each test resource.
             let bound = if self.progress { SLOTS * (2 * MAX_ROUNDS + 2) } else { 1 };
             assert!(
                 self.sender.unanswered(*kind) <= bound,
@@ -435,7 +435,7 @@ impl Link {
         out
     }
 
-    /// The resources of the source that the target has.
+    /// Returns the resources in the receiver's store that came from the sender.
     pub fn held_by_target(&self) -> BTreeMap<ResourceKey, (Labels, Value)> {
         let catalog = self.target.catalog();
         let mut out = BTreeMap::new();

@@ -50,18 +50,21 @@ fn play(way: Way, progress: bool, script: &[Step]) {
     link.step(&Step::Grace);
     link.settle();
     if progress {
-        // Every change that the test made to the receiver is found by the next heartbeat and repaired; a new stream repairs it too.
+        // The test has corrupted resources in the receiver's store. The next heartbeat finds and repairs each of them, and so does a new
+        // stream.
         link.step(&Step::Heartbeat);
         link.settle();
         if link.corrupted {
-            // Reconnect, because a kind is repaired only once per stream, and not while one of its resources is refused.
+            // Reconnect to force a repair. A stream repairs each kind only once, and never while the receiver rejects a resource of that
+            // kind.
             link.step(&Step::Break { stored: true });
             link.settle();
         }
     }
     let want = link.expected(link.fed.as_ref().unwrap());
     let mut have = link.held_by_target();
-    // Deletions implied by a stock peer wait for an operator, if they are many or concern root kinds.
+    // Resources that are missing from a stock peer's first set may remain. Their deletion waits for the operator if there are many, or if
+    // they are of a root kind such as Mesh.
     assert!(
         link.receiver
             .deletions()

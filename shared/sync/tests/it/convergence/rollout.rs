@@ -12,7 +12,7 @@ const NAME: &str = "rolled";
 /// Label with the number of the rollout that wrote a policy.
 const NUMBER: &str = "number";
 
-/// The forms of one policy in a zone: the number of its rollout, and its share.
+/// The versions of one policy that a zone has. Each has the number of its rollout, and the share of proxies that it applies to.
 type Forms = BTreeSet<(String, Option<String>)>;
 
 fn spec(kind: Kind) -> Value {

@@ -13,7 +13,8 @@ pub enum Way {
 /// One step of a script.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Writes one of a few contents to a slot of the source. The receiver must refuse content 3.
+    /// Writes a resource in the sender's store. The values are the index of the resource and the variant of its content. The receiver must
+    /// reject variant 3.
     Put(usize, u8),
     Delete(usize),
     /// Starts a rollout, begins its next wave, or commits it.
@@ -68,7 +69,8 @@ pub fn step() -> impl Strategy<Value = Step> {
 
 pub const SLOTS: usize = 14;
 
-/// Key, labels and contents of a slot. Variant 3 is refused by the receiver, if the kind can be invalid.
+/// Returns the key, labels and spec of the test resource with the index `slot`. The receiver rejects variant 3, if the kind has an invalid
+/// form.
 pub fn slot(way: Way, slot: usize, variant: u8) -> (ResourceKey, Labels, Value) {
     let global = |kind, mesh, name: &str, spec| (key(kind, mesh, name), labels_of(&[(ORIGIN, "global"), (DISPLAY_NAME, name)]), spec);
     let of_zone = |zone: &str, kind, name: &str, spec| {

@@ -75,7 +75,7 @@ async fn who_is_not_the_zone_is_told_so() {
     assert_eq!(global.tasks.panics(), 0);
 }
 
-/// A zone's error names the setting that is wrong, because the gRPC and TLS errors alone would not point to it.
+/// The zone's error message must name the wrong setting, because the gRPC and TLS errors alone do not show which setting is wrong.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_zone_names_the_setting_that_leads_to_another_server() {
     let global = Global::start().await;

@@ -68,7 +68,7 @@ async fn a_zone_goes_to_the_next_node_and_stays_there() {
         second.memory.view().list(Kind::MeshZoneAddress).count() == 1
     })
     .await;
-    // A node that returns does not make zones leave their present one.
+    // When a node restarts, zones stay connected to their current node.
     let reconnects = zone.metrics.reconnects.get();
     second.memory.put(Site::Global, Kind::Mesh, "", "third", json!({}));
     zone.caught_up(second).await;
@@ -149,7 +149,7 @@ async fn a_dead_or_silent_node_is_noticed_within_seconds() {
     for mode in [Mode::Cut, Mode::Silent] {
         let pipe = Pipe::to(first.address).await;
         let addresses = vec![format!("grpcs://{}", pipe.address), format!("grpcs://{}", second.address)];
-        // A zone name for which the pipe's address is tried first.
+        // Choose a zone name for which the client tries the address of the TCP forwarder first.
         let token = Token::Text(first.token("north").into());
         let zone = Zone::at(Memory::new(Role::Zone, 0xe), first, addresses, "north", token);
         wait::until("it is connected", async || zone.status.borrow().connected.is_some()).await;
@@ -186,7 +186,7 @@ async fn of_two_streams_at_two_nodes_the_newest_wins() {
     assert_eq!(end.code(), Code::Cancelled);
     assert!(end.message().contains("newer"), "{end:?}");
     assert_eq!(n1.claims.owner(&"east".parse().unwrap()).unwrap().node.as_ref(), "global-2");
-    // The attempt of the old session arrives late.
+    // A connection attempt from the zone's old session arrives after the new session has connected.
     let token = n1.token("east");
     let pairs = [
         ("client-id", "east"),
@@ -248,7 +248,7 @@ async fn a_store_without_leader_drops_no_stream() {
     zone.connected().await;
     zone.caught_up(&nodes.all[0]).await;
     let reconnects = zone.metrics.reconnects.get();
-    // Without a leader nothing can be written, for longer than one attempt takes.
+    // Simulate a missing leader: block all writes for longer than the timeout of one proposal.
     let global = nodes.serving(&zone).unwrap();
     global.memory.failing.store(true, Ordering::SeqCst);
     zone.put(Kind::MeshZoneAddress, "a", address(1));

@@ -1,4 +1,4 @@
-//! A zone takes from quotas over its connection to the global.
+//! Tests that a zone requests shared quota over its connection to the global.
 
 use parking_lot::Mutex;
 use ursa_proto::peer::{QuotaAnswer, QuotaAsk, QuotaRequest, quotas_client::QuotasClient};

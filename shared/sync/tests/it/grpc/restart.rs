@@ -68,7 +68,7 @@ async fn a_zone_that_returns_gets_what_changed_and_no_first_sets() {
     let zone = Zone::start(&global, "east", 0xe);
     zone.caught_up(&global).await;
     let memory = zone.stop().await;
-    // Restart both the global and the zone, so that only their stores know about each other.
+    // Restart both the global and the zone, so that each knows the other only from what it has stored.
     let global = global.restart().await;
     global.memory.put(Site::Global, Kind::Mesh, "", "new", json!({}));
     global.memory.delete(Kind::Mesh, "", "m0");
@@ -116,7 +116,8 @@ async fn a_zone_starts_without_any_global_and_keeps_everything() {
     wait::until("it has tried", async || zone.metrics.reconnects.get() > 3).await;
     let now: Vec<_> = zone.memory.view().iter().cloned().collect();
     assert_eq!(before, now, "nothing is less, nothing was touched");
-    // Resources that the zone creates meanwhile are sent when the global is back. Nothing is deleted because the global does not know it.
+    // Resources that the zone creates during the outage are sent when the global is back. The zone does not delete a resource just because
+    // the global lacks it.
     zone.put(Kind::MeshZoneAddress, "b", address(2));
     let global = global.restart().await;
     wait::until("both addresses are at the global", async || {

@@ -24,7 +24,7 @@ async fn a_change_travels_in_both_directions() {
         (Some("global"), Some("allow-frontend"))
     );
     let revision = global.memory.view().revision();
-    // Wait for the stages, because each side may record its stage after the other side has already seen the change.
+    // Poll for the latency stages, because one side may record its stage after the other side has already seen the change.
     for (stages, stage) in [(&west.stages, "stored"), (&global.stages, "sent")] {
         wait::until(stage, async || {
             let (_, entries) = stages.since(0);
@@ -164,7 +164,7 @@ async fn a_first_set_larger_than_a_message_arrives_whole() {
     let zone = Zone::start(&global, "east", 0xe);
     zone.caught_up(&global).await;
     assert_eq!(zone.memory.view().list(Kind::Secret).count(), 24);
-    // Deletions come after the last part, so that no resource is missing in between.
+    // A large batch is stored in parts. Its deletions come after the last upsert, so that no resource is missing in between.
     let memory = zone.stop().await;
     global.memory.delete(Kind::Secret, "default", "s0");
     let revision = memory.view().revision();

@@ -82,7 +82,7 @@ async fn without_the_global_nothing_is_known_until_it_is_back() {
     let limit = Duration::from_millis(300);
     until(&west, own, limit, |answer| answer == &Err(Unknown::NotConnected)).await;
     let (confirmed, global) = tokio::join!(west.zone_acks.stored(own, patience::deadline()), global.restart());
-    // East may reconnect later than west, and is then listed as silent.
+    // East may reconnect later than west. In that case east is listed in `silent`, but never in `behind`.
     assert!(confirmed.as_ref().is_ok_and(|z| z.behind.is_empty()), "{confirmed:?}");
     until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
     assert!(has_copy(&east));

@@ -163,7 +163,7 @@ fn equal_routes_keep_the_order_of_rules_and_exact_paths_are_equal() {
 fn an_empty_match_is_for_all_requests_and_yet_not_the_catch_all() {
     let all = routes(json!([rule(json!([{}]), json!({"backendRefs": [backend("east", 8080, 1)]}))]));
     assert_eq!(shown(&all), [path("PathPrefix", "/"), path("PathPrefix", "/")]);
-    // The catch-all goes last, so it never gets a request.
+    // The default catch-all route comes last. It never gets a request here, because the empty match before it takes all of them.
     assert_eq!(all[1].name, DEFAULT_ROUTE);
 }
 

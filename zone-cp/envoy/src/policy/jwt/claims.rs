@@ -45,8 +45,8 @@ pub(super) fn guard<'a>(providers: impl Iterator<Item = &'a Provider>) -> Option
 
 fn encode(claims: &Claims) -> Any {
     let refused = |(provider, wanted): (&String, &BTreeMap<String, Vec<String>>)| {
-        // Test `iss` to see whether this provider verified a token. Every verified token has it,
-        // and Envoy can test only a value for presence, not an object.
+        // Check for the claim `iss` to see whether this provider verified a token. Every verified token has that claim. Envoy can check the
+        // presence of a single value, but not of the whole object of claims.
         let has_token = claim(provider, "iss", MatchPattern::PresentMatch(true));
         let fits = all(wanted.iter().map(|(name, values)| claim(provider, name, one_of(values))).collect());
         let policy = Policy {

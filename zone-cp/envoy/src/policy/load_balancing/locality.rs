@@ -201,8 +201,8 @@ fn leads_to(to: &ToZone, zone: &str) -> bool {
     }
 }
 
-/// Returns the default weight of an affinity tag: nine tenths of the total for this tag and the `after` tags that follow it. Endpoints without any
-/// of the tags have weight 1.
+/// Returns the default weight of an affinity tag that is followed by `after` more tags. The tag gets 90 % of the traffic that the earlier
+/// tags leave. Endpoints that match no tag have weight 1.
 fn default_weight(after: usize) -> u32 {
     let power = u32::try_from(after).ok().and_then(|after| 10_u32.checked_pow(after));
     power.and_then(|power| power.checked_mul(9)).unwrap_or(u32::MAX / 2)

@@ -1,4 +1,4 @@
-//! Lists of a proxy's permissions: order, origin, shadow denials.
+//! Tests the allow and deny lists of a proxy: their order, the policies that they come from, and shadow denials.
 
 use serde_json::{Value, json};
 use ursa_policy::Policies;

@@ -1,4 +1,4 @@
-//! Defaults, inherited values, and timeouts of single callers.
+//! Tests MeshTimeout: defaults, inherited values, and timeouts for specific callers.
 
 use serde_json::{Value, json};
 use ursa_policy::Policies;
@@ -97,7 +97,7 @@ fn callers_have_routes_of_their_own_before_all_others() {
         .into_iter()
         .map(|(id, f)| (id, f.timeout.unwrap().as_secs(), f.idle_timeout.unwrap().as_secs()))
         .collect();
-    // No policy names the other callers, so they get the values of Kuma's generator.
+    // No policy names the other callers, so they get Kuma's default inbound timeouts.
     assert_eq!(
         shown,
         [
