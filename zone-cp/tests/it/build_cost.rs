@@ -1,7 +1,7 @@
 //! Measures the cost of three things:
 //!
 //! - Changing one endpoint with 1,000 proxies, when all proxies are rebuilt and when only the affected ones are.
-//! - Building the next world, as the zone grows.
+//! - Building the next `World` snapshot, as the zone grows.
 //! - Building one proxy that calls every service by name.
 //!
 //! Run with `--ignored --nocapture`. Compare only figures from the same run.
@@ -148,7 +148,8 @@ fn the_next_world_of_a_larger_zone() {
     }
 }
 
-/// A proxy that calls by name has a listener for every service, and is rebuilt whenever one changes.
+/// A proxy that may call any service by its hostname has a listener for every service. Its configuration is rebuilt whenever a service
+/// changes.
 #[test]
 #[ignore = "a measurement"]
 fn a_proxy_that_calls_every_service_by_name() {

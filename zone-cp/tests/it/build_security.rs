@@ -99,7 +99,7 @@ fn inbounds_are_plain_without_identity_and_closed_while_one_is_missing() {
     assert!(plan.routes[INBOUND].routes[0].permissions.is_none());
     assert_eq!(plan.warnings, Vec::<String>::new());
 
-    // The identity is new and has no MeshTrust yet, so it cannot have issued. The proxy still uses plaintext.
+    // The identity is new and has no MeshTrust yet, so it cannot have issued a certificate. The proxy still uses plaintext.
     let mut early = Zone::clone(&west);
     early.svids = Default::default();
     early.delete(Kind::MeshTrust, "trust-west");
@@ -213,7 +213,7 @@ fn a_trust_without_a_root_is_reported() {
     );
 }
 
-/// Shows with a real Envoy that it accepts a chain only if its root is in the bundle, as [`TrustedCa::is_root`] says.
+/// Shows that a real Envoy accepts a certificate chain only if the chain's root is in the trust bundle, as [`TrustedCa::is_root`] says.
 #[allow(clippy::disallowed_methods)] // a test's own application
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_real_envoy_believes_a_ca_below_others_by_their_root_alone() {

@@ -130,7 +130,8 @@ fn a_proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
     assert!(!plan.listeners.contains_key(OUTBOUND));
 }
 
-/// The shared outbounds equal those of a proxy that lists every service.
+/// A proxy without a list of services gets the outbounds that all such proxies share. They must equal the outbounds of a proxy that lists
+/// every service.
 #[test]
 fn all_services_are_the_same_as_each_of_them() {
     let every = json!({"reachableBackends": {"refs": [

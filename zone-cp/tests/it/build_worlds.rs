@@ -1,4 +1,5 @@
-//! Tests that any world can be built: nothing panics, every plan is complete and can be encoded, and the result depends only on the world.
+//! Tests that proxy configurations can be built from any `World` snapshot: nothing panics, every plan is complete and can be encoded, and
+//! the result depends only on the snapshot.
 
 #![allow(clippy::unwrap_used)]
 
@@ -111,8 +112,8 @@ proptest! {
         }
     }
 
-    /// This property lets a change of a service's state skip all rebuilds. The generated zones have
-    /// no service that scales from zero.
+    /// No configuration depends on a service's `state`, so a change of that field needs no rebuild. Services that scale from zero are the
+    /// exception, and the generated zones have none.
     #[test]
     fn no_configuration_depends_on_the_state_of_a_service(zone in any_zone()) {
         let mut zone = zone;
@@ -178,7 +179,8 @@ proptest! {
         }
         zone.silent = silent.into_iter().map(|(ip, port)| socket(ip, port).into()).collect();
         let second = zone.next_world(&first);
-        // Like the server's encoder, this one has cached what the first world's proxies share.
+        // Use one encoder for both snapshots, as the server does. Its cache then holds the shared parts of the first snapshot's
+        // configurations.
         let encoder = Encoder::default();
         for name in PROXIES {
             let proxy = ProxyId::new(MESH, name);
@@ -194,14 +196,14 @@ proptest! {
                 prop_assert!(behind.map(Arc::as_ptr).eq(selected.map(Arc::as_ptr)), "the proxies of {}", name);
             }
         }
-        // Reused parts equal those that a new build would make.
+        // A plan that reuses cached parts must equal a plan that is built from scratch.
         let anew = zone.world();
         for name in PROXIES {
             let proxy = ProxyId::new(MESH, name);
             let followed = plan_tracked(&second, &proxy, &encoder).map(|(plan, _)| plan.whole());
             prop_assert_eq!(followed, plan(&anew, &proxy), "{} was followed wrongly", name);
         }
-        // This also holds for the parts that a snapshot reuses from the previous one.
+        // A proxy snapshot that reuses parts of the previous one must also equal one that is built from scratch.
         let before = all_snapshots(&first, &encoder);
         let after = |name| Some((name, encoder.generate(&second, &ProxyId::new(MESH, name), None, before.get(name))?.0));
         let followed = PROXIES.into_iter().filter_map(after).collect();

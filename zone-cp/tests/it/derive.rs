@@ -181,7 +181,7 @@ fn instances_on_one_machine_need_a_port_each_and_are_found_by_name() {
     assert_eq!(target(&z), "http");
     let told = "backend-3: inbound web at port 8082 gets no calls";
     assert!(z.problems.iter().any(|problem| problem.contains(told)), "{:?}", z.problems);
-    // The target must be the port number again. With the name, `backend-4` would be missed.
+    // `targetPort` must change back to the port number. Selecting by port name would miss `backend-4`.
     z.apply(vec![instance("backend-4", 8080, "other")]);
     z.settle(Timestamp(7));
     assert_eq!(target(&z), 8080);
@@ -425,7 +425,8 @@ fn a_renewal_that_fails_is_postponed_and_a_step_back_of_the_clock_is_survived() 
     let t0 = OffsetDateTime::now_utc();
     issuer.update(&z.world, [&proxy].into_iter(), t0, &mut z.problems);
     let first = issuer.svids()[&proxy].clone();
-    // Without its workload label the proxy has no SPIFFE ID. It keeps its certificate, and the renewal must not stay due for ever.
+    // Without its workload label the proxy has no SPIFFE ID, so the renewal fails. The proxy must keep its certificate, and the renewal
+    // must be postponed instead of staying overdue.
     let unlabelled = dataplane("backend-1", "", json!({"address": "127.0.2.10"}));
     z.apply(vec![unlabelled]);
     z.settle(Timestamp(6));
@@ -442,7 +443,7 @@ fn a_renewal_that_fails_is_postponed_and_a_step_back_of_the_clock_is_survived() 
     z.settle(Timestamp(7));
     let earlier = t0 - Duration::minutes(5);
     issuer.update(&z.world, [&proxy].into_iter(), earlier, &mut problems);
-    // The CA is not valid yet either. The certificate stays, and the issuer does not busy-loop.
+    // At this earlier time, neither the certificate nor the CA is valid yet. The certificate stays, and the issuer does not busy-loop.
     assert!(issuer.next_renewal(earlier).unwrap() >= std::time::Duration::from_secs(1));
 }
 
@@ -500,7 +501,8 @@ fn a_trust_of_the_global_under_the_name_of_this_zone_s_is_left_alone_and_reporte
     assert_eq!((&created["status"], &is_ready["status"]), (&json!("False"), &json!("False")));
     assert!(created["message"].as_str().unwrap().contains("another name"), "{created}");
     assert!(z.problems.iter().any(|p| p.contains("another name")), "{:?}", z.problems);
-    // The CA exists, so proxies fail closed, with certificates that nobody trusts. Without an identity they would be open.
+    // The CA exists, so proxies get certificates that nobody trusts, and fail closed. Without an identity they would accept plaintext from
+    // anybody.
     let pem = ca(&z);
     assert_eq!(z.get(Kind::MeshService, "backend").unwrap()["status"]["tls"]["status"], "NotReady");
 

@@ -116,7 +116,7 @@ pub(crate) async fn serve_http_judge(ip: &str) -> Value {
     json!({"name": "judge", "endpoints": [{"address": ip, "port": port}]})
 }
 
-/// Sends requests to the backend if the gateway's backend `judge` allows them.
+/// Builds a route rule that forwards a request to the backend only if the authorization service `judge` allows it.
 pub(crate) fn judged(mut auth: Value) -> Value {
     auth["backendRef"] = json!({"kind": "GatewayBackend", "sectionName": "judge"});
     auth["protocol"] = "HTTP".into();

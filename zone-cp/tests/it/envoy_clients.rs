@@ -37,7 +37,7 @@ async fn old_and_odd_clients_are_answered_and_websockets_pass() {
     for request in [
         "GET / HTTP/1.0\n\n",
         "GET / HTTP/1.0\nHost: shop.example\nConnection: close\n\n",
-        // Apache's HttpClient 5.4 offers TLS with each plain request, Java's own client HTTP/2.
+        // Apache's HttpClient 5.4 offers an upgrade to TLS with each plaintext request. Java's built-in client offers an upgrade to HTTP/2.
         "GET / HTTP/1.1\nHost: a\nConnection: Upgrade\nUpgrade: TLS/1.2\n\n",
         "GET / HTTP/1.1\nHost: a\nConnection: Upgrade, HTTP2-Settings\nUpgrade: h2c\nHTTP2-Settings: AAMAAABkAAQBAAAAAAIAAAAA\n\n",
         "GET / HTTP/1.1\nHost: a\nConnection: Upgrade\nUpgrade: HTTP/2.0\n\n",

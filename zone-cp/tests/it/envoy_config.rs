@@ -129,7 +129,7 @@ async fn traffic_between_zones_follows_the_policies() {
     let denied = wait_answer("denied by default", &outbound, "/", &[], |r| r.status == 403).await;
     assert_eq!(denied.body, "RBAC: access denied");
 
-    // A permission takes effect on the connection that was denied, which stays open.
+    // A new permission also applies to the open connection whose earlier request was denied.
     let mut kept = Connection::new(TcpStream::connect(&outbound).await.unwrap());
     assert_eq!(kept.get("/", &[]).await.unwrap().status, 403);
     demo.both(Zone::allow_frontend);

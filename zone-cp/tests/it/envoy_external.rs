@@ -28,7 +28,7 @@ use crate::{
     support::{Zone, east, spiffe_id, west},
 };
 
-/// The name in the certificate of the server outside.
+/// The host name in the external server's certificate.
 const SERVER: &str = "api.example.test";
 
 /// Answers every HTTP/1.1 request on a connection with its own request line and headers.

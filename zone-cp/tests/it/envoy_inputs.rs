@@ -341,8 +341,8 @@ async fn odd_worlds_are_accepted_too() {
             continue;
         };
         listeners += snapshot.of(ursa_zone_envoy::snapshot::XdsType::Listener).len();
-        // Serve an empty configuration in between. Otherwise a listener could need a socket that an
-        // old listener has not freed yet.
+        // Serve an empty configuration after each round. Otherwise a new listener could need a socket that an old listener has not freed
+        // yet.
         for (step, snapshot) in [("it", snapshot), ("nothing", ProxySnapshot::default())] {
             ads.serve(node, snapshot);
             assert_eq!(ads.settled(node).await, Vec::<String>::new(), "round {round}, {step}: {zone:?}");

@@ -228,7 +228,7 @@ async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
     let revision = life.store.view().revision();
     let applied = life.connections().applied(revision, patience::deadline()).await;
     assert!(applied.behind.is_empty(), "{applied:?}");
-    // The workers of the caller's Envoy get the change a moment after it has acknowledged it.
+    // The caller's Envoy acknowledges the change slightly before its worker threads apply it.
     let answers = |name: &str| traffic.so_far().by.get(name).copied().unwrap_or(0);
     let mut last = (answers("backend-1"), answers("backend-2"));
     wait::until("only the other one is called", async || {

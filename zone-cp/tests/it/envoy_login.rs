@@ -66,7 +66,7 @@ impl Browser {
         answer
     }
 
-    /// Starts the login at one replica, and returns from the provider to the other. Returns the final redirect.
+    /// Starts the login at the first gateway replica, and sends the provider's callback to the second. Returns the final redirect.
     async fn log_in(&mut self, it: &Edge, replicas: &[String; 2], user: &str) -> String {
         let away = self.get(it, &replicas[0], "shop.test", "/my?a=b").await;
         let (endpoint, query) = away.header("location").split_once('?').unwrap_or_else(|| panic!("{away:?}"));

@@ -1,4 +1,4 @@
-//! MeshMetric with real Envoys and the program beside them: Prometheus asks, and collectors of OpenTelemetry get reports. Needs Envoy.
+//! Tests MeshMetric with real Envoys and sidecars: Prometheus scrapes the metrics, and OpenTelemetry collectors receive them. Needs Envoy.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -98,7 +98,7 @@ async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
     let at = format!("{ip}:{PORT}");
     let mut text = String::new();
     wait::until("the shop's metrics", async || {
-        // The application that does not respond takes most of this time.
+        // The scrape uses up most of this timeout, because it waits for the application that does not respond.
         let answer = envoy::get(&at, "/all", &[("x-prometheus-scrape-timeout-seconds", "4")]).await;
         text = answer.map(|answer| answer.body).unwrap_or_default();
         text.contains("\norders_total{") && text.contains("\nenvoy_cluster_upstream_rq_total{")

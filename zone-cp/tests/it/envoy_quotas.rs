@@ -116,7 +116,7 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     (of_east.asks[0].want, of_east.asks[0].window) = (4, 0);
     let taken = global.answer("east", of_east).unwrap();
     assert_eq!(taken.grants[0].granted, 4);
-    // For one second, the other zone holds a reserve that it does not use, so the test keeps trying.
+    // The other zone holds an unused reservation for one second, so the test retries until the rest of the quota has been used.
     let mut passed = before;
     wait::until("what is left has passed", async || {
         passed += statuses(call, 1).await.iter().filter(|status| **status == 200).count();

@@ -291,7 +291,8 @@ async fn an_undelivered_request_goes_to_another_instance() {
         }
     }
 
-    // West has no application, so its sidecar answers for it. Without that sidecar, the ingress closes each connection.
+    // West has no application, so its sidecar returns the error. For the second call the sidecar is stopped too, and the ingress closes
+    // each connection.
     for (method, status) in [("POST", 503), (GRPC, 14)] {
         let retries = async || it.envoys[&(EAST, "frontend-1")].stat(".upstream_rq_retry").await;
         let before = retries().await;

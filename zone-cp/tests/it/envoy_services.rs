@@ -92,7 +92,7 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
         Envoy::start(&binary, "default.backend-1", ads_west.address),
         Envoy::start(&binary, "default.zone-ingress", ads_west.address),
     ];
-    // Configure the caller last, because it would eject a host that does not answer at first for ten seconds.
+    // Start the caller's Envoy last. If a host does not answer its first request, Envoy ejects that host for ten seconds.
     for (ads, proxy) in [(&ads_east, "backend-1"), (&ads_west, "backend-1"), (&ads_west, "zone-ingress")] {
         assert_eq!(ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
     }

@@ -92,7 +92,7 @@ async fn only_requests_with_a_valid_token_reach_the_application() {
     }
     assert_eq!(ask("/public/a", None).await, (200, nobody.clone()));
     assert_eq!(ask("/publicity", None).await.0, 401);
-    // Paths that escape from /public on some servers.
+    // Some servers resolve these paths to a location outside of /public, so they must not count as public.
     for (path, status) in [
         ("/public/../admin", 401),
         ("/public/%2e%2e/admin", 401),
@@ -114,8 +114,8 @@ async fn only_requests_with_a_valid_token_reach_the_application() {
     assert_eq!(ask("/both", Some(issuer.token("shop", 60))).await, jane);
     assert_eq!(ask("/both", Some(stranger.token("shop", 60))).await.0, 401);
 
-    // Without keys, no token is valid. Call the inbound over a new connection, because the frontend
-    // may still use one with the old keys.
+    // With an empty key set, no token is valid. Call the inbound directly over a new connection, because the frontend's existing connection
+    // may still use the old keys.
     let open = json!({"rules": [{"default": {"mode": "Permissive"}}]});
     it.zone.put_policy(Kind::MeshTLS, "open", open);
     let inbound = it.backend_inbound();
@@ -163,7 +163,7 @@ async fn a_preflight_needs_a_token_unless_a_requirement_exempts_it() {
         served
     );
 
-    // The requirement that docs/reference/policies.md shows.
+    // Exempt preflight requests with the example requirement from docs/reference/policies.md.
     let headers = preflight.map(|(name, _)| json!({"type": "Present", "name": name}));
     let exempt = json!([{"matches": [{"method": "OPTIONS", "headers": headers}], "token": "Ignored"}]);
     let conf = json!({"providers": [provider], "requirements": exempt});

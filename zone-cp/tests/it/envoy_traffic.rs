@@ -78,7 +78,8 @@ async fn a_host_that_answers_checks_badly_is_taken_out() {
     no_complaints([it.frontend, it.backend]).await;
 }
 
-/// Returns the instance that answers a user, if it is always the same one. Envoy applies a new policy a moment after it has acknowledged it.
+/// Returns the backend instance that answers all requests of a user. It retries until ten requests in a row reach the same instance,
+/// because Envoy applies a new policy slightly after acknowledging it.
 async fn instance_for(address: &str, user: &str) -> String {
     for _ in 0..100 {
         let mut found = BTreeSet::new();

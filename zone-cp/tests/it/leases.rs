@@ -66,7 +66,7 @@ impl Plane {
         self.connect_as(name, None)
     }
 
-    /// Connects a proxy as this run of Ursa's sidecar.
+    /// Connects a proxy. `run` is the instance ID of its sidecar process.
     fn connect_as(&self, name: &str, run: Option<&str>) -> Registration {
         let new = NewStream {
             warm: true,
@@ -95,7 +95,7 @@ fn dataplane(name: &str, host: u8) -> Op {
     put(Kind::Dataplane, MESH, name, &LABELS, spec(host))
 }
 
-/// Marks a Dataplane as draining at the request of `run`.
+/// Marks a Dataplane as draining. `run` is the instance ID of the sidecar process that requests the drain.
 fn drain(store: &MemoryStore, name: &str, run: Option<&str>) {
     let stored = store
         .view()
@@ -167,7 +167,7 @@ async fn a_control_plane_that_starts_with_nobody_connected_keeps_every_endpoint(
     assert_eq!(names(&store), ["dp-1", "dp-2", "dp-3"], "who is cut off must not judge");
     let world = plane.worlds.borrow().clone();
     assert_eq!(world.mesh(MESH).unwrap().dataplanes.size(), 3);
-    // The first proxy that reconnects must still find the others. They get a full lease from now on.
+    // When the first proxy reconnects, the Dataplanes of the others must still exist. Their leases start again at this moment.
     let _one = plane.connect("dp-1");
     pass(LEASE - STEP * 2).await;
     assert_eq!(names(&store), ["dp-1", "dp-2", "dp-3"]);
@@ -235,8 +235,8 @@ async fn after_a_start_one_that_drains_has_its_lease_too() {
     );
 }
 
-/// A proxy counts as stopped gracefully only if its own run requested the drain. Here a late
-/// request came from the previous run, while the current run's stream was broken.
+/// A proxy counts as shut down gracefully only if its current sidecar process requested the drain. Here the request comes late from the
+/// previous process, while the current process' stream is broken.
 #[tokio::test(start_paused = true)]
 async fn a_run_that_did_not_ask_to_drain_has_its_lease_and_serves_when_it_returns() {
     let store = store();

@@ -110,7 +110,8 @@ fn play(refusal: Refusal, script: Vec<Step>) -> Result<(), TestCaseError> {
     prop_assert_eq!(link.settled, Some(revision), "not settled");
     let want = snapshot(&newest, revision);
     let text = |kind: XdsType, name: &str| String::from_utf8(want.of(kind)[name].bytes.to_vec()).unwrap();
-    // Resources that the older version of a rejected listener or route refers to must stay.
+    // If a listener or route was rejected, Envoy keeps running its older version. The resources that the older version refers to must then
+    // stay.
     let older = [XdsType::Listener, XdsType::Route]
         .into_iter()
         .any(|kind| want.of(kind).keys().any(|name| is_bad(&text(kind, name))));
@@ -192,7 +193,7 @@ fn a_bad_cluster_among_hundreds_is_found_in_a_few_steps() {
     machine.handle(Event::Snapshot(snapshot(&config, 1)));
     let first = machine.handle(Event::Request(Envoy::request(XdsType::Cluster)));
     let sent = dialogue(&mut machine, first, &["c123"]);
-    // The set is sent once as a whole, and then in two halves of what remains each time.
+    // All clusters are sent once together. Then each step of the binary search for the bad cluster sends two halves.
     assert!(sent.len() <= 1 + 2 * 9, "{} responses", sent.len());
     for name in config.clusters.keys().filter(|n| *n != "c123") {
         let (last, _) = sent.iter().enumerate().rfind(|(_, names)| names.contains(name)).unwrap();

@@ -31,7 +31,8 @@ pub fn authority(host: &str, port: u32) -> String {
     }
 }
 
-/// Identifies an ingress of another zone. A relay and its hidden zones have the same socket, and each of them can fail alone.
+/// Identifies an ingress of another zone. The socket alone is not enough: a relay and the hidden zones behind it share one socket, but can
+/// fail independently.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IngressKey {
     pub socket: Socket,
@@ -97,7 +98,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Takes from each IP family the addresses that sort first as text. Returns `None` if no address is usable.
+    /// Sorts the addresses as text, and keeps the first few of each IP family. Returns `None` if no address is usable.
     pub fn choose(found: impl IntoIterator<Item = IpAddr>) -> Option<Self> {
         let mut all: Vec<IpAddr> = found.into_iter().filter(|ip| !ip.is_unspecified()).collect();
         all.sort_by_key(|ip| (ip.is_ipv6(), ip.to_string()));

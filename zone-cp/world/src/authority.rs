@@ -1,8 +1,9 @@
 //! Finds the certificate authority behind a MeshIdentity in this zone: where it is, whether it can issue, and if not, why. Pure.
 //!
 //! Once an identity has issued a certificate, its proxies never fall back to plaintext. While the identity cannot issue, a proxy keeps its
-//! certificate; without one it accepts no traffic. An identity that never issued blocks nothing
-//! ([`MeshWorld::identities_of`](crate::world::MeshWorld::identities_of)). Tests: `tests/it/build_security.rs`, `tests/it/derive/authorities.rs`.
+//! current certificate, and a proxy without a certificate accepts no traffic. An identity that has never issued a certificate does not
+//! affect any proxy ([`MeshWorld::identities_of`](crate::world::MeshWorld::identities_of)). Tests: `tests/it/build_security.rs`,
+//! `tests/it/derive/authorities.rs`.
 //!
 //! An authority issues only once a MeshTrust of its trust domain makes its certificates trusted. The CA, the MeshTrust and the status are made in
 //! `derive/trust.rs` of the control plane; whether the CA is valid is checked when it issues.
@@ -78,14 +79,14 @@ pub struct Failure {
     pub message: String,
 }
 
-/// The step that failed. It is the type of a condition in the status.
+/// The setup step of an identity that failed. Each variant is named after the condition that reports it in the identity's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// There is a CA that can issue.
+    /// Getting a CA that can issue certificates.
     Provider,
-    /// This zone can create the MeshTrust for the CA.
+    /// Creating this zone's MeshTrust for the CA.
     MeshTrustCreated,
-    /// The MeshTrust that the operator must create exists.
+    /// Finding the MeshTrust that the operator must create.
     DependenciesReady,
 }
 
@@ -392,9 +393,8 @@ pub fn local_trust<'a>(trusts: &'a [Arc<Parsed<MeshTrust>>], identity: &Parsed<M
     is_local(&trust.resource).then_some(trust)
 }
 
-/// Returns a failure if a MeshTrust from the global control plane has the name that this zone needs
-/// for its own MeshTrust. This happens when it was created there under the identity's name. This
-/// zone must not change it.
+/// Returns a failure if a MeshTrust from the global control plane has the name that this zone needs for its own MeshTrust. That happens if
+/// a user created a global MeshTrust with the same name as the MeshIdentity. This zone must not change the global MeshTrust.
 pub fn name_taken(trusts: &[Arc<Parsed<MeshTrust>>], identity: &Parsed<MeshIdentity>) -> Option<Failure> {
     let name = identity.resource.name();
     let taken = trusts.iter().find(|t| t.resource.name() == name && !is_local(&t.resource))?;

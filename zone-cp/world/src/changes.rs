@@ -24,7 +24,7 @@ pub enum Topic {
     AnyEndpoint,
     /// This zone's egresses.
     Egresses,
-    /// Which ingresses of the named zone answer. For the local zone: which of its ingresses carry tunnels.
+    /// The reachability of the named zone's ingresses. If the name is the local zone: the set of its ingresses that carry tunnels.
     Ingresses(Arc<str>),
     /// The ID tokens that egresses use to call cloud functions.
     IdTokens,

@@ -30,7 +30,8 @@ pub struct Demand {
     pub released: BTreeSet<Ipv4Addr>,
     /// The services that Envoy has, by their KRIs without a section.
     pub kept: BTreeSet<Kri>,
-    /// Whether the Envoy has requested too many addresses without a service. From then on, only connections to the exact addresses of services wait.
+    /// Whether the Envoy has requested too many addresses that belong to no service, as in a network scan. From then on, a connection waits
+    /// for the control plane only if it goes to the exact address of a service.
     pub scans: bool,
     /// Whether the Envoy has ever received all services that it may call. If so, it keeps all of them.
     pub has_all: bool,

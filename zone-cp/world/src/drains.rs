@@ -12,7 +12,7 @@ use ursa_state::View;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Drains {
     shifts: BTreeMap<String, Shift>,
-    /// A message for each stored drain that cannot be read. Its zone keeps its calls.
+    /// An error message for each stored drain that cannot be parsed. Such a drain is ignored, so its zone keeps receiving traffic.
     pub problems: Vec<String>,
 }
 
@@ -36,7 +36,7 @@ impl Drains {
         self.shifts.get(zone).map_or(0, |shift| shift.percent.min(DRAINED))
     }
 
-    /// Whether the proxies of a gateway's workload report "not ready" to their load balancers.
+    /// Whether this gateway workload is drained together with its zone. Its proxies then report "not ready" to their load balancers.
     pub fn has_gateway(&self, zone: &str, mesh: &str, workload: &str) -> bool {
         let drained = self.shifts.get(zone).filter(|shift| shift.percent >= DRAINED);
         drained.is_some_and(|shift| shift.gateways.contains(&(mesh.to_owned(), workload.to_owned())))

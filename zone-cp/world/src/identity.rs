@@ -74,7 +74,7 @@ pub fn signed_ca_secret(identity: &Parsed<MeshIdentity>) -> Option<ResourceKey> 
     ResourceKey::new(Kind::Secret, identity.resource.mesh(), &name).ok()
 }
 
-/// Whether the identity has issued certificates in this zone before, by its status.
+/// Whether the identity's status shows that it has issued certificates in this zone before.
 pub fn was_ready(identity: &Resource) -> bool {
     identity
         .status::<MeshIdentityStatus>()

@@ -4,8 +4,9 @@
 //! first stream of an Envoy ──> Starting ── its Envoy has its listeners ──> Serving ── told to drain ──> Draining ── stream ends ──> removed
 //!                                                                              ^── another run is there, or it is live again ──┘
 //! ```
-//! The phase is stored in the label [`LABEL`], which nobody else writes. A drain also names the run that requested it, so that the next run does not
-//! inherit it. Listeners and endpoints omit the label ([`shown`]), so a phase change replaces none of them.
+//! The phase is stored in the label [`LABEL`], which only the control plane writes. For a drain, the label also has the instance ID of the
+//! sidecar process (the "run") that requested it, so that a restarted sidecar does not inherit the drain. Listeners and endpoints omit the
+//! label ([`shown`]), so a phase change replaces none of them.
 //!
 //! For Kuma's components, the phase is also stored in Kuma's fields. A starting proxy has `NotReady` inbounds. A draining proxy has `NotReady`
 //! inbounds with `health.ready: false`, and `NotReady` zone listeners.
@@ -16,9 +17,9 @@
 //!   for a phase.
 //! - An inbound that a phase marked as not ready becomes ready when the phase ends.
 //!
-//! If the proxy sends its own Dataplane, the original state is restored from that. For a manually
-//! created Dataplane it is inferred from the fields, so only the inbounds are marked. An inbound
-//! that was `NotReady` with `health.ready: false` is only `NotReady` afterwards.
+//! When a phase ends, the Dataplane's original readiness fields are restored. If the proxy sends its own Dataplane, they are taken from
+//! that Dataplane. For a manually created Dataplane they must be inferred from the stored fields, so a phase marks only its inbounds. One
+//! detail is lost: an inbound that was `NotReady` with `health.ready: false` is only `NotReady` afterwards.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -55,8 +56,8 @@ impl Phase {
         }
     }
 
-    /// Returns the spec of a Dataplane in this phase. `given` is the canonical spec that the proxy sent, or the stored one in the phase Serving.
-    /// `by_hand`: the Dataplane was created manually, so no proxy will send it again.
+    /// Returns the spec that a Dataplane has in this phase. `given` is the spec for the phase Serving: either the canonical spec that the
+    /// proxy sent, or the stored spec. `by_hand` says that the Dataplane was created manually, so no proxy will send it again.
     pub fn apply(self, given: &Value, by_hand: bool) -> Value {
         let mut out = given.clone();
         if self == Self::Serving {
@@ -89,7 +90,7 @@ impl Phase {
         canonical(out)
     }
 
-    /// Returns the label's value. `run` is the run that requested the drain.
+    /// Returns the value of the phase label. `run` is the instance ID of the sidecar process that requested the drain.
     fn value(self, run: Option<&str>) -> Option<String> {
         match (self, run) {
             (Self::Starting, _) => Some(STARTING.to_owned()),
@@ -99,7 +100,7 @@ impl Phase {
         }
     }
 
-    /// Returns the labels of a Dataplane in this phase. `run` is the run that requested the drain.
+    /// Returns the labels of a Dataplane in this phase. `run` is the instance ID of the sidecar process that requested the drain.
     pub fn label(self, mut labels: Labels, run: Option<&str>) -> Labels {
         match self.value(run) {
             Some(value) => labels.insert(LABEL.to_owned(), value),
@@ -166,7 +167,8 @@ pub fn serve(stored: &Resource, given: Option<&Value>) -> Op {
     mark(stored, Phase::Serving, None, spec)
 }
 
-/// Returns the op that marks a stored Dataplane as drained by this run, or `None` if it is marked already.
+/// Returns the op that marks a stored Dataplane as draining, or `None` if it is marked already. `run` is the instance ID of the sidecar
+/// process that requests the drain.
 pub fn drain(stored: &Resource, run: Option<&str>) -> Option<Op> {
     let is_noted = Phase::of(stored) == Phase::Draining;
     if is_noted && run.is_none_or(|run| is_drained_by(stored, run)) {
@@ -191,7 +193,7 @@ fn canonical(spec: Value) -> Value {
     (Kind::Dataplane.descriptor().canonical)(spec.clone()).unwrap_or(spec)
 }
 
-/// Converts a run's id into a valid part of a label value.
+/// Converts the instance ID of a sidecar process into a valid part of a label value.
 fn short(run: &str) -> String {
     let hash = Sha256::digest(run.as_bytes());
     hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect()

@@ -74,7 +74,7 @@ pub struct Advertised {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyProcess {
     pub address: Option<SocketAddr>,
-    /// ID of one run of Ursa's `dataplane` or `zone-ingress`. Stock proxies have none.
+    /// Instance ID of a `dataplane` or `zone-ingress` process. It changes on every restart. A stock `kuma-dp` has none.
     pub instance: Option<Arc<str>>,
 }
 
@@ -128,8 +128,8 @@ pub struct NewStream {
     pub binds_outbounds: bool,
     /// Whether the proxy's listeners get socket options. Envoy refuses to change those of a running listener, so this is decided when Envoy starts.
     pub has_socket_options: bool,
-    /// Whether Envoy should count the outcomes of calls. This is true only if the sidecar reads
-    /// those counters and this zone counts calls, so the listeners of other proxies do not change.
+    /// Whether Envoy should count the outcomes of calls. It is true only if the sidecar reads those counters and this zone counts calls.
+    /// That keeps the listeners of all other proxies unchanged.
     pub counts_outcomes: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     pub delays_tcp_routes: bool,

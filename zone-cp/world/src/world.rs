@@ -50,11 +50,11 @@ pub use relays::{FORWARD_PORTS, Relays, uses_proxy};
 pub use selection::Selection;
 pub use stamps::{Stamp, Stamps};
 
-/// The inputs of a world other than the store.
+/// The inputs of a `World` snapshot that do not come from the store.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
-    /// The streams for which certificate issuance has run. Do not configure any other stream from
-    /// this world: its proxy may have no certificate yet, and would be told to close its inbounds.
+    /// The streams whose proxies the certificate issuer has already processed. Do not configure any other stream from this snapshot: its
+    /// proxy may have no certificate yet, and would be told to close its inbounds.
     pub seen: Streams,
     /// The resolved IP addresses of the DNS names that proxies and ingresses use as addresses.
     pub names: Arc<Names>,
@@ -74,14 +74,15 @@ pub struct Inputs {
 #[derive(Clone, Debug)]
 pub struct World {
     pub zone: ZoneName,
-    /// Sequence number of this world in this process. Several worlds may share a revision, because not all inputs are stored.
+    /// Sequence number of this snapshot within this process. Several snapshots may have the same store revision, because some inputs do not
+    /// come from the store.
     pub number: u64,
     pub zone_revision: u64,
     /// The ID of the store's history. Revisions can be compared only within one history.
     pub history: HistoryId,
     pub global: Option<GlobalRevision>,
     pub meshes: BTreeMap<Arc<str>, Arc<MeshWorld>>,
-    /// The changes since the previous world, by mesh.
+    /// The changes since the previous snapshot, by mesh.
     pub changes: BTreeMap<Arc<str>, Changes>,
     pub svids: Arc<Svids>,
     pub inputs: Inputs,
@@ -194,8 +195,8 @@ impl World {
         }
     }
 
-    /// Returns the resources that changed since this world, by mesh and kind. Returns `None` if the
-    /// changes are unknown or this is the first world.
+    /// Returns the resources that changed between this snapshot and `view`, by mesh and kind. Returns `None` if the changes are unknown or
+    /// this is the first snapshot.
     fn touched(&self, view: &View) -> Option<BTreeMap<String, Touched>> {
         if self.zone_revision == 0 || self.history != view.history_id() || view.revision() < self.zone_revision {
             return None;
@@ -217,15 +218,14 @@ impl World {
         self.inputs.seen.get(proxy)
     }
 
-    /// Whether this stream of the proxy, or a newer one, was known when certificates were issued.
+    /// Whether the certificates in this snapshot were issued after this stream of the proxy, or a newer one, had connected.
     pub fn has_seen(&self, proxy: &ProxyId, stream: u64) -> bool {
         self.stream(proxy).is_some_and(|known| known.number >= stream)
     }
 
-    /// Whether the proxy's token allows it a certificate of this identity. If the SPIFFE ID
-    /// contains the workload, the token must be bound to that workload. Tokens are checked when a
-    /// stream begins, but identities and labels may change later. Returns `true` for a proxy that
-    /// is not connected.
+    /// Whether the proxy's token permits it to get a certificate of this identity. If the SPIFFE ID contains the workload, the token must
+    /// be bound to that workload. The check at the start of a stream is not enough, because identities and labels may change later. Returns
+    /// `true` for a proxy that is not connected.
     pub fn is_bound(&self, identity: &MeshIdentity, dataplane: &Resource) -> bool {
         let proxy = ProxyId::new(dataplane.mesh(), dataplane.name());
         match self.stream(&proxy) {
@@ -248,7 +248,8 @@ impl World {
         id.ok().map(|id| id.to_string())
     }
 
-    /// Whether both worlds have the same content, compared by pointer. It is never true for different content.
+    /// Whether two snapshots have the same content. It compares pointers, so it may return `false` for equal content, but never `true` for
+    /// different content.
     pub fn same(&self, other: &Self) -> bool {
         let meshes = self.meshes.len() == other.meshes.len()
             && self

@@ -7,7 +7,7 @@ use ursa_zone_world::{demand::Demand, proxy::ProxyId, reads::Reads, world::World
 
 use crate::snapshot::ProxySnapshot;
 
-/// Makes the configurations of proxies. Equal worlds give equal versions.
+/// Builds the configurations of proxies. Equal `World` snapshots give equal resource versions.
 pub trait Generator: Send + Sync + 'static {
     /// Builds a proxy's configuration, and returns it with the topics that it depends on. Returns
     /// `None` if the world has no such proxy.
@@ -26,7 +26,7 @@ pub trait Generator: Send + Sync + 'static {
     /// selects whether shadow policies apply. Nothing is cached.
     fn preview(&self, world: &World, proxy: &ProxyId, shadow: Shadow) -> Option<ProxySnapshot>;
 
-    /// Returns a generator with empty caches. Use it for a world that is not served to proxies.
+    /// Returns a generator with empty caches. Use it for a `World` snapshot that is not served to proxies.
     fn scratch(&self) -> Box<dyn Generator>;
 
     /// Adds the listener from which a stock `kuma-dp` reads its hostnames and metrics settings.

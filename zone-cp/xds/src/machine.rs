@@ -115,7 +115,8 @@ impl Machine {
         self.standing == Some(Standing::RunsAll)
     }
 
-    /// Whether the client has answered all listeners and routes of the newest snapshot. Later changes of endpoints do not delay this.
+    /// Whether the client has acknowledged or rejected all listeners and routes of the newest snapshot. Pending endpoint updates do not
+    /// count.
     pub fn has_listeners(&self) -> bool {
         let Some(snapshot) = &self.snapshot else { return false };
         let has_routes = self.types[&XdsType::Route].untold(snapshot.of(XdsType::Route)).next().is_none();
@@ -298,8 +299,8 @@ impl Machine {
         }
     }
 
-    /// Whether the snapshot's clusters and endpoints are accepted, so that listeners and routes may name them. A rejected cluster must not block
-    /// listeners for ever, although the client never asks for its endpoints.
+    /// Whether the client has accepted the snapshot's clusters and endpoints, so that listeners and routes may refer to them. The endpoints
+    /// of a rejected cluster are ignored: the client never requests them, so waiting for them would block the listeners forever.
     fn foundations_in_place(&self, snapshot: &ProxySnapshot) -> bool {
         let (clusters, endpoints) = (&self.types[&XdsType::Cluster], &self.types[&XdsType::Endpoint]);
         let refused = |name: &Name| {
@@ -408,7 +409,8 @@ impl Machine {
             let Some(state) = self.types.get_mut(&kind) else { continue };
             state.has_all = false;
             for name in &gone {
-                // Keep the entry in `refused`, so that rejected content is not sent again if it returns.
+                // Remove the resource only from `known`, not from `refused`. If a later snapshot adds the resource back with the same
+                // rejected content, that content must not be sent again.
                 state.known.remove(name);
             }
             let sent = Sent {

@@ -52,7 +52,7 @@ pub trait Response: Send + 'static {
     fn resource(&self, at: usize) -> Option<&[u8]>;
 }
 
-/// Streams pass boxed responses, because a channel allocates room for 32 messages at once.
+/// Responses are boxed in the stream's channel to save memory, because a channel allocates room for 32 messages at once.
 impl<R: Response> Response for Box<R> {
     fn head(&self) -> &DeltaDiscoveryResponse {
         R::head(self)

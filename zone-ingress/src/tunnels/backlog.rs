@@ -1,5 +1,6 @@
-//! Limits the memory of all tunnels. A stream's window must cover a long, fast link, but a slow reader leaves that much in memory. So the windows
-//! of all streams shrink as unread bytes pile up: SETTINGS_INITIAL_WINDOW_SIZE also changes open streams (RFC 9113, section 6.9.2).
+//! Limits the memory that all tunnels use. A stream's HTTP/2 flow-control window must be large enough for a fast link with high latency,
+//! but a slow reader then leaves a full window of data in memory. So the windows of all streams shrink as unread bytes pile up. This works
+//! because SETTINGS_INITIAL_WINDOW_SIZE also changes open streams (RFC 9113, section 6.9.2).
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
@@ -16,7 +17,7 @@ pub(super) const TUNNEL_WINDOW: u32 = 1024 * MIB;
 /// Above this many unread bytes, a stream that exceeds the smallest window is reset.
 const MAX_BYTES: i64 = 256 * MIB as i64;
 
-/// Returns the window of each stream while so many bytes are unread.
+/// Returns the flow-control window for each stream, given the total number of unread bytes.
 fn window_at(unread: i64) -> u32 {
     match unread / i64::from(MIB) {
         ..64 => FULL_WINDOW,
@@ -39,7 +40,7 @@ impl Backlog {
         }
     }
 
-    /// Returns an empty share for one stream.
+    /// Returns a new counter for the unread bytes of one stream.
     pub(super) fn share(&self) -> Share<'_> {
         Share { all: self, bytes: 0 }
     }
@@ -117,8 +118,9 @@ impl WindowWatch {
     }
 }
 
-/// Reminds a stream to announce its credit after a change of the window. h2 collects released credit until it reaches half of the window, and checks
-/// that only in `release_capacity`. A smaller window applies when the peer acknowledges it, which h2 does not report.
+/// A timer that makes a stream call `release_capacity` again after the flow-control window has changed. h2 sends a WINDOW_UPDATE only when
+/// the released capacity reaches half of the window, and checks that only in `release_capacity`. The timer is needed because a smaller
+/// window takes effect when the peer acknowledges it, and h2 does not report that moment.
 #[derive(Default)]
 pub(super) struct Reminder {
     next: Option<Deadline>,
@@ -127,7 +129,7 @@ pub(super) struct Reminder {
 
 impl Reminder {
     const FIRST_PAUSE: Duration = Duration::from_millis(100);
-    /// A peer that has acknowledged nothing in this time has lost its tunnel.
+    /// Upper limit for the pause between reminders. If the peer has acknowledged nothing for this long, the tunnel is dead anyway.
     const LAST_PAUSE: Duration = Duration::from_secs(30);
 
     pub(super) fn start() -> Self {

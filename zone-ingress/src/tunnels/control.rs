@@ -90,7 +90,8 @@ impl Control {
                     self.heard.renew();
                 }
                 _ = self.ticker.tick() => {
-                    // This announces collected credit, which may exceed a window that has shrunk.
+                    // Releasing 0 bytes makes h2 check whether a WINDOW_UPDATE is due. One can be due without new data, if the window has
+                    // shrunk.
                     self.receiver.flow_control().release_capacity(0)?;
                     self.send(Message::Heartbeat)?;
                 }

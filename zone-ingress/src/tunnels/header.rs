@@ -7,7 +7,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 pub(super) const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// A header without addresses. Envoy's listeners at Unix sockets expect a header too.
 pub(super) const EMPTY: &[u8; 16] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
-/// The type of the TLV that holds the purpose: the first of those that are reserved for applications.
+/// The type of the PROXY protocol TLV that holds the connection's `Purpose`. It is the first type that the protocol reserves for
+/// applications.
 pub(super) const PURPOSE: u8 = 0xE0;
 
 /// The reason why Envoy passes a connection to this program. Its text is `kind:value`.
@@ -15,7 +16,7 @@ pub(super) const PURPOSE: u8 = 0xE0;
 pub(super) enum Purpose {
     /// A tunnel of this hidden zone. Envoy checks that the peer is that zone's ingress.
     Tunnel(String),
-    /// A connection with this SNI, which names no service of this zone.
+    /// A call with this SNI. The SNI matches no service of this zone, so the call may be for a hidden zone.
     Call(String),
     /// A call from this zone to the ingress at this `host:port`.
     Forward(String),

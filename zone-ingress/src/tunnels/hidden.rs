@@ -32,12 +32,13 @@ use super::{Context, Error, HANDSHAKE_TIMEOUT, LOCAL_TIMEOUT, QUEUE, connect_out
 
 /// Number of tunnels of one ingress. With two, the death of one relay ingress usually leaves one open.
 const TUNNELS: usize = 2;
-/// Names of the sockets at which Envoy takes a tunnel, and at which it returns the tunnel with TLS.
+/// Names of the two Unix sockets through which Envoy adds TLS to a tunnel. Envoy accepts the plaintext at `DIAL`, and sends the encrypted
+/// bytes to `UPLINK`.
 pub(super) const DIAL: &str = "dial.sock";
 pub(super) const UPLINK: &str = "uplink.sock";
 /// Minimum and maximum pause before the next attempt to open a tunnel.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-/// Failed attempts cause a warning only after this long. A start and a handover take less.
+/// Failed attempts to open a tunnel are logged as a warning only after this long. Failures during a normal start or handover end sooner.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Why no tunnel is open.
@@ -61,7 +62,8 @@ struct Dialer {
     /// The address at which this ingress takes calls. The relay cannot choose another.
     ingress: SocketAddr,
     work_dir: PathBuf,
-    /// Held while one tunnel passes through Envoy, so that its two sockets are not confused with another's.
+    /// Held while a new tunnel is connected through Envoy, so that the plaintext socket of one tunnel is never paired with the TLS socket
+    /// of another.
     envoy: Mutex<()>,
 }
 
@@ -144,7 +146,7 @@ impl Dialer {
     /// Returns both ends of a connection through Envoy: the plain one, and the one that carries TLS.
     async fn through_envoy(&self) -> Result<(UnixStream, UnixStream), Error> {
         let _turn = self.envoy.lock().await;
-        // A new listener has no connection of an earlier attempt in its queue.
+        // Create a new listener each time, so that its accept queue has no connection from an earlier attempt.
         let uplink = listen(&self.work_dir.join(UPLINK))?;
         let mut plain = UnixStream::connect(self.work_dir.join(DIAL)).await?;
         plain.write_all(header::EMPTY).await?;
@@ -162,7 +164,7 @@ impl Dialer {
             .initial_window_size(window.now())
             .initial_connection_window_size(TUNNEL_WINDOW);
         builder.max_send_buffer_size(QUEUE as usize).max_concurrent_streams(MAX_STREAMS + 1);
-        // Many callers may hang up at once, and must not end the tunnel.
+        // Raise h2's limits on reset streams. Many callers may disconnect at once, and that must not close the tunnel.
         builder.max_pending_accept_reset_streams(MAX_STREAMS as usize);
         builder.max_local_error_reset_streams(None);
         let mut connection = builder.handshake(socket).await?;
@@ -202,7 +204,8 @@ struct Tunnel {
 }
 
 impl Tunnel {
-    /// Serves calls until the tunnel ends. It cancels `needs_successor` then, or earlier if the relay stops.
+    /// Serves calls until the tunnel closes. `needs_successor` is cancelled when the tunnel closes, or earlier if the relay announces its
+    /// shutdown.
     async fn serve(mut self, needs_successor: CancellationToken, is_replaced: CancellationToken) {
         let _counted = Counted::new(&self.context.metrics.tunnels);
         info!(relay = self.address, "a tunnel to the relay is open");

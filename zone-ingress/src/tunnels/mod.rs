@@ -106,7 +106,7 @@ impl Refusal {
 /// The state that all tunnels and calls of this process share.
 struct Context {
     tasks: Tasks,
-    /// `None` until the control plane has answered.
+    /// The tunnel settings. They are `None` until the control plane has sent them.
     settings: watch::Receiver<Option<Arc<Settings>>>,
     /// Cancelled when this ingress begins to drain.
     stopping: CancellationToken,
@@ -259,14 +259,14 @@ async fn forward(context: &Context, address: &str, mut socket: UnixStream) -> Re
 
 /// Connects to the ingress of another zone, through the proxy in `HTTPS_PROXY` if there is one.
 async fn connect_out(context: &Context, address: &str) -> Result<TcpStream, Error> {
-    /// Allows for one lost SYN, and leaves time to try another address.
+    /// Connect timeout. It is long enough for one SYN retransmission, and short enough to leave time for another address.
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
     let remote = within(CONNECT_TIMEOUT, Box::pin(context.connector.connect_to(address))).await??;
     SockRef::from(&remote).set_tcp_notsent_lowat(QUEUE)?;
     Ok(remote)
 }
 
-/// Answers a probe with one byte. It has come through the relay, a tunnel and this zone's Envoy.
+/// Answers a probe with one byte. The probe has passed through the relay, a tunnel and this zone's Envoy.
 async fn answer_probe(mut socket: UnixStream) -> Result<(), Error> {
     socket.write_all(b"+").await?;
     // Closing a socket with unread bytes resets it, and the answer could be lost.

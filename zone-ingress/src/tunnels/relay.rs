@@ -30,7 +30,8 @@ use super::{Context, Error, HANDSHAKE_TIMEOUT, LOCAL_TIMEOUT, QUEUE, Refusal};
 pub(super) const MAX_TUNNELS: usize = 32;
 /// A tunnel is replaced after this many calls. HTTP/2 has stream ids for twice as many (RFC 9113, section 5.1.1).
 const MAX_CALLS: u32 = 1 << 29;
-/// How long a replaced tunnel remains a last resort. A sibling may be asking for it while the replacement opens.
+/// How long a replaced tunnel is still offered as a last resort. Another ingress of this relay may be asking for the tunnel while its
+/// replacement opens.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// An open tunnel of a hidden zone.
@@ -45,7 +46,7 @@ struct Tunnel {
     needs_replacement: CancellationToken,
 }
 
-/// A place for one call in a tunnel. Dropping it frees the place.
+/// A reservation for one call in a tunnel. Dropping it releases the reservation.
 struct Slot(Arc<Tunnel>);
 
 impl Slot {
@@ -114,7 +115,7 @@ impl Relay {
             tokio::select! {
                 biased;
                 ended = &mut session => break ended?,
-                // The session then ends with the reason.
+                // If the connection ends first, drop it and wait for the session, which then fails with the reason.
                 ended = &mut connection => {
                     drop(connection);
                     return session.await.and(ended.map_err(Error::Http2));
@@ -196,7 +197,8 @@ impl Relay {
         }
     }
 
-    /// Reserves a place in the zone's best tunnel at this ingress: one that stays open, with the fewest calls.
+    /// Reserves a slot in the zone's best tunnel at this ingress. It prefers tunnels that are not closing, and then the tunnel with the
+    /// fewest calls.
     fn reserve(&self, zone: &str) -> Result<Slot, Refusal> {
         let all = self.tunnels.lock();
         let tunnels = all.get(zone).ok_or(Refusal::NoTunnel)?.iter();
@@ -211,13 +213,13 @@ impl Relay {
     /// Passes a connection with this SNI to a hidden zone that serves it.
     pub(super) async fn call(&self, sni: &str, mut socket: UnixStream) -> Result<(), Error> {
         if let Some(zone) = siblings::asked_zone(sni) {
-            // A sibling's call is never passed on again, so it cannot go round in a circle.
+            // A call that another ingress of this relay forwarded here is never forwarded again, so it cannot loop.
             let Ok(slot) = self.reserve(zone) else { return Ok(()) };
             siblings::answer(&mut socket, slot.offer()).await?;
             return self.carry(slot, socket).await;
         }
         let mut newest = self.context.settings.clone();
-        // Envoy has its configuration a moment before this program has its settings.
+        // Wait briefly for the settings, because Envoy gets its configuration slightly before this program gets them.
         let _ = within(LOCAL_TIMEOUT, newest.wait_for(Option::is_some)).await;
         let settings = newest.borrow().clone().unwrap_or_default();
         let mut zones = settings.zones_of(sni);

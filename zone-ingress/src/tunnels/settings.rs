@@ -11,7 +11,7 @@ use ursa_model::relay::zone_of_sni;
 pub(super) struct Settings {
     /// The hidden zones that use this zone as their relay.
     pub(super) hidden_zones: BTreeSet<String>,
-    /// The hidden zones that serve each SNI that names no zone.
+    /// For each SNI that does not contain a zone name, the hidden zones that serve it.
     pub(super) shared_names: BTreeMap<String, Vec<String>>,
     /// The other ingresses of this relay.
     pub(super) siblings: Vec<SocketAddr>,

@@ -1,7 +1,8 @@
 //! Passes a call to another ingress of the relay. A load balancer may send a zone's tunnels to one ingress, and its callers to another.
 //!
-//! The request goes to the sibling's usual port, as a ClientHello with the SNI `sibling.ZONE.via`. A sibling with a tunnel answers with one byte, and
-//! the call's bytes follow. Anybody may ask this way: it leads to the hidden zone's ingress, as every call does.
+//! The request goes to the usual port of the other ingress (the "sibling"), as a ClientHello with the SNI `sibling.ZONE.via`. A sibling
+//! that has a tunnel answers with one byte, and the call's bytes follow. The request needs no authentication, because it leads only to the
+//! hidden zone's ingress, like any other call.
 use std::net::SocketAddr;
 
 use futures::StreamExt;

@@ -16,7 +16,8 @@ use super::{Context, Error, Refusal};
 pub(super) const MAX_STREAMS: u32 = 4096;
 /// Bytes that are read from a socket at once: one HTTP/2 frame.
 const CHUNK: usize = 16 * 1024;
-/// A stream with more unread bytes than this gets a smaller window. It may carry many calls, and they all wait behind these bytes.
+/// A stream with more unread bytes than this gets a smaller flow-control window. One stream may carry many requests, and all of them wait
+/// behind the unread bytes.
 const STANDING_QUEUE: usize = 256 * 1024;
 
 /// Copies until both directions have ended. Sending begins before `receiver` is ready, which saves a round trip.
@@ -71,7 +72,7 @@ async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>)
 
 async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, mut socket: impl AsyncWrite + Unpin) -> Result<(), Error> {
     let (mut queue, mut unread) = (Queue::default(), context.backlog.share());
-    // Credit that the sender does not get back, because the reader is slower than the tunnel.
+    // `withheld` is the flow-control capacity that is not returned to the sender, because the socket's reader is slower than the tunnel.
     let (mut withheld, mut window) = (0, context.backlog.window());
     let mut reminder = if window.now() < FULL_WINDOW {
         Reminder::start()
@@ -83,7 +84,8 @@ async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, m
         let credit = tokio::select! {
             biased;
             written = socket.write(queue.front()), if !queue.is_empty() => {
-                // The reader is gone, but the bytes that it has sent must still be delivered.
+                // The socket's peer has stopped reading. Return `Ok`, because the bytes that it sent in the other direction must still be
+                // delivered.
                 let Ok(written) = written else { return Ok(()) };
                 queue.advance(written);
                 unread.remove(written);
@@ -106,7 +108,8 @@ async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, m
                 }
                 continue;
             }
-            // A smaller window may be less than the credit that the sender lacks, and the stream would stall.
+            // Return all withheld capacity when the window changes. A smaller window could be less than the withheld amount, and the stream
+            // would stall.
             _ = window.changed() => {
                 reminder = Reminder::start();
                 std::mem::take(&mut withheld)
@@ -115,7 +118,7 @@ async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, m
         };
         stream.flow_control().release_capacity(credit)?;
     }
-    // If the reader is gone, there is nobody to tell.
+    // Ignore an error, which only means that the socket's peer has already closed.
     let _ = socket.shutdown().await;
     Ok(())
 }

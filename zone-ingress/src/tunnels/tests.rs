@@ -167,7 +167,7 @@ async fn stalled_readers_use_limited_memory_lose_nothing_and_stall_no_other_call
     let relay = relay_of(&["shop".to_owned()], &[]);
     let zone = hidden_zone(&relay, "shop").await;
     has_tunnels(&relay.context, 2).await;
-    // This stream has used more credit than the smallest window, and the tunnel has not returned it yet.
+    // This stream has used more flow-control capacity than the smallest window has, and the receiver has not returned that capacity yet.
     let mut older = connect(&relay, "call:a.shop.via").await;
     older.write_all(b" ").await.unwrap();
     older.read_exact(&mut [0; 4]).await.unwrap();

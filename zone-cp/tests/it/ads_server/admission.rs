@@ -325,7 +325,8 @@ async fn only_the_token_of_an_ingress_lets_a_proxy_carry_tunnels() {
     }
 }
 
-/// An identity that is created after the stream began requires a workload, which the stream's token does not name.
+/// A MeshIdentity that needs a workload name is created after the stream began. The stream's token is not bound to a workload, so the proxy
+/// gets no certificate.
 #[tokio::test]
 async fn a_token_without_workload_never_gets_the_certificate_of_one() {
     let zone = TestZone::start().await;

@@ -195,7 +195,7 @@ async fn what_will_not_work_as_asked_for_is_said_in_the_answer() {
     let told = warnings(&zone.token_for("dp-1", "backend"), itself).await;
     assert!(told.iter().any(|w| w.contains("inbound http is left out")), "{told:?}");
 
-    // Callers could not find this proxy.
+    // Callers could not reach this proxy, because its workload name is not a valid service name.
     let mut unnamed: Value = serde_json::from_str(&backend("dp-1")).unwrap();
     unnamed["labels"]["kuma.io/workload"] = "order_service".into();
     let told = warnings(&zone.token_for("dp-1", "order_service"), unnamed).await;

@@ -101,7 +101,8 @@ async fn a_drain_is_answered_when_it_is_applied_and_the_next_run_starts_anew() {
     assert_eq!(zone.drain(body).await.0, 409, "an ended run cannot end the next one");
 }
 
-/// In a rolling restart, the second proxy is stopped when the first reports ready. The control plane may not know yet that it is ready.
+/// In a rolling restart, the second proxy is stopped as soon as the first proxy reports ready. The control plane may not know yet that the
+/// first proxy is ready.
 #[tokio::test]
 async fn the_last_one_that_serves_is_not_withdrawn_before_its_successor_serves() {
     let zone = TestZone::start().await;
@@ -173,7 +174,7 @@ async fn one_whose_calls_nobody_else_can_take_keeps_them() {
     streams.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
-/// A proxy that rejects its configuration does not run it, although nothing is left to send.
+/// A proxy that rejected its configuration must not count as up to date, even though the control plane has nothing more to send to it.
 #[tokio::test]
 async fn a_drain_names_those_that_refused_or_were_not_told() {
     let zone = TestZone::start().await;
@@ -204,7 +205,7 @@ async fn a_drain_names_those_that_refused_or_were_not_told() {
     refuse.abort();
 }
 
-/// The next run connects while the previous run waits for a successor.
+/// A restarted sidecar connects while the drain request of its previous process still waits for a replacement proxy.
 #[tokio::test]
 async fn a_run_that_was_replaced_while_it_asked_does_not_end_the_next() {
     let zone = TestZone::start().await;
@@ -238,8 +239,8 @@ fn phase_of(zone: &TestZone, name: &str) -> Phase {
     Phase::of(view.get(&ResourceKey::new(Kind::Dataplane, MESH, name).unwrap()).unwrap())
 }
 
-/// Waits until the control plane has handled all earlier changes and stored the derived resources.
-/// It makes two more changes, because each change is finished before the next is handled.
+/// Waits until the control plane has handled all earlier changes and stored the derived resources. To detect that, it makes two more
+/// changes and waits for each: the control plane finishes one change before it handles the next.
 async fn looked(zone: &TestZone) {
     let mut worlds = zone.worlds.clone();
     let timeouts = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"maxConnectionDuration": "1h"}}}]});
@@ -254,8 +255,8 @@ async fn looked(zone: &TestZone) {
     }
 }
 
-/// A drain request of an ended run arrives late, while the next run is reconnecting. The next run must not stay withdrawn, and a run that requested
-/// the drain itself must not serve again.
+/// The drain request of an old sidecar process arrives late, while the restarted sidecar is reconnecting. The new process must return to
+/// serving. A process that requested the drain itself must not.
 #[tokio::test]
 async fn a_run_that_returns_warm_serves_unless_it_asked_to_drain_itself() {
     let zone = TestZone::start().await;

@@ -98,7 +98,8 @@ async fn what_a_proxys_configuration_lacks_is_told_once_whenever_it_changes() {
         format!("its configuration is incomplete: {}; {}", of(9000, "a"), of(9001, "b"))
     );
 
-    // A service without the port causes a rebuild, and the configuration still lacks the same outbound.
+    // The first version of the service (port 81) causes a rebuild, but the same outbound is still missing. The second version has the right
+    // port.
     for port in [81, 80] {
         let service = json!({"ports": [{"port": port}]});
         zone.store.put(vec![put(Kind::MeshService, MESH, "a", &[], service)]);

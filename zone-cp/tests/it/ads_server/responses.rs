@@ -115,7 +115,7 @@ async fn a_stream_ends_with_its_status_after_what_came_before() {
     assert_eq!((pieces.len(), code), (1, Code::Unavailable));
 }
 
-/// Envoy logs the reason unchanged.
+/// The status message must stay readable, because Envoy logs it without decoding it.
 #[tokio::test]
 async fn the_reason_for_an_end_can_be_read() {
     let reason = Status::unauthenticated("the token is for \"a\", not \"ü\": 100 % sure");

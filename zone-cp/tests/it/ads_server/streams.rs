@@ -37,8 +37,8 @@ async fn a_proxy_registers_its_dataplane_and_shows_as_online() {
     assert!(insight.spec["subscriptions"][0]["disconnectTime"].is_null(), "{:?}", insight.spec);
 }
 
-/// The global control plane builds the names of the Dataplane and its insight from these labels. If
-/// they differed, it would not find the insight, and would show every Kubernetes proxy as offline.
+/// A Dataplane and its insight must have the same name labels, because the global control plane builds their names from those labels.
+/// Otherwise it would not find the insight, and would show every Kubernetes proxy as offline.
 #[tokio::test]
 async fn an_insight_is_named_like_its_dataplane() {
     let zone = TestZone::start().await;

@@ -77,7 +77,7 @@ impl Ads {
         });
     }
 
-    /// Waits until the proxy has answered its whole snapshot. Returns what it rejected since the last call.
+    /// Waits until the proxy has acknowledged or rejected every part of its snapshot. Returns the rejections since the last call.
     pub async fn settled(&self, node: &str) -> Vec<String> {
         let wanted = self.snapshots.borrow().get(node).cloned().unwrap();
         let mut progress = self.progress.subscribe();

@@ -1,4 +1,4 @@
-//! Worlds for tests: a store in memory, filled with resources as a zone would hold them, and the demo's two zones.
+//! Test fixtures: an in-memory store with the resources that a zone would have, and the demo's two zones.
 
 #![allow(dead_code, clippy::unwrap_used)]
 
@@ -64,7 +64,7 @@ pub struct Zone {
     state: State,
     index: u64,
     pub svids: Svids,
-    /// Problems that the last world reported.
+    /// The problems that were found when the last `World` snapshot was built.
     pub problems: Vec<String>,
     /// The addresses that DNS names resolve to.
     pub names: Names,
@@ -190,7 +190,7 @@ impl Zone {
         );
     }
 
-    /// Deletes a resource.
+    /// Deletes the `nth` resource of the store, not counting Meshes. The index wraps around.
     pub fn lose(&mut self, nth: usize) {
         let all: Vec<_> = self
             .state
@@ -295,7 +295,7 @@ impl Zone {
         self.put_trust_as(&format!("trust-{of_zone}"), of_zone, pem);
     }
 
-    /// Stores the MeshTrust that this zone makes for the MeshIdentity `identity` before it issues.
+    /// Stores the MeshTrust that this zone creates for the MeshIdentity named `identity` before that identity issues certificates.
     pub fn put_trust_of_identity(&mut self) {
         let zone = self.name.clone();
         self.put_trust_as(&hashed(MESH, "identity", &[]), &zone, ca(&zone).cert_pem());

@@ -217,7 +217,7 @@ fn a_proxy_changes_over_to_another_ca_when_everybody_knows_it_and_keeps_its_cert
     z.settle(Timestamp(6));
     assert!(Arc::ptr_eq(&first, &at(&mut z, 20).0));
 
-    // With another root, the MeshTrust is updated first.
+    // If the new CA has a different root, the root is added to the MeshTrust before the CA issues certificates.
     let next = CertificateAuthority::generate(&"default.west.mesh.local".parse().unwrap(), t0).unwrap();
     z.apply(vec![
         secret("mesh-ca", next.cert_pem.as_bytes()),

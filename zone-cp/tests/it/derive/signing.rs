@@ -22,7 +22,7 @@ use super::*;
 struct Signer {
     is_sealed: AtomicBool,
     hides_root: AtomicBool,
-    /// The next signature is under a new root.
+    /// If set, the signer switches to a new root certificate for its next signature.
     changes_root: AtomicBool,
     requests: AtomicUsize,
 }

@@ -282,7 +282,7 @@ impl Life {
         self.token_with(name, workload, &[])
     }
 
-    /// Issues a token. `enabled` lists the labels that the proxy must have, which allow it to be a zone proxy.
+    /// Issues a token. `enabled` lists the tags to set to `enabled` in it. Such tags allow the proxy to be a zone ingress or egress.
     fn token_with(&self, name: &str, workload: &str, enabled: &[&str]) -> String {
         let tags = enabled.iter().map(|label| ((*label).to_owned(), vec!["enabled".to_owned()]));
         let claims = DataplaneClaims {
@@ -452,7 +452,7 @@ impl Life {
             tasks,
             dir: Some(work_dir),
         };
-        // The proxy also counts as ready before it has started, so check that its Envoy answers too.
+        // The readiness flag is also true before the proxy has started, so check that its Envoy is live too.
         wait::until(&format!("{} is ready", sidecar.name), async || {
             readiness.is_ready() && sidecar.admin.ready().await.is_ok_and(|state| state.live)
         })

@@ -41,8 +41,8 @@ pub const KINDS: [XdsType; 4] = [XdsType::Cluster, XdsType::Endpoint, XdsType::L
 /// The model rejects every resource with this version.
 pub const BAD: u8 = 3;
 
-/// Maximum number of responses that may contain one bad resource until it is rejected alone. With 6 names per type these are the whole set, three
-/// rounds of halves, and the endpoints that follow a cluster.
+/// Maximum number of responses that may contain a bad resource before it is isolated and rejected alone. With 6 names per type, the limit
+/// covers the full set, three rounds of halving, and the endpoints that are resent after a cluster.
 const MAX_REJECTED_RESPONSES: usize = 10;
 
 pub fn is_bad(content: &str) -> bool {
@@ -82,7 +82,7 @@ pub fn snapshot(config: &Config, revision: u64) -> Arc<ProxySnapshot> {
     Arc::new(snapshot)
 }
 
-/// Makes the even-numbered resources shared with other clients. While their content is equal, they are the same object.
+/// Builds resources in which the even-numbered ones are shared with other clients. Shared sets with equal content are the same `Arc`.
 fn half_in_common(kind: XdsType, all: impl Iterator<Item = (String, XdsResource)>) -> Resources {
     type Named = BTreeMap<Name, XdsResource>;
     type Content = (XdsType, Vec<(Arc<str>, Arc<str>)>);
@@ -120,12 +120,12 @@ pub struct Envoy {
     pub busy: BTreeSet<String>,
     pub held: BTreeMap<XdsType, BTreeMap<String, String>>,
     pub asked: BTreeMap<XdsType, BTreeSet<String>>,
-    /// The content that was rejected when it was sent alone, by type and name.
+    /// The content of each resource that was rejected as the only resource in a response, by type and name.
     pub alone: BTreeMap<(XdsType, String), String>,
-    /// Clusters with a version that was rejected alone on this stream. That version stays rejected,
-    /// even if it returns after another version.
+    /// The clusters of which a version was rejected as the only resource in a response, on this stream. That version stays rejected, even
+    /// if the snapshot changes to another version and back.
     pub lacking: BTreeSet<String>,
-    /// How often each content arrived in a row.
+    /// For each resource, its last received content and how many times in a row that content was received.
     pub came: BTreeMap<(XdsType, String), (String, usize)>,
     pub inbox: VecDeque<DeltaDiscoveryResponse>,
     pub outbox: VecDeque<DeltaDiscoveryRequest>,

@@ -8,9 +8,9 @@ use std::net::Ipv4Addr;
 
 use super::{Directory, is_virtual};
 
-/// Maximum number of cluster IPs that are listed individually. Above it, ranges are used. A new
-/// Service in a range then causes no sidecar update, but the first call to a non-mesh Service in a
-/// range also waits.
+/// Maximum number of cluster IPs that are listed individually. With more, CIDR ranges are used instead. The benefit is that a new Service
+/// inside a range needs no sidecar update. The cost is that the first call to a non-mesh Service inside a range also waits for the control
+/// plane.
 const MAX_LISTED: usize = 256;
 /// The prefix length of the widest range of cluster IPs. Source: Kubernetes, `--service-cluster-ip-range`, which takes at most 20 bits for hosts.
 const WIDEST: u32 = 12;

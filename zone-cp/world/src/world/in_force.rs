@@ -31,9 +31,9 @@ impl MeshWorld {
         let Authority::Failed(failure) = self.authority(identity) else {
             return None;
         };
-        // A local MeshTrust shows that the identity may have issued, because the zone creates it
-        // before the first certificate and keeps it. If the operator supplies the MeshTrust, the
-        // only evidence is the Secret of a signed CA.
+        // Decide whether the identity may have issued a certificate before. The zone's own MeshTrust is evidence of that, because the zone
+        // creates it before the first certificate and keeps it. If the operator supplies the MeshTrust instead, the only evidence
+        // is the Secret of a signed CA.
         let was_never_signed = failure.reason == Failure::NOT_SIGNED;
         let may_have_issued = local_trust(&self.trusts, identity).is_some() || (identity.spec.needs_given_trust() && !was_never_signed);
         (!may_have_issued).then_some(failure)

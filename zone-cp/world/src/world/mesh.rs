@@ -1,5 +1,5 @@
-//! The resources that the proxies of one mesh depend on, parsed, indexed, and reused from one world to the next. It follows a [`View`], and reports
-//! the [`Changes`] that affect proxies.
+//! The resources that the proxies of one mesh depend on, parsed and indexed. Unchanged parts are reused from one `World` snapshot to the
+//! next. The code applies each new [`View`], and reports the [`Changes`] that affect proxies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -58,7 +58,8 @@ pub struct MeshWorld {
     pub ingresses: Arc<BTreeSet<Arc<str>>>,
     /// This zone's egresses, through which external services are reached.
     pub egresses: Arc<Egresses>,
-    /// The ingress addresses of all zones. The list also gets a new pointer when the sockets that lead to them change.
+    /// The ingress addresses of all zones. The `Arc` is also replaced when the sockets used to reach these addresses change, so that
+    /// pointer comparisons detect that change.
     pub addresses: List<MeshZoneAddress>,
     pub relays: Arc<Relays>,
     /// The mesh's identities. An identity gets a new `Arc` when its CA changes, so that pointer

@@ -1,9 +1,9 @@
 //! Indexes the MeshTrafficPermissions by the callers that they name, so that a sidecar starts with
 //! the services that it is expected to call.
 //!
-//! The index is only a heuristic and grants no access. The proxies of other zones are not known
-//! here, so a policy is assumed to apply to the services whose name is a label value in its target.
-//! A policy for the whole mesh names no service.
+//! The index is only a heuristic and grants no access. A policy targets proxies, but the proxies of other zones are not known here. So a
+//! policy is assumed to apply to each service whose name equals one of the label values in the policy's target. A mesh-wide policy adds no
+//! service to the index.
 
 use std::collections::{BTreeSet, HashMap};
 

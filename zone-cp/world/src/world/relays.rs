@@ -23,7 +23,8 @@ use crate::{
     phase::Phase,
 };
 
-/// The ports at which an ingress behind an HTTP proxy forwards its zone's calls. Each address of another zone gets one.
+/// The port range for an ingress that reaches other zones through an HTTP proxy. The ingress listens on one of these ports for each address
+/// of another zone, and forwards its own zone's calls there.
 pub const FORWARD_PORTS: std::ops::Range<u16> = 10_100..11_000;
 
 /// An index of the hidden zones of a mesh, and of this zone's part in their tunnels.
@@ -31,7 +32,7 @@ pub const FORWARD_PORTS: std::ops::Range<u16> = 10_100..11_000;
 pub struct Relays {
     /// The relay of each hidden zone that has published an address.
     by_zone: BTreeMap<String, String>,
-    /// This zone's ingresses whose program carries tunnels, by name.
+    /// This zone's ingresses that support tunnels, by name.
     pub ingresses: BTreeMap<String, Arc<Parsed<Dataplane>>>,
     /// The port at which this zone's ingresses forward calls to each address of another zone. Empty unless they use an HTTP proxy.
     pub forward_ports: BTreeMap<(String, u32), u16>,
@@ -62,7 +63,8 @@ impl Relays {
         all.filter(|ingress| uses_proxy(ingress) && Phase::of(&ingress.resource) == Phase::Serving)
     }
 
-    /// Applies the creation, change or deletion of a proxy. Returns `None` if it neither carried nor carries tunnels.
+    /// Applies the creation, change or deletion of a proxy. Returns `None` if the proxy supports tunnels neither before nor after the
+    /// change.
     fn change(&self, before: Option<&Arc<Parsed<Dataplane>>>, after: Option<&Arc<Parsed<Dataplane>>>) -> Option<Self> {
         let carries = |proxy: &&Arc<Parsed<Dataplane>>| proxy.resource.label(TUNNELS).is_some() && proxy.spec.zone_listeners().0;
         let after = after.filter(carries);
@@ -134,7 +136,7 @@ impl MeshWorld {
         self.socket(address.unwrap_or(&networking.address), listener.port)
     }
 
-    /// Returns the SPIFFE IDs that this zone's ingresses may show in a tunnel, sorted.
+    /// Returns the SPIFFE IDs that this zone's ingresses may present in a tunnel's TLS handshake, sorted.
     pub fn own_ingress_ids(&self) -> Vec<String> {
         let ids = self.relays.ingresses.values().flat_map(|ingress| {
             let identities = selecting(self.identities.iter(), ingress).into_iter();
@@ -150,7 +152,7 @@ impl MeshWorld {
         Vec::from_iter(ids)
     }
 
-    /// Says why this zone cannot use `relay` as its relay, whatever its ingresses do.
+    /// Returns why the zone named `relay` cannot be this zone's relay, or `None` if it can. The state of the ingresses is not checked.
     pub fn relay_problem(&self, relay: &str) -> Option<String> {
         if *relay == *self.zone {
             Some(format!("zone {relay} names itself as its relay"))

@@ -44,7 +44,8 @@ impl MeshWorld {
 
     /// All sockets behind the address of an ingress, each with its address in the other IP family. A DNS name may have several.
     ///
-    /// A hidden zone behind an HTTP proxy reaches the address through its own ingresses, so it gets their sockets.
+    /// If this zone is hidden and uses an HTTP proxy, it reaches the address through its own ingresses. The result then has the sockets of
+    /// those ingresses.
     pub fn ingress_sockets(&self, address: &str, port: u32) -> Vec<(Socket, Option<IpAddr>)> {
         if !self.relays.forward_ports.is_empty() {
             let port = self.relays.forward_ports.get(&(address.to_owned(), port)).copied();

@@ -26,7 +26,7 @@ pub(super) struct TypeState {
     /// The version last sent to the client, by resource name. The value is `None` if the client was
     /// told that the resource does not exist, or if a NACK left its version unknown.
     pub(super) known: Relative<Option<Arc<str>>>,
-    /// The changes in the shared resources since the base of `known`.
+    /// The changes in the shared resources that `known` does not include yet.
     ahead: Arc<Changes>,
     /// The versions that the client rejected when they were sent alone, by resource name.
     pub(super) refused: BTreeMap<Name, Arc<str>>,
@@ -36,8 +36,8 @@ pub(super) struct TypeState {
     pub(super) suspects: BTreeMap<Name, Arc<str>>,
     /// The suspects, split into one part per response. Names that are no longer suspects are ignored.
     parts: VecDeque<Vec<Name>>,
-    /// Whether the last response resent suspects. If so, new resources are sent next, so that
-    /// neither group starves the other.
+    /// Whether the last response resent resources from `suspects`. If so, the next response carries new resources, so that neither group
+    /// starves the other.
     probed: bool,
     pub(super) in_flight: Option<InFlight>,
     /// Whether a response is due even if it is empty. A starting Envoy waits for the first response to a wildcard subscription.
@@ -52,9 +52,8 @@ pub(super) struct TypeState {
 }
 
 impl TypeState {
-    /// Handles a NACK. A resource that was sent alone is marked as rejected. If the response had
-    /// several resources, the bad one is unknown. Envoy may have accepted none of them (if one
-    /// cannot be decoded), or all that its error does not name.
+    /// Handles a NACK. If the response had one resource, that resource is marked as rejected. If it had several, it is not known which one
+    /// is bad. Envoy may have accepted all resources that its error message does not name, or none at all if one could not be decoded.
     ///
     /// The resources are then sent again in parts: first those that the error does not name, then
     /// each named one alone. If the error names none or all of them, the set is split in half.
@@ -66,7 +65,8 @@ impl TypeState {
             self.known.insert(name.clone(), None);
         }
         if !resources.is_empty() {
-            // Removals that were sent together with resources may have been ignored too. If only removals were rejected, nothing can be done.
+            // If the rejected response had both resources and removals, Envoy may have ignored the removals too. A rejected response with
+            // only removals is not retried.
             for (name, _) in sent.iter().filter(|(_, version)| version.is_none()) {
                 if kind.is_wildcard() {
                     self.known.insert(name.clone(), None);
@@ -125,9 +125,8 @@ impl TypeState {
         self.has_all && !self.owes_answer && self.ahead.is_empty() && self.again_with.is_empty() && self.suspects.is_empty()
     }
 
-    /// Returns the shared batch that this client needs: all changed shared resources, or the
-    /// endpoints of all changed shared clusters. Returns an empty batch if the client's state does
-    /// not match. Each resource is then checked separately.
+    /// Returns the shared batch of resources that this client needs: all changed shared resources, or the endpoints of all changed shared
+    /// clusters. Returns an empty batch if this client cannot use the batch as a whole. The caller then checks each resource separately.
     pub(super) fn batch(&mut self, available: &Resources) -> Arc<Batch> {
         let (ahead, clusters) = (mem::take(&mut self.ahead), mem::take(&mut self.again_with));
         let common = available.common();
@@ -177,7 +176,8 @@ impl TypeState {
         }
     }
 
-    /// Returns the names from `missing` for the next response, and whether they are part of a NACKed one.
+    /// Picks the names for the next response from `missing`. The flag is `true` if they are being resent to find the bad resource of a
+    /// NACKed response.
     pub(super) fn next_part(&mut self, missing: Vec<Name>, newest: &Resources) -> (Vec<Name>, bool) {
         if self.suspects.is_empty() {
             return (missing, false);

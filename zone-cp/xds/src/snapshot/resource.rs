@@ -77,7 +77,8 @@ impl XdsResource {
         let begins = (2..bytes.len()).filter(|at| bytes[*at..].starts_with(b"kri_"));
         begins.filter_map(|at| {
             let length = match (usize::from(bytes[at - 2]), usize::from(bytes[at - 1])) {
-                // A KRI has between 4 and 511 bytes, so a last length byte below 4 means a two-byte length.
+                // A KRI has between 4 and 511 bytes. So if the byte just before it is below 4, that byte must be the second byte of a
+                // two-byte length.
                 (low @ 128.., high @ ..4) => low - 128 + high * 128,
                 (_, length) => length,
             };

@@ -1,4 +1,4 @@
-//! Settings for the program beside an Envoy: those of MeshMetric, and those of tunnels.
+//! Settings for the Ursa process that runs next to an Envoy: the MeshMetric settings, and the tunnel settings.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// One kind of settings for the program beside an Envoy, with their version.
+/// The metrics settings or the tunnel settings for the Ursa process that runs next to an Envoy, with their version.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Settings {
     /// Hash of the content. Empty if there are no settings.

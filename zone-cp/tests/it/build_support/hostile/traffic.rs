@@ -79,7 +79,7 @@ pub fn health_check() -> BoxedStrategy<Value> {
         ("http", http),
         ("grpc", grpc),
     ]);
-    // Envoy accepts no other cluster until the first check is answered or has timed out.
+    // Use short timeouts, because Envoy accepts no other cluster until the first health check has been answered or has timed out.
     let timeout = word(&["0s", "1ms", "20ms", "soon"]);
     let conf = (conf, tcp, timeout).prop_map(|(mut conf, tcp, timeout)| {
         conf["tcp"] = tcp;

@@ -19,8 +19,8 @@ fn only_in<T>(list: &[Arc<Parsed<T>>], other: &[Arc<Parsed<T>>]) -> Vec<Arc<Pars
     list.iter().filter(|one| !other.contains(&Arc::as_ptr(one))).cloned().collect()
 }
 
-/// Whether two services are equal for proxies, apart from their state and instance labels. Those
-/// two change with every endpoint, as the counts in the status do.
+/// Whether two services are the same for proxy configuration, ignoring their `state` and their instance labels. These fields change with
+/// every endpoint, like the counts in the status.
 fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
     let in_same_state = MeshService {
         state: a.spec.state,
