@@ -86,8 +86,8 @@ pub struct StoreConfig {
     pub propose_timeout: Duration,
     /// Timeout of a read barrier. The default is 5 s.
     pub read_timeout: Duration,
-    /// In a group of one: how long opening the store may wait until all stored entries are applied. Default 60 s. With other members the
-    /// store opens at once, with the view that it has, see [`Store::wait_recovered`].
+    /// In a single-node group: the timeout for applying all stored entries when the store is opened. The default is 60 s. With other
+    /// members, the store opens at once with the view that it has, see [`Store::wait_recovered`].
     pub recovery_timeout: Duration,
     /// Encryption at rest. By default, keys are generated at the first start and kept in the data folder. `None` turns encryption off, and
     /// a folder that is already encrypted is then refused.
@@ -163,14 +163,15 @@ pub struct StoreStatus {
     pub applied: Option<u64>,
     pub snapshot: Option<u64>,
     pub purged: Option<u64>,
-    /// The feature level of the group, as far as this node has applied it, and the levels that this program knows.
+    /// The feature level of the group, as far as this node has applied the log. The next field, `levels`, is the range that this program
+    /// supports.
     pub level: u32,
     pub levels: Levels,
     /// Whether this node has applied everything that it had stored before its start.
     pub recovered: bool,
     /// The node has been admitted to the group. Before that it neither votes nor counts towards a majority.
     pub admitted: bool,
-    /// This node was in contact with a majority within the last lease.
+    /// Whether this node was in contact with a majority within the duration of the leader's lease.
     pub quorum: bool,
     /// Time since the last contact with a majority.
     pub quorum_age: Duration,
@@ -184,7 +185,7 @@ pub struct StoreStatus {
     pub disk_refuses: Option<String>,
     /// Number of syncs of the log since the start, and their total duration.
     pub syncs: (u64, Duration),
-    /// Size of all resources in bytes, without their history, and the limit.
+    /// Size of all resources in bytes, without their history. The next field, `max_bytes`, is the limit for this size.
     pub bytes: u64,
     pub max_bytes: u64,
     /// Free bytes of the file system with the data folder, if known.
@@ -227,15 +228,16 @@ pub(crate) struct Inner {
     recovered: watch::Sender<bool>,
     /// Cancelled by [`Store::shutdown`].
     pub(crate) closing: CancellationToken,
-    /// Notified when a call found that the core has ended.
+    /// Notified when a call finds that the Raft core has stopped.
     pub(crate) fatal: Arc<Notify>,
-    /// The core has ended, see `background`.
+    /// Whether the Raft core has stopped, see `background`.
     pub(crate) core_ended: AtomicBool,
     closed: tokio::sync::Mutex<bool>,
     /// Held during a membership change, so that only one change runs at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) snapshot_requests: Arc<raft::SnapshotRequests>,
-    /// The running read barriers, keyed by the ids of the leader and of the member that is called.
+    /// The read barrier requests in flight. The key is the leader's id, and the id of the member that the request is sent to (the leader
+    /// itself or a relay).
     barriers: Mutex<Barriers>,
 }
 
@@ -422,12 +424,12 @@ impl Store {
         *self.inner.level.borrow()
     }
 
-    /// The newest view on this node. It may be behind the group. Its revision tells how far.
+    /// The newest view on this node. It may lag behind the rest of the group; compare its revision to see by how much.
     pub fn view(&self) -> View {
         self.inner.views.borrow().clone()
     }
 
-    /// Publishes the newest view. A slow receiver skips intermediate ones.
+    /// Returns a watch of the newest view. A slow receiver skips intermediate views.
     pub fn subscribe(&self) -> watch::Receiver<View> {
         self.inner.views.clone()
     }
@@ -502,7 +504,8 @@ impl Store {
         }
     }
 
-    /// The members with their addresses: those from the configuration, or from the log for members that are not configured or have moved.
+    /// Returns the members with their addresses. An address comes from the configuration, unless the member is not configured or has moved.
+    /// In those cases it comes from the log.
     fn members_of<'a>(&self, nodes: impl Iterator<Item = (&'a u64, &'a MemberAddress)>) -> BTreeMap<u64, String> {
         let configured = self.inner.config.cluster.as_ref().map(|cluster| &cluster.members);
         nodes

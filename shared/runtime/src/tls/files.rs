@@ -79,7 +79,7 @@ fn load_folder(dir: &Path, sans: &[String], now: OffsetDateTime) -> Result<Loade
     make_server(&ca_pem, &read_pem(&ca_key)?, &cert, &key, wanted, now)?;
     let loaded = parse((&cert, &read_pem(&cert)?), (&key, &read_pem(&key)?), Some(ca_pem))?;
     match why_renew(&loaded, &[], now) {
-        // A freshly issued certificate fails the check only if the CA has expired or was not created by Ursa.
+        // A freshly issued certificate fails this check only if the CA itself is unusable, for example because it has expired.
         Some(reason) => Err(invalid(&ca_cert, format!("a certificate made from it {reason}"))),
         None => Ok(loaded),
     }

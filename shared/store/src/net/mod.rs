@@ -1,7 +1,7 @@
 //! Communication with the other members: gRPC over mutual TLS, with certificates of the cluster's own CA.
 //!
-//! - Certificate, node id, history and data folder are checked in both directions before a message counts.
-//! - A node that lost its data folder takes no part. In particular it never votes.
+//! - Both sides check the other's certificate, node id, history id and data folder id before they accept a message.
+//! - A node that lost its data folder does not take part in the group. In particular it never votes.
 //! - Every call has a deadline, and nothing here panics.
 //!
 //! Modules:
@@ -59,7 +59,7 @@ pub use tls::NodeTls;
 #[derive(Clone, Debug)]
 pub struct ClusterConfig {
     /// The `host:port` of each member's cluster listener by node id, including this node. It must be the same on all nodes. The first start
-    /// founds the group with these members. After that the log decides who is a member, and this map only provides addresses.
+    /// founds the group with these members. After that the Raft log defines the members, and this map only provides addresses.
     pub members: BTreeMap<u64, String>,
     /// Addresses that only this node uses to reach a member, for example through a proxy. The default is none.
     pub dial: BTreeMap<u64, String>,

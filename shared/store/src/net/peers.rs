@@ -1,7 +1,7 @@
-//! The other members as this node reaches them: connections, calls and their status.
+//! This node's client side for the other members: the connections to them, the calls, and each member's status.
 //!
 //! - Heartbeats and votes have their own connection, so no large message delays them.
-//! - A response is accepted only after its sender has passed the same identity checks as a caller.
+//! - A response is accepted only after its sender has passed the same identity checks as the sender of a request.
 //! - A call that the other side refused had no effect.
 use std::collections::BTreeMap;
 use std::fmt;
@@ -38,7 +38,7 @@ use crate::level::Levels;
 use crate::log::EntryId;
 use crate::raft::{ScaledClock, Timings};
 
-/// A connection counts as dead after this many leases without a response or any progress.
+/// A connection counts as dead if it has had no response and no progress for this many durations of the leader's lease.
 const DEAD_AFTER: u32 = 3;
 
 /// One member as this node sees it.
@@ -49,7 +49,7 @@ pub struct PeerStatus {
     pub problem: Option<Refusal>,
     /// Why the last connection failed, if it did.
     pub unreachable: Option<String>,
-    /// Time since the last answer.
+    /// Time since the member's last response.
     pub answered_ago: Option<Duration>,
     /// The round trip to the member, if it was measured in the last 10 s.
     pub round_trip: Option<Duration>,
@@ -67,8 +67,8 @@ pub(crate) struct Shared {
     pub(crate) known: KnownPeers,
     /// Last entry of this node's log when it was opened.
     log_end: Option<EntryId>,
-    /// The feature levels that this node supports. `level` is the group's level as far as this node knows, and `announced` holds the levels
-    /// that the other members support.
+    /// The feature levels that this node supports. The field `level` is the group's level as far as this node knows. The field `announced`
+    /// holds the levels that the other members support.
     levels: Levels,
     level: watch::Receiver<u32>,
     pub(crate) announced: watch::Sender<BTreeMap<u64, Levels>>,
@@ -80,15 +80,15 @@ pub(crate) struct Shared {
     /// When this node last accepted a message of a leader.
     pub(crate) leader_heard: Mutex<Option<Instant>>,
     pub(crate) apply_lag: ApplyLag,
-    /// Whether this leader is muted, so that it sends no leader messages. See `background::check_quorum`.
+    /// Whether this node has stopped sending leader messages, although Raft still considers it the leader. See `background::check_quorum`.
     pub(crate) muted: AtomicBool,
-    /// Whether this leader has started a leadership transfer. It then stays muted until another node leads.
+    /// Whether this leader has started a leadership transfer. It then sends no leader messages until another node leads.
     pub(crate) replaced: AtomicBool,
     pub(crate) disks: Disks,
-    /// The newest entry that this leader has reported to a follower as committed. The follower may serve that entry at once, even while
-    /// this node's log has no space to record the commit.
+    /// The newest entry that this leader has reported to a follower as committed. The follower may serve that entry at once, even if this
+    /// node has not been able to record the commit in its own log yet.
     told_committed: Mutex<Option<EntryId>>,
-    /// Set when the group has reported that it does not know this node as a member.
+    /// Set when the group has reported that it does not accept this node as a member. Holds the reason.
     pub(crate) evicted: watch::Sender<Option<Refusal>>,
     pub(crate) leader: watch::Sender<Option<u64>>,
     pub(crate) message_limit: usize,
@@ -99,7 +99,7 @@ pub(crate) struct Shared {
     pub(crate) round_trips: Mutex<RoundTrips>,
     /// The clock of the Raft core. It provides the current, scaled timings.
     pub(crate) clock: ScaledClock,
-    /// The time since which this leader has had uncommitted entries and has committed none of them.
+    /// When this leader began to wait for a commit: since this time it has had uncommitted entries, and has committed none of them.
     pub(crate) uncommitted_since: Mutex<Option<Instant>>,
     #[cfg(any(test, feature = "testing"))]
     pub(crate) faults: super::faults::Faults,
@@ -131,7 +131,7 @@ pub(crate) struct Parts {
     pub(crate) roster: Roster,
     pub(crate) admitted: bool,
     pub(crate) addresses: BTreeMap<u64, String>,
-    /// Addresses that override those learnt from others.
+    /// Addresses that override the ones that other members report.
     pub(crate) detours: BTreeMap<u64, String>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) message_limit: usize,
@@ -206,8 +206,8 @@ impl Peers {
         self.shared.leader.subscribe()
     }
 
-    /// A connection to a member for other services on its cluster listener. It is made when first used, and again after it broke. Calls
-    /// fail while the member cannot be reached.
+    /// A connection to a member, for calls to other services on the member's cluster listener. It is opened on first use, and reopened
+    /// after it breaks. Calls fail while the member is unreachable.
     pub fn channel(&self, node: u64) -> Channel {
         self.shared.connections.channel(node, ConnectionClass::OtherServices)
     }
@@ -234,7 +234,7 @@ impl Peers {
             .collect()
     }
 
-    /// Why the group does not accept this node, if it has said so.
+    /// The reason why the group does not accept this node as a member, if the group has reported one.
     pub fn evicted(&self) -> Option<Refusal> {
         self.shared.evicted.borrow().clone()
     }
@@ -298,7 +298,7 @@ impl Peers {
                 Method::SnapshotAt => client.snapshot_at(request).await,
             }
         };
-        // Boxed, because it is as large as the largest of all calls.
+        // Box the future, because it is as large as the future of the largest gRPC method.
         self.answered(node, class, method, Box::pin(ask), limit).await
     }
 
@@ -314,7 +314,8 @@ impl Peers {
         payload: Bytes,
     ) -> Result<Bytes, CallError> {
         self.shared.may_lead()?;
-        // Allow time for the transfer. After the last write, the message may still be in transit, or fully buffered by a proxy in between.
+        // Allow time for the transfer. After the last socket write, the message may still be in transit, or fully buffered by a proxy in
+        // between.
         let limit = self.shared.lease() + transfer_time(payload.len());
         #[cfg(any(test, feature = "testing"))]
         if self.shared.transport.is_some() {
@@ -324,7 +325,8 @@ impl Peers {
         self.answered(node, class, Method::Append, Box::pin(ask), limit).await
     }
 
-    /// Waits for the answer of `node`, and checks it. For entries, `limit` counts from the last bytes that were sent.
+    /// Waits for the response of `node`, and checks it. If the request carries log entries, the timeout `limit` counts from the last bytes
+    /// that were sent.
     async fn answered(
         &self,
         node: u64,
@@ -395,10 +397,10 @@ impl Shared {
         self.dial.refused(node, refusal);
     }
 
-    /// Whether a leader's messages may be sent.
+    /// Checks that this node may send leader messages.
     ///
     /// # Errors
-    /// This leader is muted.
+    /// This node has stopped acting as leader (it is muted).
     pub(crate) fn may_lead(&self) -> Result<(), CallError> {
         if self.muted.load(Ordering::Acquire) {
             return Err(CallError::Unreachable(
@@ -446,7 +448,8 @@ impl Shared {
         })
     }
 
-    /// Builds a request to node `to`. It names the sender, and the data folder and process that the receiver is known to have.
+    /// Builds a request to node `to`. The request contains this node's identity, and the data folder and process that this node has
+    /// recorded for `to`.
     pub(crate) fn head(&self, to: u64, payload: Bytes) -> peer::Call {
         let known = self.known.instance_of(to);
         let bytes = |id: Option<Uuid>| id.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(id.as_bytes()));
@@ -459,7 +462,7 @@ impl Shared {
         }
     }
 
-    /// Builds an answer.
+    /// Builds a response to node `to`.
     pub(crate) fn answer(&self, to: u64, result: Result<Bytes, Refusal>) -> peer::Answer {
         let result = match result {
             Ok(payload) => AnswerResult::Payload(payload),
@@ -471,7 +474,7 @@ impl Shared {
         }
     }
 
-    /// Checks that an answer is from `node` and returns its content.
+    /// Checks that a response is from `node`, and returns its content.
     ///
     /// # Errors
     /// [`CallError::Refused`], [`CallError::InvalidResponse`].
@@ -493,7 +496,7 @@ impl Shared {
     }
 
     async fn hear_unnoted(&self, node: u64, answer: peer::Answer) -> Result<Bytes, CallError> {
-        // A refusal is read first, because the node that refuses may be unknown here.
+        // Check the sender's identity only for a successful response. A rejection may come from a node that this node does not know.
         match answer.result {
             Some(AnswerResult::Payload(payload)) => {
                 let checked = self.check_answer(node, answer.from).await;

@@ -26,13 +26,13 @@ pub enum Refusal {
          they are found within a minute; if it should still be valid, correct the clocks"
     )]
     Expired { whose: String },
-    /// The two nodes belong to groups that were founded or restored separately.
+    /// The two nodes belong to different Raft groups, which were founded or restored separately.
     #[error(
         "node {node} belongs to history {theirs}, this node to {ours}: they hold different data and are never mixed; decide which one is \
          right, and let the other node rejoin with an empty data folder (under a new id, if its own was ever removed there)"
     )]
     OtherHistory { node: u64, ours: HistoryId, theirs: HistoryId },
-    /// The node has lost the data folder with which the group knows it.
+    /// The node has lost its original data folder, whose id the group has recorded.
     #[error(
         "the group knows node {node} with another data folder; a node that has lost its folder has also lost its votes and log entries, and must \
          not vote: run it on that very folder if it still exists (a backup of it will not do, it is older), or remove node {node} from the \
@@ -63,12 +63,12 @@ pub enum Refusal {
     /// Two processes run on copies of one data folder.
     #[error("node {node} runs twice, on copies of one data folder: stop one of them for good")]
     Doubled { node: u64 },
-    /// The node has just started, or is new. It must store the instance id under which it is known here, before its new process is
-    /// recorded.
+    /// The node is new, or has just restarted. The rejecting member records the node's new process only after the node has stored the
+    /// instance id in `known`.
     #[error("node {node} has just started and introduces itself")]
     Introduce {
         node: u64,
-        /// The instance id under which the refusing member knows the node.
+        /// The instance id that the rejecting member has recorded for the node so far.
         known: Option<Uuid>,
     },
     /// The node has a certificate of the cluster but is not a member of the group.
@@ -83,7 +83,7 @@ pub enum Refusal {
          good; to use the machine anew, give it an empty folder and an id that was never used, and add that one"
     )]
     HasLeft { node: u64, history: HistoryId },
-    /// Two founders are configured with different members.
+    /// Two nodes that are founding the group are configured with different lists of members.
     #[error(
         "node {node} is configured with the members {theirs}, this node with {ours}: give all nodes the same list of members, then the group \
          is founded"
@@ -92,7 +92,7 @@ pub enum Refusal {
     /// The call needs a write, and the disk refuses it.
     #[error("the disk of node {node} refuses writes at the moment ({reason})")]
     DiskRefuses { node: u64, reason: String },
-    /// The node is on its first start and may not take part yet.
+    /// The node has started for the first time, and has not been admitted to the group yet.
     #[error("node {node} has not been admitted to the group yet")]
     NotReady { node: u64 },
     /// The store of the node is closed or closing.
@@ -133,7 +133,8 @@ impl Refusal {
             | Self::Shortened { node: it, .. }
             | Self::Doubled { node: it }
             | Self::HasLeft { node: it, .. } => *it == node,
-            // Evict only a node that is too old. If it is too new for the reported level, the reporting node may be the outdated one.
+            // Evict a node only if its version is too old for the group's level. If its version is too new for the reported level, the
+            // reporting node may be the outdated one.
             Self::Level { node: it, level, max, .. } => *it == node && level > max,
             _ => false,
         }

@@ -1,7 +1,7 @@
 //! The members of the group, as far as this node knows. Only their calls are accepted: a certificate of the cluster alone is not enough.
 //!
-//! After an outage, a node's log may lack a member that was added meanwhile and is the leader. So the configured members, and those that other
-//! members report in their hellos, count as well.
+//! After an outage, a node's log may not list a member that was added meanwhile and is now the leader. So two more kinds of nodes count as
+//! members: the configured ones, and the ones that other members list in their hello messages.
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::RwLock;
@@ -27,7 +27,7 @@ struct State {
     /// The nodes that have left the group. They count as removed once the membership in the log no longer lists them.
     left: BTreeSet<u64>,
     history: HistoryId,
-    /// Members reported by each other member.
+    /// For each other member: the list of members that it has reported.
     told: BTreeMap<u64, BTreeSet<u64>>,
     /// The members that reject this node's identity.
     evicted_by: BTreeSet<u64>,
@@ -76,13 +76,13 @@ impl Roster {
         self.state.write().effective = members;
     }
 
-    /// Sets the nodes that have left the group with this history.
+    /// Sets the nodes that have left the group. `history` is the group's history id.
     pub(crate) fn set_left(&self, left: BTreeSet<u64>, history: HistoryId) {
         let mut state = self.state.write();
         (state.left, state.history) = (left, history);
     }
 
-    /// Whether the node has left. It gets no hellos and cannot be added again.
+    /// Whether the node has left the group. Such a node gets no hello messages, and cannot be added again.
     pub(crate) fn has_left(&self, node: u64) -> bool {
         let state = self.state.read();
         state.left.contains(&node) && !state.effective.contains(&node)
@@ -117,7 +117,7 @@ impl Roster {
 }
 
 impl Peers {
-    /// Publishes the other members.
+    /// Returns a watch of the ids of the other members.
     pub fn watch_others(&self) -> watch::Receiver<BTreeSet<u64>> {
         self.shared.roster.others.subscribe()
     }

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The round-trip time is the shortest of this many consecutive calls. A lost packet, a new connection or a paused process delays fewer
-/// calls than that.
+/// The round-trip time is the shortest duration among this many consecutive calls. That filters out a lost packet, a new connection or a
+/// paused process, which delay fewer calls.
 const SAMPLES: usize = 3;
-/// How long a measurement stays valid, and how long a higher scale is kept after it was last needed. Members exchange hellos every 2 s.
+/// How long a measured round trip stays valid. It is also how long the timings stay scaled up after that was last needed. Members exchange
+/// hello messages every 2 s.
 const MEMORY: Duration = Duration::from_secs(10);
-/// Number of round trips that a lease must cover. The last acknowledged heartbeat is up to two round trips old, and a lost packet adds one. A
-/// follower learns of the acknowledgement two round trips later.
+/// Number of round trips that the leader's lease must cover. The last acknowledged heartbeat is up to two round trips old, and a lost
+/// packet adds one more. A follower learns of the acknowledgement another two round trips later.
 const ROUND_TRIPS_PER_LEASE: u32 = 5;
 /// The part of a lease that does not depend on distance: Linux waits at least 200 ms before it sends a lost packet again (`TCP_RTO_MIN`).
 const RETRANSMISSION: Duration = Duration::from_millis(250);
@@ -33,7 +34,7 @@ struct Member {
 #[derive(Debug, Default)]
 pub(crate) struct RoundTrips {
     members: BTreeMap<u64, Member>,
-    /// The current scale, and when it was last needed.
+    /// The current factor for the Raft timings, and when that factor was last needed.
     scale: Option<(u32, Instant)>,
 }
 

@@ -1,8 +1,8 @@
 //! The listener for the other members.
 //!
 //! Every request needs a certificate of this cluster that names a node. Handlers find that node as [`PeerNode`] in the request's
-//! extensions. Other services are reachable for members only, and their streams end when the member leaves. The store's own calls check the
-//! membership themselves, so that the refusal can name its reason.
+//! extensions. Only members can call the other services on this listener, and their streams end when the member leaves the group. The
+//! store's own handlers check the membership themselves, so that they can return the reason for a rejection.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +43,8 @@ pub(crate) fn limits() -> Limits {
     }
 }
 
-/// Combines the store's routes with those of other services, each behind its checks.
+/// Combines the store's routes with the routes of other services. All routes require a node certificate, and the other services also
+/// require membership.
 pub(crate) fn identified(ours: Router, others: Router, peers: &Peers) -> Router {
     let others = others.layer(middleware::from_fn_with_state(peers.clone(), members_only));
     ours.merge(others)
@@ -61,7 +62,7 @@ async fn members_only(State(peers): State<Peers>, request: Request, next: Next) 
     }
 }
 
-/// Ends a response stream when its reader leaves the group.
+/// Wraps a response body so that it ends when member `id` leaves the group.
 fn while_member(body: Body, peers: Peers, id: u64) -> Body {
     let open = Some((body, Box::pin(left(peers, id))));
     let frames = futures::stream::unfold(open, |open| async {

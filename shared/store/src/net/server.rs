@@ -1,5 +1,6 @@
-//! Answers the calls of other nodes. Certificate, membership, addressee, history and data folder are checked in this order before the
-//! content is read. A node that has not been admitted answers only hellos, so it neither votes nor acknowledges anything.
+//! Handles the calls of other nodes. Before a call's content is read, these are checked in order: certificate, membership, target node id,
+//! history id and data folder. A node that has not been admitted responds only to hello messages, so it neither votes nor acknowledges
+//! anything.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -45,7 +46,7 @@ pub(crate) struct Service {
 enum Needs {
     Nothing,
     AdmittedMember,
-    /// This node has been admitted. The caller need not be a member, because it presents a token.
+    /// This node must have been admitted to the group. The caller need not be a member, because it presents a join token.
     AdmittedOnly,
 }
 

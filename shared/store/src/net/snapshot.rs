@@ -1,4 +1,5 @@
-//! Sends a snapshot file to a follower that is too far behind for the log, in chunks. [`super::receiving`] is the other end.
+//! Sends a snapshot file in chunks to a follower that is too far behind to catch up from the log. [`super::receiving`] is the receiving
+//! side.
 //!
 //! - An interrupted transfer resumes where it stopped, if the file is the same (`tests/group/transfer.rs`).
 //! - The rate is limited, so that most of the disk and network bandwidth is left to the log.
@@ -30,7 +31,8 @@ const ASK: Duration = Duration::from_secs(30);
 /// Size of a snapshot file's trailer, which holds the length and the checksum.
 const TRAILER: u64 = 16;
 
-/// Reads a file from front to back as messages. If it cannot be read, the stream ends early, which the receiver notices by the size.
+/// Reads a snapshot file sequentially, as a stream of messages. After a read error the stream ends early, and the receiver notices that
+/// bytes are missing.
 struct Reader {
     disk: Arc<dyn Disk>,
     file: Arc<dyn DiskFile>,
@@ -125,7 +127,8 @@ pub(crate) async fn arrived(peers: &Peers, node: u64, id: &str, size: u64) -> Re
     }
 }
 
-/// Sends an open snapshot from `offset` on. `payload` is its head. It fails when no bytes have moved for `limit`. If the future is dropped, the transfer is cancelled.
+/// Sends an open snapshot file from `offset` on. `payload` is the encoded first message of the transfer. The call fails when no bytes have
+/// been transferred for `limit`. If the future is dropped, the transfer is cancelled.
 ///
 /// # Errors
 /// See [`CallError`].

@@ -31,7 +31,7 @@ const ALPN: &[u8] = b"h2";
 /// Certificates of a node, as PEM.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NodeTls {
-    /// CA of the cluster. It may contain several while the CA is being replaced.
+    /// The CA certificate of the cluster. The PEM may contain several certificates while the CA is being replaced.
     pub ca_pem: String,
     /// Certificate chain of this node, leaf first. The leaf names the node in a URI, see `ursa_pki::node`.
     pub cert_pem: String,
@@ -273,7 +273,8 @@ struct Clients(Arc<Identity>);
 
 impl ClientCertVerifier for Clients {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        // A node has one certificate, so hints are not needed. They would only reveal the CA to strangers.
+        // Send no list of accepted CAs. A node has only one certificate to choose from, and the list would reveal the CA to unauthenticated
+        // clients.
         &[]
     }
 

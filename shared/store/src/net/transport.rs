@@ -25,7 +25,7 @@ const FRAME: usize = 5;
 /// Maximum size of a response, in bytes.
 const LONGEST: usize = 64 << 20;
 
-/// Why a call has no answer.
+/// Why a call got no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransportError {
     /// The call did not reach the other node.

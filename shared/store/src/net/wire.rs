@@ -31,7 +31,7 @@ pub(crate) struct AppendHead {
     pub(crate) quorum_age_ms: Option<u64>,
 }
 
-/// Answer to an append.
+/// The response to an append.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "append", rename_all = "snake_case")]
 pub(crate) enum Appended {
@@ -50,7 +50,7 @@ pub(crate) struct VoteCall {
     pub(crate) transfer: bool,
 }
 
-/// Answer to a vote request.
+/// The response to a vote request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Voted {
     pub(crate) vote: Vote,
@@ -58,7 +58,7 @@ pub(crate) struct Voted {
     pub(crate) last: Option<EntryId>,
 }
 
-/// A leader asks `to` to take over.
+/// A leadership transfer request: the leader asks member `to` to take over.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Transfer {
     pub(crate) from: Vote,
@@ -66,7 +66,7 @@ pub(crate) struct Transfer {
     pub(crate) last: Option<EntryId>,
 }
 
-/// Answer to a transfer.
+/// The response to a leadership transfer request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "transfer", rename_all = "snake_case")]
 pub(crate) enum Transferred {
@@ -108,7 +108,7 @@ pub(crate) struct SnapshotHave {
     pub(crate) offset: u64,
 }
 
-/// Answer to a snapshot transfer.
+/// The response to a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Installed {
     pub(crate) vote: Vote,
@@ -164,11 +164,11 @@ pub(crate) enum Proposed {
     },
 }
 
-/// Answer to the request for a read barrier.
+/// The response to a request for a read barrier.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "barrier", rename_all = "snake_case")]
 pub(crate) enum Barrier {
-    /// A node may answer the read once it has applied this entry.
+    /// A node may serve the read once it has applied this log entry.
     At {
         index: u64,
     },
@@ -180,15 +180,16 @@ pub(crate) enum Barrier {
     },
 }
 
-/// Content of the hello of a node that is about to found a group. Other hellos are empty.
+/// The content of a hello message from a node that is about to found a group. Hello messages from other nodes are empty.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// The configured members of that node.
+    /// The members in the sender's configuration.
     pub(crate) members: BTreeMap<u64, String>,
 }
 
 impl Hello {
-    /// Checks that `node`, which is configured with `theirs`, founds the same group.
+    /// Checks that `node` founds the same group as the sender of this hello. `theirs` is the list of members in the configuration of
+    /// `node`.
     ///
     /// # Errors
     /// [`Refusal::OtherMembers`], from the point of view of the node that sent this hello.
@@ -208,17 +209,17 @@ impl Hello {
     }
 }
 
-/// Answer to a hello.
+/// The response to a hello message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HelloAnswer {
-    /// The node has been admitted to the group.
+    /// Whether the responding node has been admitted to the group.
     pub(crate) admitted: bool,
-    /// Whether the node's log has entries after the initial membership, which means that the group has had a leader.
+    /// Whether the responding node's log has entries after the initial membership. If so, the group has had a leader.
     pub(crate) founded: bool,
-    /// The members in the node's log, with their addresses.
+    /// The members in the responding node's log, with their addresses.
     #[serde(default)]
     pub(crate) members: BTreeMap<u64, String>,
-    /// The log position that each member has acknowledged, as far as the node knows.
+    /// The log position that each member has acknowledged, as far as the responding node knows.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) confirmed: BTreeMap<u64, AckedIndex>,
 }

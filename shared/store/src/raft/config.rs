@@ -12,10 +12,10 @@ const MIN_HEARTBEAT: Duration = Duration::from_millis(10);
 
 /// Time intervals of the group. They must be the same on all nodes.
 ///
-/// A fail-over takes the leader's lease (`election_max`), an election timeout (`election_min..election_max`), a vote and one committed
-/// entry. That is 0.7 to 0.95 s with the defaults. No node starts an election before the lease has expired, so a pause of half a second (a
-/// slow sync, a busy machine) has no effect. A slow disk triggers no election, because heartbeats and their responses do not wait for the
-/// disk.
+/// A fail-over takes the sum of the leader's lease (`election_max`), an election timeout (`election_min..election_max`), one vote and the
+/// commit of one entry. That is 0.7 to 0.95 s with the defaults. No node starts an election before the lease has expired, so a pause of
+/// half a second (a slow sync, a busy machine) has no effect. A slow disk triggers no election, because heartbeats and their responses do
+/// not wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timings {
     /// The leader's heartbeat period. The default is 80 ms. The leader sends a member the next heartbeat only after the member has
@@ -34,8 +34,8 @@ pub struct Timings {
     /// default is true.
     pub adaptive: bool,
     /// Number of entries between two snapshots. The default is 20,000. At 1 KiB each, that is about 20 MiB of log, which takes a second to
-    /// replay at startup. The interval can be up to five times as long while the last snapshot is more than half the size of the log after
-    /// it.
+    /// replay at startup. A large snapshot is written less often: the interval grows up to five times while the last snapshot is larger
+    /// than half of the log written since.
     pub snapshot_every: u64,
 }
 
@@ -93,8 +93,8 @@ pub(crate) fn config(timings: &Timings) -> Config {
         // Without pre-vote, a partitioned node deposes a healthy leader when it reconnects. That happened in 24 of 24 measured cases without
         // pre-vote, and in 0 of 54 with it.
         enable_pre_vote: Some(true),
-        // A restarted leader must win a new term. It may have committed an entry that two followers had stored before its own disk did. If
-        // it lost that entry in a power loss and went on leading in the same term, it would write a different entry at that index. A new
+        // A restarted leader must win a new term. It may have committed an entry that two followers had stored, but its own disk had not.
+        // If a power loss then destroyed its copy and it continued in the same term, it would write a different entry at that index. A new
         // term costs one election, which a single-node group starts at once (see `store`).
         enable_leader_restore: Some(false),
         // This timeout counts from the last byte that was sent (`net::snapshot`). The default of 200 ms is only suitable for tests.
@@ -108,7 +108,8 @@ pub(crate) fn config(timings: &Timings) -> Config {
         // openraft would purge up to the newest snapshot. The store purges up to the previous one itself (see `background`).
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1024,
-        // Limits the proposals in the core. Further ones wait in their callers, where they have a deadline.
+        // Limit the number of proposals that are queued in the Raft core. Further proposals wait in the calling task, where they have a
+        // deadline.
         api_channel_size: Some(4096),
         ..Config::default()
     };

@@ -1,16 +1,17 @@
-//! Detects a log that has lost its end. A node records outside of the log what it has confirmed to others, and refuses to start if the log
-//! has less. This record, the *note*, is the file `confirmed` in the data folder.
+//! Detects a log that has lost its last entries. A node records outside of the log which entries and which vote it has acknowledged to
+//! other nodes. It does not start if the log lacks any of them. This record, called the *note*, is the file `confirmed` in the data folder.
 //!
-//! - The note never claims more than the log had durably when the note was written.
+//! - The note names only entries and votes that were durable in the log when the note was written.
 //! - Before Raft truncates the log, the note is durably set back to the new end of the log.
 //! - Other writes of the note are not synced, so they cost almost nothing.
 //!
-//! The file has two slots that are written alternately. Each has a sequence number and a checksum, so a torn write loses only the newest
-//! note. The note survives a crash of the process, but a power loss may undo the updates since its last sync. The log loses nothing in that
-//! case, because it was synced before anything was confirmed. The other members remember what an outdated note has missed, see
-//! `net::acked`.
+//! The file has two slots that are written alternately. Each has a sequence number and a checksum, so an incomplete write loses only the
+//! newest note. The note survives a crash of the process, but a power loss may undo the updates since its last sync. The log loses nothing
+//! in that case, because it was synced before anything was acknowledged. If the note is outdated, the other members still know what this
+//! node has acknowledged, see `net::acked`.
 //!
-//! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018) explains why a lost tail must be told from one that was never written.
+//! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018) explains why lost entries must be distinguished from entries that were
+//! never written.
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -102,7 +103,8 @@ impl Note {
 #[derive(Debug)]
 struct State {
     note: Note,
-    /// Increases whenever Raft truncates the log. Entries that were submitted in an earlier epoch are no longer recorded in the note.
+    /// A counter that increases whenever Raft truncates the log. Entries that were submitted in an earlier epoch are no longer recorded in
+    /// the `confirmed` file.
     epoch: u64,
 }
 
@@ -119,7 +121,8 @@ impl Confirmed {
     /// Checks the log against the `confirmed` file in `folder`, and updates that file. Blocks on the disk.
     ///
     /// # Errors
-    /// [`OpenError::Shortened`] if the log has less than the note, or another error if the note cannot be read or written.
+    /// [`OpenError::Shortened`] if the log lacks entries or a vote that the `confirmed` file records. Another error if that file cannot be
+    /// read or written.
     pub(crate) fn open(disk: &dyn Disk, folder: &Path, log: &LogState) -> Result<Self, OpenError> {
         let path = folder.join(NAME);
         let io = |action| {
@@ -204,8 +207,8 @@ impl Confirmed {
         self.noted(written);
     }
 
-    /// Handles the result of writing the note. A failure is only logged, because an outdated note claims less than the log has, which is
-    /// safe.
+    /// Handles the result of a write to the `confirmed` file. A failure is only logged. An outdated file records fewer entries than the log
+    /// has, which is safe.
     fn noted(&self, written: io::Result<()>) {
         match written {
             Ok(()) => self.failed.store(false, Ordering::Relaxed),
@@ -300,7 +303,7 @@ mod tests {
         };
         drop(open(&disk, &log(Some(id(2, 7)), Some(elected(2, 3)))).unwrap());
         assert!(open(&disk, &log(Some(id(2, 7)), Some(elected(1, 3)))).is_err());
-        // Entries beyond the note are valid, and noted from then on.
+        // A log may have more entries than the `confirmed` file records. Opening it records those entries too.
         drop(open(&disk, &log(Some(id(3, 8)), Some(vote(3, 2)))).unwrap());
         assert!(open(&disk, &log(Some(id(2, 7)), Some(vote(3, 2)))).is_err());
     }
@@ -322,8 +325,8 @@ mod tests {
         assert!(open(&disk, &log(Some(id(2, 4)), None)).is_err());
     }
 
-    /// After any power loss, a log that kept everything synced is accepted, and a log that lost what was noted before the last sync is
-    /// refused.
+    /// After any power loss, a log that has kept all synced entries is accepted. A log is rejected if it has lost an entry that the
+    /// `confirmed` file recorded before the file's last sync.
     #[test]
     fn a_power_loss_leaves_a_note_that_says_no_more_than_the_log() {
         for seed in 0..200 {
@@ -347,7 +350,7 @@ mod tests {
         confirmed.has(confirmed.epoch(), id(2, 8));
         drop(confirmed);
         let path = Path::new("/node/confirmed");
-        // The newest note is in the slot for odd numbers. Without it, the previous one counts.
+        // The newest record is in the slot for odd sequence numbers. If that slot is damaged, the previous record is used.
         disk.damage(path, |bytes| bytes[4096] ^= 1).unwrap();
         let error = open(&disk, &log(None, None)).unwrap_err();
         assert!(error.to_string().contains("it had those up to 2.7"), "{error}");
@@ -375,7 +378,7 @@ mod tests {
         assert_eq!(Note::decode(&none.encode()), Some(none));
     }
 
-    /// A note that was refused by the disk is written at the next attempt.
+    /// If the disk rejects a write of the `confirmed` file, the next attempt writes it.
     #[test]
     fn a_disk_that_takes_nothing_is_asked_again() {
         let disk = SimDisk::new(1);

@@ -120,7 +120,7 @@ impl Machine {
         self.level.subscribe()
     }
 
-    /// The requests between the state machine and the store.
+    /// Returns the shared state through which the state machine and the store request snapshots.
     pub(crate) fn snapshot_requests(&self) -> Arc<SnapshotRequests> {
         self.snapshot_requests.clone()
     }
@@ -180,8 +180,8 @@ impl Machine {
 
 #[cfg(feature = "defects")]
 impl Machine {
-    /// Injects seeded defects. Returns whether to skip the entry. If not, adds it to `twice`, the entries that a defect may apply a second
-    /// time.
+    /// Injects the deliberate defects that test the simulation. Returns whether to skip the entry. An entry that is not skipped is added to
+    /// `twice`, the list of entries that a defect may apply a second time.
     fn wrong_from_the_start(&mut self, entry: &super::Entry, twice: &mut Vec<(u64, ursa_state::Command)>) -> bool {
         let EntryPayload::Normal(proposal) = &entry.payload else {
             return false;

@@ -11,7 +11,7 @@ use ursa_runtime::lease::{self, Deadline};
 use super::{Raft, TypeConfig};
 use crate::codec::MemberAddress;
 
-/// The state of the group as one node sees it. Only the leader knows which members respond and how far their logs are.
+/// The state of the Raft group as one node sees it. Only the leader knows which members respond and how much of the log each of them has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GroupState {
     /// Voters and learners, with addresses.

@@ -36,8 +36,9 @@ use crate::log::{EntryId, Item, Vote};
 use crate::net::Peers;
 
 openraft::declare_raft_types!(
-    /// The Raft types. Leader ids have the standard form: there is one leader per term, so the term alone orders leaders. Never change
-    /// this. It is part of the stored data, and code outside of the store uses terms as fencing tokens of streams.
+    /// The type configuration for openraft. Leader ids have the standard form: there is one leader per term, so the term alone orders
+    /// leaders. Never change this form. It is part of the stored data, and code outside of the store uses terms as fencing tokens of
+    /// streams.
     pub TypeConfig:
         D = Proposal,
         R = Option<Applied>,
@@ -165,8 +166,8 @@ pub(crate) fn lease(timings: &Timings) -> std::time::Duration {
     timings.sane().election_max
 }
 
-/// Adds the members to a group of one that `raft` leads. They join as learners, and become voters together once all have caught up. If
-/// `raft` is shut down meanwhile, this returns an error.
+/// Adds `members` to a single-node group whose leader is `raft`. They join as learners, and become voters together once all have caught up.
+/// If `raft` is shut down meanwhile, this returns an error.
 pub(crate) async fn grow(raft: &Raft, closing: &CancellationToken, members: &BTreeMap<u64, String>) -> Result<(), String> {
     let me = *raft.node_id();
     let all = async {

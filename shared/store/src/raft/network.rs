@@ -135,7 +135,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let shared = self.peers()?.shared.clone();
         if let (Some(reason), false) = (shared.disks.closed_of(self.target), request.entries.is_empty()) {
-            // The member would refuse the entries. Its answers to heartbeats will show when its disk works again.
+            // The member would reject the entries because of its disk. Its responses to heartbeats will show when the disk works again.
             return Err(RPCError::Unreachable(Unreachable::from_string(format!(
                 "its disk refuses writes: {reason}"
             ))));
@@ -144,7 +144,7 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let vote = from_vote(&request.vote);
         let committed = request.leader_commit.as_ref().map(entry_id);
         shared.tell_committed(committed);
-        // Read this before the request is sent. The member must still have all of these entries when it responds.
+        // Read the member's last acknowledged entry before the request is sent. The member must still have that entry when it responds.
         let acked = shared.acked.acked(self.target, vote);
         let head = AppendHead {
             vote,
@@ -176,8 +176,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         Ok(match answer {
             Appended::Success => AppendEntriesResponse::Success,
             Appended::Partial { upto } => AppendEntriesResponse::PartialSuccess(upto.map(log_id)),
-            // The follower has lost entries that it acknowledged. Hide this from openraft, which would panic or count entries that are
-            // gone.
+            // The follower has lost entries that it acknowledged. Do not report the conflict to openraft, which would panic or count the
+            // lost entries as replicated.
             Appended::Conflict
                 if let (Some(had), Some(prev)) = (acked, head.prev)
                     && prev <= had =>

@@ -4,8 +4,8 @@
 //! each write by one or two milliseconds, far longer than the write itself. So a sleep below the timer resolution first yields to other
 //! tasks instead of using a timer.
 //!
-//! The sleep before a tick must not end early, or openraft repeats the tick until the deadline has passed. That loop never ends in a simulation, where
-//! time stands still while a task runs.
+//! The sleep before a tick must not end early. Otherwise openraft repeats the tick until the deadline has passed. That loop would never end
+//! in a simulation, where time stands still while a task runs.
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -115,9 +115,9 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + openraft::OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        // Raise the timeout to more than a lease, so that a node can measure a round trip that has just become longer. The core uses this
-        // function only for heartbeats, votes and leadership transfers, and would allow a heartbeat only one period. `network` waits for a lease
-        // for these responses.
+        // Raise the timeout above the leader's lease, so that a node can still measure a round trip that has just become longer. The Raft
+        // core uses this function only for heartbeats, votes and leadership transfers. On its own it would wait only one heartbeat period
+        // for a heartbeat's response. The module `network` limits the wait for these responses to one lease.
         let least = ScaledClock::current().map_or(Duration::ZERO, |clock| clock.timings().election_max * 3 / 2);
         Tokio::timeout(to_real(duration).max(least), future)
     }

@@ -24,7 +24,7 @@ pub struct ScaledInstant {
     real: Instant,
 }
 
-/// A clock that runs a whole number of times slower than real time. Clones share it.
+/// A clock that runs slower than real time by an integer factor. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct ScaledClock {
     /// The configured timings, which apply at scale 1.

@@ -2,10 +2,9 @@
 //! written almost continuously, so the cost of a change would grow with the size of the state. With large entries, the log would fill the
 //! disk before the count is reached.
 //!
-//! So a snapshot is made when the log since the last one is large compared to that snapshot. It is made at the latest after [`MAX_POSTPONEMENTS`] + 1 times the
-//! usual number of entries, or [`MAX_POSTPONEMENTS`] pieces of [`LOG_BYTES_PER_REQUEST`] bytes.
-//! This limits the log that a start has to replay. Snapshots are written by a thread
-//! of low priority (`disk::run_aside`).
+//! So a snapshot is made when the log since the last snapshot is large compared to that snapshot. It is made at the latest after
+//! [`MAX_POSTPONEMENTS`] + 1 times the usual number of entries, or after [`MAX_POSTPONEMENTS`] times [`LOG_BYTES_PER_REQUEST`] bytes of
+//! log. This limits how much log a node must replay at startup. Snapshots are written by a thread of low priority (`disk::run_aside`).
 use std::sync::atomic::AtomicBool;
 
 use tokio::sync::Notify;
@@ -14,10 +13,11 @@ use tokio::sync::Notify;
 const SMALL_SNAPSHOT_BYTES: u64 = 16 << 20;
 /// A snapshot is requested after this many bytes of log, regardless of the number of entries.
 const LOG_BYTES_PER_REQUEST: u64 = 128 << 20;
-/// Maximum number of times that a snapshot is postponed. Each time is either the usual number of entries or [`LOG_BYTES_PER_REQUEST`] bytes.
+/// Maximum number of times that a snapshot is postponed. Each postponement lasts for the usual number of entries between snapshots, or for
+/// [`LOG_BYTES_PER_REQUEST`] bytes of log.
 const MAX_POSTPONEMENTS: u64 = 4;
 
-/// Requests between the state machine and the store.
+/// Shared state through which the state machine and the store request snapshots.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotRequests {
     /// Notified when the log has become large. The store then asks openraft for a snapshot.

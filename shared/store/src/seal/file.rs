@@ -11,9 +11,9 @@
 //! crc32c          4   over everything before it
 //! "SEAL"          4
 //! ```
-//! The content is written from front to back and can be read anywhere. A block can be decrypted only in its own file, at its own position.
-//! If a file is cut at the end of a block, its last block is missing. The checksum covers the encrypted bytes, so damage is told from a
-//! wrong key without any key.
+//! The content is written sequentially and can be read at any offset. A block can be decrypted only in its own file, at its own position. A
+//! file that was truncated at the end of a block is detected, because the block that is marked as the last one is missing. The checksum
+//! covers the encrypted bytes, so damage can be distinguished from a wrong key without decrypting.
 use std::fmt;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! The key-encryption key (KEK), which wraps the data keys and is kept elsewhere. It is read from text and never printed. Messages use its
-//! id, a part of its hash.
+//! The key-encryption key (KEK), which wraps the data keys and is stored separately from them. It is parsed from text and never printed.
+//! Messages name it by its id, which is a part of its hash.
 use std::fmt;
 use std::io;
 use std::sync::Arc;

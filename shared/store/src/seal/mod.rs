@@ -4,8 +4,8 @@
 //! - **No part of a resource is readable on the disk.** Every log entry, snapshot block and value of the local database is encrypted,
 //!   regardless of the resource kind. `tests/encryption.rs` of the store searches all files for plaintext, and cuts the power at every call
 //!   during a key rotation. `tests/it/encryption.rs` of `global-cp` and `zone-cp` search every byte of real data folders for their Secrets.
-//! - **A torn tail, damage and a wrong key are told apart**, because the checksums cover the encrypted bytes. A wrong key never leads to a
-//!   truncation.
+//! - **An incomplete last write, damage and a wrong key are distinguished**, because the checksums cover the encrypted bytes. A wrong key
+//!   never leads to a truncation.
 //! - **A key is stored before it is used**, and deleted only when all data that it encrypts is durably gone.
 //! - Keys are never printed or logged.
 //!
@@ -17,13 +17,13 @@
 //! The cipher is AES-256-GCM-SIV (RFC 8452) with a random nonce of 96 bits per message. The location of the message (kind, term and index, segment
 //! and offset, file and block) is the associated data.
 //!
-//! - Random nonces need no stored state. A counter would have to survive crashes, and would still repeat when a folder is restored or
-//!   copied and both copies continue, or when the end of the log is truncated and written again. A random nonce repeats only by chance, or
-//!   if the machine's random generator is rewound with the image of a virtual machine.
+//! - Random nonces need no stored state. A counter would have to survive crashes. It would also repeat when two copies of a folder both
+//!   continue, or when the end of the log is truncated and written again. A random nonce repeats only by chance, or if restoring the image
+//!   of a virtual machine rewinds its random generator.
 //! - GCM-SIV tolerates a repeated nonce. It reveals only whether nonce, location and content are all the same. With GCM, a repeated nonce would
 //!   reveal the authentication key and the XOR of both contents.
-//! - 100,000 records a second for ten years are 2^45 messages. The chance that any nonce has repeated by then is below 2^-7. So keys do not
-//!   wear out, and `global-cp encryption rotate` is needed only for keys that somebody may have seen.
+//! - 100,000 records a second for ten years are 2^45 messages. The chance that any nonce has repeated by then is below 2^-7. So heavy use
+//!   never forces a key rotation. `global-cp encryption rotate` is needed only for keys that may have leaked.
 pub(crate) mod file;
 mod kek;
 mod key;
@@ -43,7 +43,7 @@ pub use ring::Keys;
 pub struct Encryption {
     /// The key-encryption key. With `None`, a key is generated at the first start and kept in the data folder as [`KEK_FILE`].
     pub kek: Option<Kek>,
-    /// Earlier key-encryption keys. Data keys that they wrap are wrapped again with the current one when the store is opened.
+    /// Earlier key-encryption keys. If one of them wraps the data keys, the store rewraps the data keys with the current key when it opens.
     pub previous: Vec<Kek>,
 }
 

@@ -29,7 +29,7 @@ const MAX_KEYS: usize = 8;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct File {
     format: u32,
-    /// Id of the key that wraps the others.
+    /// Id of the key-encryption key that wraps the data keys.
     kek: String,
     active: KeyId,
     keys: Vec<Wrapped>,
@@ -183,8 +183,8 @@ impl Keys {
         Ok(key.id())
     }
 
-    /// Durably removes all keys except `id`. Call it when no data is encrypted with them any more. Does nothing if `id` is no longer the
-    /// active key. Returns the number of removed keys.
+    /// Durably removes all keys except `id`. Call it when no data is encrypted with the other keys any more. Does nothing if `id` is no
+    /// longer the active key. Returns the number of removed keys.
     ///
     /// # Errors
     /// After an error, the old keys are still stored.
@@ -212,7 +212,8 @@ impl Ring {
         disk::write_atomic(&*self.disk, &self.path, (text + "\n").as_bytes())
     }
 
-    /// Writes the file if it has changed, and removes the folder's own key-encryption key after another one has replaced it.
+    /// Writes `keys.json` if it has changed. If another key-encryption key has replaced the one in the data folder, deletes the replaced
+    /// key.
     fn settle_in(&self, keks: &Keks) -> io::Result<()> {
         let file = self.state.lock().file.clone();
         if keks.rewrapped || !keks.has_ring {
@@ -254,11 +255,11 @@ impl State {
 
 /// The available key-encryption keys.
 struct Keks {
-    /// The key that wraps the data keys from now on.
+    /// The key-encryption key that wraps the data keys from now on.
     first: Kek,
-    /// The key in the data folder.
+    /// The key-encryption key that is stored in the data folder, if there is one.
     own: Option<Kek>,
-    /// The key that wraps the stored data keys.
+    /// The key-encryption key with which the data keys in `keys.json` are currently wrapped.
     wraps: Option<Kek>,
     has_ring: bool,
     rewrapped: bool,

@@ -27,8 +27,8 @@ use crate::seal::{self, Keys};
 
 const MAGIC: &[u8; 8] = b"URSASNAP";
 const END: &[u8; 4] = b"END\n";
-/// The format version that this program writes. Format 2 contains a state document of format 2, which older programs would otherwise
-/// mistake for damage. Format 1 can still be read.
+/// The format version that this program writes. A file of format 2 contains a state document of format 2. The file's version was raised
+/// too, because older programs would otherwise mistake that document for damage. Format 1 can still be read.
 const FORMAT: u32 = 2;
 const HEADER: usize = 16;
 const TRAILER: usize = 16;
@@ -44,7 +44,7 @@ pub struct Meta {
     pub last: Option<EntryId>,
     /// Members of the group at that entry.
     pub members: StoredMembers,
-    /// The history id, for people who inspect the file. The program uses the value in the document.
+    /// The history id, for people who inspect the file. The program itself reads the id from the state document.
     pub history: HistoryId,
     /// The revision, for people who inspect the file.
     pub revision: Revision,

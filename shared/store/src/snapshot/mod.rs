@@ -3,9 +3,10 @@
 //! - A file gets its final name only when its content is durable.
 //! - The previous generation is kept until the next snapshot is durable, and the log is purged only up to that generation
 //!   ([`Snapshots::purgeable`]). So one damaged file loses nothing.
-//! - A snapshot from the leader is stored twice until the next snapshot, because this node has no earlier log to fall back on.
-//! - A file that is being sent to another node is kept until it has arrived. The log entries after it are kept a while longer
-//!   ([`transfers`]).
+//! - A snapshot from the leader is stored twice until the next snapshot is made. If a single copy were damaged, this node would have no
+//!   earlier log to rebuild its state from.
+//! - A file that is being sent to another node is kept until the transfer is complete. The log entries that follow the snapshot are kept a
+//!   while longer ([`transfers`]).
 //!
 //! With encryption, each file is encrypted as a whole (`crate::seal::file`).
 mod file;
@@ -197,8 +198,8 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    /// Opens the folder, and creates it if it is missing. Loads the newest intact snapshot. Damaged ones are logged, renamed and returned.
-    /// The caller checks whether the log reaches far enough back without them.
+    /// Opens the folder, and creates it if it is missing. Loads the newest intact snapshot. Damaged snapshots are logged and renamed, and
+    /// their errors are returned. The caller must check that the log has all entries after the loaded snapshot.
     ///
     /// # Errors
     /// See [`Error`]. A damaged snapshot is returned in the result, and is not an error.
@@ -356,8 +357,8 @@ impl Snapshots {
         })
     }
 
-    /// Creates an empty temporary file for a snapshot from the leader, to be written sequentially. Leftover files are deleted at the next
-    /// start. They could not be read then, because their key exists only in this process.
+    /// Creates an empty temporary file for a snapshot from the leader. Write it sequentially. Leftover files are deleted at the next start:
+    /// they cannot be decrypted then, because their key exists only in this process.
     ///
     /// # Errors
     /// The file cannot be created.
@@ -463,7 +464,7 @@ impl Snapshots {
     }
 }
 
-/// Last entry of the older of two generations.
+/// The last log entry that the older of the two kept snapshots covers.
 fn behind_oldest(known: &[(Meta, PathBuf)]) -> Option<EntryId> {
     let newest = defects::on(Defect::PurgedBehindNewest);
     known.get(if newest { 0 } else { GENERATIONS - 1 })?.0.last

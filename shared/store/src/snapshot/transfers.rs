@@ -1,5 +1,5 @@
-//! Tracks snapshots that are being sent to other nodes. The file and the log entries after it must be kept until the receiver has both. An
-//! interrupted transfer is dropped after [`GRACE`], and any transfer after [`LONGEST`], so nothing is kept forever.
+//! Tracks snapshots that are being sent to other nodes. The snapshot file and the log entries that follow it must be kept until the
+//! receiver has both. An interrupted transfer is dropped after [`GRACE`], and any transfer after [`LONGEST`], so nothing is kept forever.
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,8 +11,8 @@ use crate::entry::EntryId;
 /// How long an interrupted transfer can be resumed. After a complete transfer, the log is also kept for this long, so that the receiver can
 /// catch up.
 const GRACE: Duration = Duration::from_secs(60);
-/// Maximum duration of a transfer. A file of 64 GiB could take hours over a slow link between regions. The limit exists because the log that is kept
-/// for the transfer would by then be larger than the file.
+/// Maximum duration of a transfer. The log cannot be purged while a transfer runs. A file of 64 GiB could take hours over a slow link
+/// between regions, and by then the retained log would be larger than the file.
 const LONGEST: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ struct Transfer {
     last: EntryId,
     until: Deadline,
     longest: Deadline,
-    /// The file has arrived.
+    /// Whether the receiver has the whole file.
     sent: bool,
 }
 
@@ -75,7 +75,7 @@ impl Transfers {
         open.min_by_key(|transfer| transfer.last).map(|transfer| &*transfer.path)
     }
 
-    /// Returns the entry after which the log must be kept for the transfers.
+    /// Returns the entry up to which the log may be purged. The receivers of the current transfers still need all later entries.
     pub(super) fn floor(&self) -> Option<EntryId> {
         self.0.values().map(|transfer| transfer.last).min()
     }

@@ -34,11 +34,11 @@ use crate::raft::{Entry, Machine, Timings};
 /// Bytes that a message between nodes may have in addition to the maximum size of a changeset. This leaves room for the entries of one
 /// request.
 const MESSAGE_OVERHEAD: usize = 4 << 20;
-/// An upper bound for the duration of a fail-over, in leases. A fail-over takes a lease, an election timeout, two rounds of votes and one
-/// committed entry.
+/// An upper bound for the duration of a fail-over, as a multiple of the leader's lease. A fail-over takes one lease, an election timeout,
+/// two rounds of votes and the commit of one entry.
 const FAILOVER_LEASES: u32 = 4;
 
-/// The certificate of this node, if it has other members.
+/// Loads this node's TLS identity. Returns `None` in a single-node group.
 pub(super) fn identity(config: &StoreConfig) -> Result<Option<Arc<Identity>>, OpenError> {
     let Some(cluster) = &config.cluster else { return Ok(None) };
     let wrong = |reason: String| Err(OpenError::Members { reason });
@@ -100,7 +100,7 @@ pub(super) fn peers(
 }
 
 impl Store {
-    /// Starts the tasks that wait for other members.
+    /// Starts the background tasks that depend on other members, such as admission to the group and catching up after a restart.
     pub(super) fn join_group(&self, peers: &Peers, tasks: &Tasks) {
         let inner = &self.inner;
         let Some(cluster) = &inner.config.cluster else { return };
@@ -135,8 +135,9 @@ impl Store {
         let mut metrics = inner.raft.metrics();
         tasks.spawn("store-recovery", OnExit::Ignore, |cancel| {
             let recovery = async move {
-                // Wait until the node has caught up. Unlike `wait_recovered`, this keeps the store alive only during the read. The read is
-                // needed because this node may have been the leader, and may have served entries that only the others had stored.
+                // Wait until the node has caught up, and then do a linearizable read. The read is needed because this node may have been
+                // the leader before its restart, and may have served entries that only the other members had stored. Unlike
+                // `wait_recovered`, this loop keeps the store alive only during the read.
                 loop {
                     let reached = {
                         let now = metrics.borrow_watched();
@@ -170,7 +171,8 @@ impl Store {
         peers.map_or_else(|| self.inner.config.timings.sane(), |peers| peers.shared.clock.timings())
     }
 
-    /// Lengthens a configured timeout if the members are so far apart that a fail-over would outlast it.
+    /// Returns the configured `timeout`, extended if necessary so that it outlasts a fail-over. Fail-overs take longer when the round trips
+    /// between the members are long.
     pub(crate) fn outlasting_a_failover(&self, timeout: Duration) -> Duration {
         let peers = self.inner.peers.as_ref().filter(|peers| peers.shared.clock.scale() > 1);
         peers.map_or(timeout, |peers| timeout.max(peers.shared.lease() * FAILOVER_LEASES))
@@ -215,9 +217,9 @@ impl Store {
         Router::new().route_service(&path, service)
     }
 
-    /// Starts a task that serves the other nodes, over TLS 1.3 with cluster certificates on both sides. Besides the store's own calls it
-    /// serves `others`, whose requests have a [`crate::PeerNode`] in their extensions and come from members of the group only. Does nothing
-    /// in a group of one.
+    /// Starts a task that serves the other nodes, over TLS 1.3 with cluster certificates on both sides. It serves the store's own calls and
+    /// the routes in `others`. Only members of the group can call `others`, and those requests have a [`crate::PeerNode`] in their
+    /// extensions. Does nothing in a single-node group.
     pub fn serve_peers(&self, listener: TcpListener, others: Router, tasks: &Tasks) {
         let Some(peers) = &self.inner.peers else { return };
         let routes = serve_routes(self.peer_routes(&tasks.cancel_token()), others, peers);
@@ -276,8 +278,8 @@ impl Store {
                     if tried.is_empty() {
                         return Ok(leader); // a group of one
                     }
-                    // Give up if no majority responds, for example when all nodes are stopped at once. No write can be accepted then, so
-                    // none is delayed.
+                    // Give up if no majority responds, for example when all nodes are stopped at once. The group cannot accept writes then
+                    // anyway, so a transfer would not help any write.
                     if !self.majority_answers(deadline).await {
                         self.mute_until_replaced();
                         return Err(Error::Unavailable(
@@ -294,7 +296,8 @@ impl Store {
                 let other = leads.wait_for(|now| now.is_some_and(|now| now != me));
                 let _ = lease::within(try_for.min(deadline.remaining()), other).await;
                 if deadline.has_passed() && self.is_leader() {
-                    // The core accepts no more writes once a transfer has started. Mute this leader, so that the others elect a new one.
+                    // The Raft core accepts no more writes once a transfer has started. Stop sending leader messages, so that the other
+                    // members elect a new leader.
                     self.mute_until_replaced();
                     return Err(Error::Unavailable("no other member took over the lead in time".to_owned()));
                 }
@@ -302,7 +305,7 @@ impl Store {
         })
     }
 
-    /// Whether a majority answers hellos, counting this node.
+    /// Whether a majority responds to hello messages, counting this node.
     async fn majority_answers(&self, deadline: Deadline) -> bool {
         let Some(peers) = &self.inner.peers else { return true };
         let me = self.inner.config.node_id;
@@ -343,7 +346,7 @@ impl Store {
         Some(&cluster.members)
     }
 
-    /// The members in the log, with their addresses there.
+    /// The members, with the addresses that the log records for them.
     pub(crate) fn group_members(&self) -> BTreeMap<u64, String> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();

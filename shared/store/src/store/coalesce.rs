@@ -1,5 +1,5 @@
-//! Combines concurrent identical requests. The first caller sends a request at once. Callers that arrive while it runs share the next one. So every
-//! caller gets the answer to a request that was sent after its call.
+//! Combines concurrent identical requests. The first caller sends a request at once. Callers that arrive while that request is in flight
+//! share the next request. So every caller gets the response to a request that was sent after its call.
 use std::future::Future;
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ impl<T: Clone> Default for Coalescer<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Coalescer<T> {
-    /// Returns the response to the next request. Calls `ask` only if no other caller is waiting for that request yet. If a caller is
-    /// dropped, the other callers continue the request.
+    /// Returns the response to the next request that is sent. Calls `ask` to create that request only if no other caller is waiting for it
+    /// yet. If a caller's future is dropped, the other callers continue the request.
     pub(super) fn join<F>(self: &Arc<Self>, ask: impl FnOnce() -> F) -> Answer<T>
     where
         F: Future<Output = T> + Send + 'static,

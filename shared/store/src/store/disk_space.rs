@@ -9,7 +9,8 @@ use ursa_runtime::lease::{self, Deadline};
 use super::Store;
 use crate::raft::members::group_state;
 
-/// A member counts as reachable if it responded within this time. It is much longer than a heartbeat period, or a pause on a busy machine.
+/// A member counts as reachable if it responded within this time. The time is much longer than a heartbeat period, and also longer than a
+/// pause on a busy machine.
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// Where a write can be stored.
@@ -20,7 +21,8 @@ pub(crate) enum WriteCapacity {
     Elsewhere(BTreeSet<u64>),
     /// No majority can store the write. Lists the disks that refuse, with the reasons.
     Nowhere(String),
-    /// The answer is not known yet, because this node has only just become leader and some voters have not had time to respond.
+    /// It is not known yet whether a majority can store the write. This node has only just become leader, and some voters have not had time
+    /// to respond.
     NotKnown(Deadline),
 }
 

@@ -84,7 +84,7 @@ impl Store {
         self.inner.encryption.told.borrow().clone()
     }
 
-    /// Publishes the state of the encryption.
+    /// Returns a watch of the encryption status.
     pub fn watch_encryption(&self) -> watch::Receiver<EncryptionStatus> {
         self.inner.encryption.told.subscribe()
     }
@@ -188,7 +188,7 @@ async fn drop_old(inner: &Inner, key: KeyId) -> io::Result<()> {
 }
 
 impl Inner {
-    /// Number of files that are not encrypted with the active key.
+    /// Number of files that are not encrypted with the active key yet.
     async fn left(&self) -> Result<usize, Unfinished> {
         let snapshots = self.snapshots.clone();
         let foreign = disk::run(&*self.disk, move || Ok(snapshots.foreign())).await??;

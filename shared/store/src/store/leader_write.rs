@@ -2,15 +2,16 @@
 //!
 //! A write is validated against a view: which version it replaces, whether its mesh exists, whether its token is valid. That view must
 //! contain everything that was acknowledged before the write was requested. A read barrier guarantees this, but costs a round trip to a
-//! majority. The leader can skip the barrier, because a commit in the same term proves afterwards that it was still the leader:
+//! majority. The leader can skip the barrier, because a commit in the same term proves afterwards that the node was still the leader when
+//! it read the view:
 //!
 //! - If an entry of term T is committed, a majority accepted it after the view was read. So no later leader had been elected by then, and
 //!   everything acknowledged so far was acknowledged by the leader of T or an earlier one.
 //! - The view of the leader of T contains its own acknowledged writes. Once it has applied an entry of T, the view also contains the writes
 //!   of earlier leaders.
-//! - A follower may already serve an entry that this leader has committed but not yet applied. So the view is read only after all committed
-//!   entries are applied. Raft sends the commit index to the followers before it records it in the leader's log, whose queue may be full
-//!   while a disk stalls. So the larger of the two commit indexes is used.
+//! - A follower may already serve an entry that this leader has committed but not yet applied. So the leader reads the view only after it
+//!   has applied all committed entries. It uses the larger of two commit indexes: the one sent to the followers, and the one recorded in
+//!   its own log. The recorded one can lag, because the log's queue may be full while a disk stalls.
 //!
 //! A changeset that was validated this way is committed in the same term or not at all. A result that commits nothing, such as a refusal or
 //! "not found", proves nothing. The caller must compute such a result again after a read barrier. `tests/group/early.rs` tests a leader
@@ -38,8 +39,8 @@ pub enum LeaderWriteError {
 }
 
 impl Store {
-    /// Returns the term and the current view if this node believes that it leads, and has applied everything that earlier leaders
-    /// committed. It first waits until its own committed entries are applied.
+    /// Returns the term and the current view if this node believes that it is the leader, and has applied everything that earlier leaders
+    /// committed. The call first waits until the entries that this node has committed are applied.
     ///
     /// If [`Store::propose_in`] then succeeds in that term, the view was up to date. It contained everything that was acknowledged, or
     /// returned by a linearizable read, before this call.

@@ -29,7 +29,7 @@ impl Size {
     }
 }
 
-/// The counted resources, and the view in which they were counted.
+/// The totals of the stored resources, and the history id and revision of the view that they were computed from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
     history: HistoryId,
@@ -127,7 +127,7 @@ pub(crate) fn recount(view: &View, mut counted: Counted) -> Counted {
     match later {
         Some(changes) => {
             for change in changes.flat_map(|revision| revision.changes.iter()) {
-                // Add the new version before subtracting the old one, which an earlier pass has counted.
+                // Add the resource's new version, then subtract its old version, which is already part of the totals.
                 change.after.iter().for_each(|after| counted.add(after));
                 change.before.iter().for_each(|before| counted.take(before));
             }

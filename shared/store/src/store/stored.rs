@@ -1,5 +1,5 @@
-//! Opens and checks the data folder of a node before anything runs on it. Everything that this node acknowledged or confirmed to others
-//! must be there. Otherwise the folder is refused, and the error says what to do.
+//! Opens and checks the data folder of a node before anything runs on it. The folder must contain everything that this node has
+//! acknowledged to clients or to other nodes. Otherwise it is rejected, and the error says what to do.
 use std::sync::Arc;
 
 use super::StoreConfig;
@@ -57,7 +57,7 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     };
     let known = KnownPeers::open(disk.clone(), &folder, missing)?;
     if missing == IfMissing::Create && folder.is_used() {
-        // The node was a group of one, so it counts as admitted.
+        // The node has run as a single-node group before, so record it as admitted.
         let founder = folder.is_founder();
         folder.formed(founder).map_err(|source| OpenError::Io {
             action: "write",
@@ -77,7 +77,7 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     let state = log.state();
     // Detect a lost log. A node with a history must have a vote, and a founder must have the initial membership entry.
     let founder = folder.is_founder() && state.last.is_none();
-    // A snapshot may have been made before there was any entry.
+    // This is `None` if there is no snapshot, or if the snapshot was made before the first log entry.
     let covered = loaded.as_ref().and_then(|loaded| loaded.meta.last);
     if state.vote.is_none() && (folder.is_used() || covered.is_some() || founder) {
         return Err(OpenError::LogLost {
@@ -87,8 +87,8 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     }
     let (confirmed, lacking) = match (Confirmed::open(&**disk, &config.data_dir, &state), opening) {
         (Err(OpenError::Shortened { lacking, .. }), Opening::Alone) => {
-            // Remove the note only in an overlay. The real file must stay, because the folder belongs to the old group until it has a new
-            // history.
+            // Delete the `confirmed` file only in an in-memory overlay. The real file must stay, because the folder belongs to the old
+            // group until it has a new history.
             let aside = backup::Overlay::new(disk.clone());
             Confirmed::forget(&aside, &config.data_dir)?;
             (Confirmed::open(&aside, &config.data_dir, &state)?, Some(lacking))

@@ -99,14 +99,14 @@ async fn programs_that_keep_no_past_are_judged_by_their_number_until_they_do() {
     assert_eq!(known.meet(2, old(instance(20, 2, 9))).await, Err(Refusal::OlderCopy { node: 2 }));
     assert_eq!(known.meet(2, old(instance(20, 3, 9))).await, Err(Refusal::Doubled { node: 2 }));
     known.meet(2, old(instance(20, 4, 2))).await.unwrap();
-    // After an upgrade, the new program has not stored any ids yet.
+    // After an upgrade, the member's new version has not stored any instance ids yet.
     let introduce = Refusal::Introduce {
         node: 2,
         known: Some(id(2)),
     };
     assert_eq!(known.meet(2, shown(instance(20, 5, 3), &[])).await, Err(introduce));
     known.meet(2, shown(instance(20, 5, 3), &[2, 3])).await.unwrap();
-    // From then on the ids are compared.
+    // From then on, the member's instance ids are compared.
     for copy in [
         old(instance(20, 6, 4)),
         shown(instance(20, 6, 4), &[]),
@@ -137,8 +137,9 @@ async fn a_file_of_the_first_form_is_read_and_half_an_entry_is_not() {
     assert!(!disk.files("/node".as_ref()).unwrap().contains_key("peers.json"));
 }
 
-/// One of two nodes may die at any step, and the other may be unreachable at any time. A node on its own folder is never refused, and its
-/// list of ids stays short. A copy of the folder is refused once the original has been recorded again.
+/// One of two nodes may crash at any step, and the other may be unreachable at any time. A node that runs on its original data folder is
+/// never rejected, and its list of instance ids stays short. A copy of the folder is rejected once a later process on the original folder
+/// has been recorded.
 #[tokio::test]
 async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
     let mut rng = 7_u64;
@@ -153,7 +154,8 @@ async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
     for start in 1..400_u64 {
         let instance_id = u128::from(start) + 1000;
         let known = open(&disk);
-        // The process stops at one of four points: before anything, after a first call, after storing the id, or after the next call.
+        // The process stops at one of four points: before any call, after its first call, after storing the instance id, or after its
+        // second call.
         let away = draw(3) == 0;
         let reach = if away { 0 } else { draw(4) };
         let show = |known: &KnownPeers| PresentedIdentity {

@@ -1,5 +1,5 @@
-//! Keeps each node's list of members and addresses up to date, from the membership in the log and from the ledger. It only mirrors what
-//! this node has applied, and makes no decisions.
+//! Keeps this node's list of members and addresses up to date. The sources are the Raft membership in the log, and the ledger (the stored
+//! record of join tokens and removed nodes). It only mirrors what this node has applied, and makes no decisions.
 use std::collections::BTreeSet;
 
 use openraft::async_runtime::watch::WatchReceiver;

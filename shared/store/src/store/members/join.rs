@@ -41,8 +41,8 @@ pub(crate) async fn run(peers: &Peers, token: &str, cancel: &CancellationToken) 
                 }) => {}
                 Ok(MemberAnswer::Objected { objection }) => return Err(objection),
                 Ok(MemberAnswer::NotLeader { leader, address }) => {
-                    // Ignore a redirect to this node itself. The members may still think that it leads, if it led with its previous data
-                    // folder.
+                    // Ignore a redirect to this node itself. If this node was the leader before it lost its previous data folder, the
+                    // members may still name it as the leader.
                     if let Some(leader) = leader.filter(|leader| *leader != peers.node_id()) {
                         peers.learn(leader, &address);
                         next.push(leader);

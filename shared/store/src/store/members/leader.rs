@@ -1,5 +1,6 @@
-//! The leader's side of membership changes. Only one change runs at a time. The ledger is written before the Raft membership changes, but
-//! has no effect on its own. A node that the ledger marks as removed is still a member until the Raft membership drops it.
+//! The leader's side of membership changes. Only one change runs at a time. The leader first writes the ledger (the stored record of join
+//! tokens and removed nodes), and then changes the Raft membership. The ledger alone has no effect: a node that it marks as removed is
+//! still a member until the Raft membership drops that node.
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
@@ -108,7 +109,7 @@ impl Store {
     /// Returns the state of the group. Only members that responded after `asked` count as answering.
     fn group_state_since(&self, asked: Instant) -> GroupState {
         let mut group_state = members::group_state(&self.inner.raft, asked.elapsed());
-        // A member that was added when this was a group of one has its address only in the configuration.
+        // The log may have no address for a node that was once the only member of the group. Take its address from the configuration.
         let configured = self.inner.config.cluster.iter().flat_map(|cluster| &cluster.members);
         for (id, address) in configured {
             if let Some(known) = group_state.nodes.get_mut(id).filter(|known| known.is_empty()) {
@@ -123,8 +124,8 @@ impl Store {
         self.group_state_since(Instant::now())
     }
 
-    /// Runs the check `judge` on the state of the group, and waits briefly for members to respond. Only responses from now on count,
-    /// because a member that responded a moment ago may be down by now.
+    /// Runs the check `judge` on the state of the group, and waits briefly for members to respond. Only responses that arrive after this
+    /// call count, because a member that responded a moment ago may be down by now.
     async fn settled<T>(&self, deadline: Deadline, judge: impl Fn(&GroupState) -> Result<T, Objection>) -> Result<T, NotDone> {
         let (asked, patience) = (Instant::now(), Deadline::after(SILENT_AFTER.min(deadline.remaining())));
         let mut metrics = self.inner.raft.metrics();
@@ -177,7 +178,8 @@ impl Store {
         let mut ledger = self.ledger().await?;
         let (address, new) = ledger.take(node, token, folder, Timestamp::now())?;
         let group_state = self.group_state();
-        // This level is current: the ledger was read after a read barrier, and the level cannot be raised during a membership change.
+        // The feature level is up to date here. The ledger was read after a read barrier, and the level cannot be raised during a
+        // membership change.
         let level = self.feature_level();
         if !levels.know(level) {
             let Levels { min, max } = levels;
@@ -291,12 +293,12 @@ impl Store {
         }
         match self.hand_over_to(to, deadline).await? {
             Some(node) if to.is_none_or(|to| to == node) => Ok(MemberDone::Leads { node }),
-            // Another node was elected meanwhile, so that node must do the transfer.
+            // Another node was elected meanwhile, so that node must do the leadership transfer.
             leader => Err(NotDone::Leader(leader)),
         }
     }
 
-    /// Transfers leadership away from this node, because it is to be removed. The next leader then removes it.
+    /// Transfers leadership to another member, because this node is to be removed. The next leader then removes this node.
     async fn pass_lead(&self, deadline: Deadline) -> NotDone {
         match self.hand_over(deadline).await {
             Ok(leader) => NotDone::Leader(leader),

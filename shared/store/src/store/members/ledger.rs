@@ -15,7 +15,7 @@ use crate::store::Store;
 
 /// Name of the resource that stores the ledger.
 pub(crate) const NAME: &str = "ursa-members";
-/// How long a used or expired token is remembered, so that a node that presents it is told what is wrong.
+/// How long a used or expired join token is remembered, in milliseconds. A node that presents such a token then gets a precise error.
 const REMEMBERED_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
 /// A join token.
@@ -29,14 +29,14 @@ pub(super) struct Invitation {
     used_by: Option<Uuid>,
 }
 
-/// The content of the resource.
+/// The record of the group's join tokens and of the nodes that have left the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ledger {
     #[serde(default)]
     pub(super) invited: BTreeMap<u64, Invitation>,
     #[serde(default)]
     pub(super) left: BTreeSet<u64>,
-    /// The version of the resource, or `None` if the ledger was never stored.
+    /// The version of the stored resource that holds the ledger, or `None` if the ledger was never stored.
     #[serde(skip)]
     version: Option<u64>,
 }
@@ -90,7 +90,7 @@ impl Ledger {
     /// Uses the token of a node that joins with this data folder. Returns the node's address, and `true` if the token was not used before.
     ///
     /// # Errors
-    /// Why the node is not let in.
+    /// The reason why the node may not join.
     pub(super) fn take(&mut self, node: u64, token: &str, folder: Uuid, now: Timestamp) -> Result<(String, bool), Objection> {
         if self.left.contains(&node) {
             return Err(Objection::HasLeft { node });
@@ -152,7 +152,7 @@ mod tests {
         let expired = Err(Objection::TokenExpired { node: 4, until });
         assert_eq!(ledger.clone().take(4, &token, mine, until), expired);
         assert_eq!(ledger.take(4, &token, mine, NOW), Ok(("a:1".to_owned(), true)));
-        // The answer may have been lost, so the same folder may use the token again, also later.
+        // The response may have been lost, so a node with the same data folder may use the token again, even much later.
         assert_eq!(ledger.take(4, &token, mine, Timestamp(9_000_000)), Ok(("a:1".to_owned(), false)));
         assert_eq!(ledger.take(4, &token, theirs, NOW), Err(Objection::TokenUsed { node: 4 }));
         let (second, _) = ledger.invite(4, "a:1".to_owned(), NOW, 1000);

@@ -2,8 +2,8 @@
 //! up. A member can also move to another address, become the leader, and leave.
 //!
 //! - The leader makes one change at a time.
-//! - No change leaves fewer answering voters than a majority needs.
-//! - An id that has left is never used again.
+//! - A change is rejected unless a majority of the resulting voters responds.
+//! - The id of a node that has left is never used again.
 //! - Every request can be repeated. A change that is already made is reported as done.
 //!
 //! [`ledger`] stores the tokens and the removed nodes, and [`rules`] checks whether a change is allowed. [`leader`] runs on the leader,
@@ -42,7 +42,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_m
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
 pub enum MemberChange {
-    /// Allow a new node to join. The answer contains its token. An earlier token for this node becomes void.
+    /// Allow a new node to join. The response contains the node's join token. An earlier token for this node becomes invalid.
     Invite {
         /// The id of the new node, which must never have been used. With `None`, the leader chooses an id.
         node: Option<u64>,
@@ -70,7 +70,7 @@ pub enum MemberChange {
 #[serde(tag = "done", rename_all = "snake_case")]
 pub enum MemberDone {
     Invited {
-        /// The id of the new node. A leader of an older version, which does not choose ids, leaves it out.
+        /// The id of the new node. It is missing if the leader runs an older version that does not choose ids.
         #[serde(default)]
         node: u64,
         /// The join token. Give it only to the new node. The group stores only its digest.
@@ -85,7 +85,7 @@ pub enum MemberDone {
     },
 }
 
-/// Leaves out the token.
+/// Leaves out the join token, which is a secret.
 impl std::fmt::Debug for MemberDone {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -191,7 +191,7 @@ pub(crate) enum MemberCall {
     Join { token: String },
 }
 
-/// Answer to a [`MemberCall`].
+/// The response to a [`MemberCall`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
 pub(crate) enum MemberAnswer {

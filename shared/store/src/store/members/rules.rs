@@ -42,10 +42,10 @@ pub(super) fn check_address(addresses: &BTreeMap<u64, String>, node: u64, addres
     }
 }
 
-/// The voters after `node` was promoted, in place of another one if given.
+/// Returns the set of voters after `node` has been promoted. If `instead_of` is given, that voter is removed in the same step.
 ///
 /// # Errors
-/// One of the nodes does not qualify, or too few voters answer.
+/// `node` cannot be promoted, `instead_of` cannot be replaced, or too few voters respond.
 pub(super) fn with_voter(group_state: &GroupState, node: u64, instead_of: Option<u64>) -> Result<BTreeSet<u64>, Objection> {
     if !group_state.nodes.contains_key(&node) {
         return Err(Objection::NoMember { node });
