@@ -29,7 +29,7 @@ pub struct Config {
     pub dataplane: Option<String>,
     /// File with the Dataplane, or `-` for standard input. Overrides `dataplane`.
     pub dataplane_file: Option<PathBuf>,
-    /// Values of the template's variables. A dot in a name makes a nested value.
+    /// Values of the variables in the Dataplane template. Dots in a name create nested values: `a.b=1` becomes `{a: {b: 1}}`.
     pub dataplane_vars: BTreeMap<String, String>,
     /// Whether this machine's traffic is redirected to the proxy. Default false.
     pub transparent_proxy: bool,
@@ -45,9 +45,9 @@ pub struct Config {
     pub resolv_conf: PathBuf,
     /// Listen on the virtual IPs of services. These addresses must be assigned to this machine. Default false.
     pub bind_outbounds: bool,
-    /// Let inbounds refuse ports that the Dataplane does not name. Default true.
+    /// Whether inbound listeners reject connections to ports that the Dataplane does not list. Default true.
     pub strict_inbound_ports: bool,
-    /// Give each worker of Envoy listening sockets of its own. Default true.
+    /// Whether each Envoy worker thread gets its own listening sockets (`SO_REUSEPORT`). Default true.
     pub reuse_port: bool,
     /// Certificate of the metrics listener, if the mesh requires one.
     pub metrics_cert_path: Option<PathBuf>,

@@ -1,7 +1,7 @@
 //! The program `dataplane`: runs the sidecar Envoy of one workload, as kuma-dp does.
 //!
-//! It accepts kuma-dp's flags and environment. Running Envoy is in [`ursa_proxy`]; Envoy's configuration comes from the zone control plane. Beside
-//! Envoy it resolves the names of the mesh, in [`names`].
+//! The program accepts kuma-dp's flags and environment variables. [`ursa_proxy`] runs Envoy, which gets its configuration from the zone
+//! control plane. The program also runs a DNS resolver for the mesh's hostnames, in [`names`].
 #![warn(unreachable_pub)]
 #![cfg_attr(
     test,
@@ -124,7 +124,7 @@ pub fn run(args: &RunArgs) -> Result<ExitStatus, Error> {
     )?)
 }
 
-/// The identity and settings of the proxy.
+/// Builds the identity and settings of the proxy from the configuration.
 ///
 /// # Errors
 /// The given resource is not a valid Dataplane.

@@ -17,7 +17,7 @@ use crate::{Config, own_variables};
 const MAX_BYTES: u64 = 1024 * 1024;
 /// `kind` of the resource, in Kuma's universal format.
 const TYPE: &str = "Dataplane";
-/// Standard input, as a file name.
+/// The file name that stands for standard input.
 const STDIN: &str = "-";
 
 /// The Dataplane that a proxy sends to its control plane.

@@ -12,7 +12,7 @@ use crate::Config;
 
 /// Maximum size of a configuration. A typical one has a few KiB.
 const MAX_BYTES: u64 = 1024 * 1024;
-/// Standard input, as a file name.
+/// The file name that stands for standard input.
 pub(crate) const STDIN: &str = "-";
 
 /// The traffic redirection settings of this proxy.

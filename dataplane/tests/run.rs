@@ -81,7 +81,7 @@ impl Site {
         Program::start(BINARY, self.dir.path(), &[&arguments[..], more].concat(), &environment)
     }
 
-    /// A script that answers only `--version`.
+    /// Writes a script that stands in for Envoy and only prints a version line. Returns the script's path.
     fn fake_envoy(&self) -> std::path::PathBuf {
         let version = "echo 'envoy  version: abc/1.40.0/Clean/RELEASE/BoringSSL'";
         testing::script(self.dir.path(), "fake-envoy", version)
@@ -253,8 +253,8 @@ async fn what_stands_around_a_token_does_not_reach_the_control_plane() {
     assert!(body.get("dataplaneTokenPath").is_none(), "Envoy would send the comment too");
 }
 
-/// The control plane rejects the stream of a running Envoy, for example because the token was revoked. Only Envoy receives the reason, but
-/// `dataplane` must still report it.
+/// The control plane rejects the xDS stream of a running Envoy, for example because the token was revoked. Only Envoy receives the reason,
+/// but `dataplane` must still report that reason.
 #[tokio::test]
 async fn why_a_running_proxy_is_refused_is_told_by_the_program() {
     let Some(envoy) = ursa_test_kit::envoy::find() else {

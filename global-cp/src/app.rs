@@ -1,4 +1,4 @@
-//! Puts the global control plane together and runs it.
+//! Creates the components of the global control plane and runs them.
 
 use std::{sync::Arc, time::Duration};
 

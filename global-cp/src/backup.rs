@@ -25,7 +25,7 @@ use crate::admin::Access;
 
 /// Maximum size of a key file: a few hundred keys.
 const MAX_KEYS: u64 = 64 * 1024;
-/// Bytes between progress messages.
+/// Number of downloaded bytes between two progress messages.
 const STEP: u64 = 16 * 1024 * 1024;
 
 /// Flags of `global-cp backup`.

@@ -51,7 +51,7 @@ pub enum Command {
     Recover(recover::Args),
 }
 
-/// Runs a short command. Warnings that are logged meanwhile, such as those of damaged files, are printed for the user.
+/// Runs a short-lived CLI command to completion. Warnings that the command logs, for example about damaged files, are printed for the user.
 ///
 /// # Errors
 /// Returns the command's error.

@@ -1,7 +1,7 @@
 //! Generates a MeshMultiZoneService for each group of services that have the label `ursa.io/multi-zone`.
 //!
-//! The result is an ordinary resource, so the ingresses of older zones and of Kuma zones serve it too. Every node runs the pure
-//! function [`wanted`] when a labelled service changes, and the leader stores the result.
+//! The MeshMultiZoneService is an ordinary resource, so it also works with the ingresses of Kuma zones and of zones on older releases.
+//! Every node runs the pure function [`wanted`] when a labelled service changes, and the leader stores the result.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

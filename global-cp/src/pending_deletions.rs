@@ -1,5 +1,5 @@
-//! `global-cp held-removals`: shows pending deletions, and lets the operator confirm or cancel them through the API of a running
-//! control plane. A deletion is pending if a resource was missing when its zone reconnected.
+//! `global-cp held-removals`: shows pending deletions, and lets the operator confirm or cancel them through the API of a running control
+//! plane. A deletion is pending if a zone has reconnected and no longer sends a resource that it sent before.
 
 use anyhow::Result;
 use clap::Subcommand;

@@ -22,7 +22,7 @@ use ursa_store::{
 
 use crate::config::{Config, Overrides};
 
-/// Exit code when the possible loss was shown but not accepted.
+/// Exit code if the command showed the possible data loss, but the user did not pass `--accept-data-loss`.
 pub const NOT_ACCEPTED: i32 = 3;
 
 /// Result of the command.
@@ -145,7 +145,7 @@ pub fn own(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns an objection to the recovery if the responding nodes suggest that a majority still exists.
+/// Returns a message that explains why recovery is unsafe, if the responding nodes suggest that the cluster still has a majority.
 fn quorum(survey: &Survey, answering: &BTreeSet<u64>) -> Option<String> {
     let (mine, voters) = (survey.node, &survey.voters);
     let strangers: Vec<u64> = answering
@@ -169,7 +169,7 @@ fn quorum(survey: &Survey, answering: &BTreeSet<u64>) -> Option<String> {
     ))
 }
 
-/// When the log was last written, by the times of its files.
+/// Returns when the Raft log was last written, based on the modification times of its files.
 fn written(dir: &Path) -> Option<Timestamp> {
     let files = std::fs::read_dir(dir.join("log")).ok()?;
     let logs = files
@@ -213,7 +213,7 @@ fn shown(survey: &Survey) -> String {
     )
 }
 
-/// Describes what may be lost.
+/// Describes the data that may be lost if the cluster is recovered from this data folder.
 fn loss(mine: &Survey) -> String {
     let doubtful = match mine.doubtful {
         0 => "Every entry here is known to be committed.".to_owned(),
@@ -276,7 +276,7 @@ mod tests {
         assert!(of(1, &[1, 2, 3], &[3]).unwrap().contains("2 of 3"));
         assert_eq!(of(1, &[1, 2, 3, 4, 5], &[3]), None);
         assert!(of(1, &[1, 2, 3, 4, 5], &[3, 4]).is_some());
-        // Non-voting members do not count towards a majority, and this includes the recovering node.
+        // A non-voting member does not count towards a majority, even if it is the node that is being recovered.
         assert_eq!(of(9, &[1, 2, 3], &[3]), None);
         assert!(of(9, &[1, 2, 3], &[2, 3]).is_some());
         assert_eq!(of(1, &[1, 2, 3], &[6]), None);

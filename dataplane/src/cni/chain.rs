@@ -18,12 +18,13 @@ pub(super) struct NetworkConfigs {
     pub(super) folder: PathBuf,
     /// Name of the file to change. With `None`, the file that the container runtime uses is changed.
     pub(super) name: Option<String>,
-    /// The agent's socket, as the node sees it.
+    /// Path of the CNI agent's Unix socket in the file system of the Kubernetes node.
     pub(super) socket: PathBuf,
 }
 
 impl NetworkConfigs {
-    /// Appends the plugin to the chain, unless it is there already. Returns the path of the file.
+    /// Appends the `ursa-cni` plugin to the list of plugins in the network configuration, unless it is already listed. Returns the path of
+    /// the configuration file.
     ///
     /// # Errors
     /// A message that says why the plugin could not be added.
@@ -47,7 +48,7 @@ impl NetworkConfigs {
         Ok(path)
     }
 
-    /// Removes the plugin from every chain.
+    /// Removes the `ursa-cni` plugin from every network configuration file.
     ///
     /// # Errors
     /// A file that names the plugin could not be changed.

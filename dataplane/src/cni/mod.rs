@@ -1,13 +1,15 @@
-//! Redirects Pods that have no init container with `NET_ADMIN`. An agent on each node does it for them.
+//! Sets up traffic redirection for Pods that have no init container with `NET_ADMIN`. A CNI agent on each Kubernetes node installs the
+//! rules for these Pods.
 //!
 //! ```text
 //! container runtime ──▶ ursa-cni ── socket of the node: the Pod's network namespace, a request ──▶ agent
 //! agent ── enters each Pod once a second, connects to @ursa-redirect ──▶ sidecar that waits ── the same request ──▶ agent
 //! ```
-//! The first path, through the CNI plugin, is the usual one. The second path repairs Pods that started without the plugin. It also serves
-//! nodes where the plugin cannot be added to the CNI chain.
+//! The diagram shows two ways in which a request reaches the agent. Normally the CNI plugin sends it (first line). The agent also asks
+//! waiting sidecars (second line). That repairs Pods that started without the plugin, and works on nodes where the plugin cannot be added
+//! to the CNI chain.
 //!
-//! Invariants (`deploy/kubernetes/check-cni.sh` shows the first):
+//! Invariants (`deploy/kubernetes/check-cni.sh` tests the first one):
 //! - A sidecar is not ready before its Pod is redirected, so the application does not start before that either.
 //! - The agent never changes the network of its node, and never replaces the rules of a Pod.
 //! - The agent has no access to the API server.
@@ -66,7 +68,7 @@ impl Request {
         serde_json::from_reader(bounded).map_err(|error| format!("cannot read the request: {error}"))
     }
 
-    /// The flags of `transparent-proxy install`.
+    /// Returns the flags for `transparent-proxy install`, parsed from the Pod's annotation.
     ///
     /// # Errors
     /// The annotation is not a list, or has a flag that is not allowed.

@@ -64,7 +64,7 @@ impl Inside {
         }
     }
 
-    /// Installs the rules. Returns `false` if the Pod has rules already, which stay as they are.
+    /// Installs the Pod's traffic redirection rules. Returns `false` and changes nothing if the Pod already has such rules.
     pub(super) fn redirect(&self, request: &Request) -> Result<bool, String> {
         let flags = request.install_flags()?;
         let text = |error: Error| match error {

@@ -39,10 +39,10 @@ use nameservers::Nameservers;
 use server::{Metrics, Resolver};
 use table::Table;
 
-/// Minimum time that the proxy waits for its first table of DNS names. After this time, the proxy may become ready without a table. Source:
-/// kuma-dp.
+/// Minimum time that the proxy waits for the control plane to send the first table of DNS names. After this time, the proxy may become
+/// ready without a table. Source: kuma-dp.
 const FIRST_TABLE: Duration = Duration::from_secs(15);
-/// Interval at which a slow Envoy is polled for readiness.
+/// Interval between readiness checks while waiting for Envoy to become ready.
 const ASK_ENVOY_EVERY: Duration = Duration::from_secs(1);
 
 /// Settings of the resolver.
@@ -102,7 +102,8 @@ pub(crate) fn start(settings: Settings, context: CompanionContext) -> BoxFuture<
     })
 }
 
-/// Watches the names once Envoy has started. The control plane knows a proxy only after its Envoy connects.
+/// Waits until Envoy has started, then subscribes to the mesh's DNS names. It waits because the control plane knows a proxy only after the
+/// proxy's Envoy has connected.
 async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: [ReadinessGuard; 2], cancel: CancellationToken) {
     // These guards keep the proxy unready. They are dropped when the first table arrives, or when no table is expected any more.
     let waiting = Mutex::new(Some(not_ready));
@@ -120,8 +121,8 @@ async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: 
     };
     let patience = async {
         Deadline::after(FIRST_TABLE).passed().await;
-        // Without cached names, the application's first calls would fail. The control plane may just be slow, so keep waiting until it
-        // declines to send names.
+        // If no DNS names are cached, the application's first calls would fail. The control plane may just be slow, so stay unready until
+        // it either sends names or refuses to send them.
         if waiting.lock().is_some() && publisher.table.borrow().is_none() {
             envoy_is_ready(&context.phases, &cancel).await;
             context.names.declined().await;
@@ -137,7 +138,8 @@ async fn follow(publisher: Publisher, mut context: CompanionContext, not_ready: 
     }
 }
 
-/// Waits until Envoy has its configuration, or `cancel`. Before that, a control plane may not know the proxy.
+/// Waits until Envoy has its configuration, or until `cancel` fires. A control plane may not know the proxy until Envoy has its
+/// configuration.
 async fn envoy_is_ready(phases: &watch::Receiver<Phase>, cancel: &CancellationToken) {
     let mut ticker = heartbeat::every(ASK_ENVOY_EVERY, cancel);
     loop {
@@ -181,8 +183,8 @@ impl Publisher {
     }
 }
 
-/// The resolver's sockets. They never bind a wildcard address: the response could then have another source address than the redirected query's
-/// destination, and would be dropped.
+/// The DNS resolver's sockets. They never bind a wildcard address. With a wildcard, the source address of a response could differ from the
+/// address to which the query was redirected, and the response would be dropped.
 struct Sockets {
     addresses: Vec<SocketAddr>,
     udp: Vec<UdpSocket>,

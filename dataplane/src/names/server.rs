@@ -133,7 +133,7 @@ impl Resolver {
         is_own
     }
 
-    /// Serves one socket until `cancel`.
+    /// Answers DNS queries on one UDP socket until `cancel` fires.
     pub(crate) async fn udp(self: Arc<Self>, socket: UdpSocket, cancel: CancellationToken) {
         let mut waiting = FuturesUnordered::new();
         let mut buffer = vec![0; MAX_MESSAGE];
@@ -201,7 +201,7 @@ impl Resolver {
         }
     }
 
-    /// Serves one listener until `cancel`.
+    /// Accepts TCP connections on one listener and answers their DNS queries, until `cancel` fires.
     pub(crate) async fn tcp(self: Arc<Self>, listener: TcpListener, cancel: CancellationToken) {
         let mut connections = FuturesUnordered::new();
         let mut pause = Backoff::new(PAUSE.0, PAUSE.1);

@@ -32,7 +32,7 @@ pub(crate) struct Table {
     ttl: u32,
     names: HashMap<Name, Addresses>,
     records: usize,
-    /// Whether the table is incomplete: the zone control plane has further names below `mesh.local`.
+    /// Whether the table is incomplete. If so, the zone control plane knows more names below `mesh.local` than the table contains.
     is_partial: bool,
 }
 
@@ -78,8 +78,8 @@ impl Table {
                 continue;
             };
             name.set_fqdn(true);
-            // Add the name's parents, which exist but have no addresses. Skip this for a partial table, where a parent may be the name of a Service
-            // that the table lacks.
+            // Add the parent domains of the name, as names that exist but have no addresses. Skip this if the table is incomplete
+            // (`partial`), because a parent domain may then be the name of a Service that is missing from the table.
             let mut above = name.base_name();
             while !names.partial && ZONE.zone_of(&above) {
                 table.names.entry(above.clone()).or_default();
@@ -103,7 +103,7 @@ impl Table {
     }
 }
 
-/// Answers a query. Until there is a table, names of the mesh get SERVFAIL.
+/// Answers a DNS query. While `table` is `None`, queries for the mesh's hostnames get SERVFAIL.
 pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) -> Reply {
     let mut decoder = BinDecoder::new(query);
     let header = match Header::read(&mut decoder) {
@@ -114,7 +114,8 @@ pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) 
     if header.metadata.op_code != OpCode::Query || header.counts.queries != 1 {
         return Reply::PassOn;
     }
-    // Parse only the question at first. Queries for other names are forwarded unparsed, because nameservers may support features that we do not.
+    // Parse only the question at first. Queries for names outside the mesh are forwarded without further parsing, because nameservers may
+    // support features that we do not.
     let Ok(question) = Query::read(&mut decoder) else {
         return Reply::PassOn;
     };

@@ -66,7 +66,8 @@ struct Site {
 }
 
 impl Site {
-    /// `nameservers` are lines of `resolv.conf` without the keyword. `port` is their port; 0 means the resolver's own port.
+    /// Starts a resolver for a test. `nameservers` are the IP addresses to list in `resolv.conf`. `port` is the port of these nameservers;
+    /// 0 means the resolver's own port.
     async fn start(nameservers: &[&str], port: u16) -> Self {
         let (tasks, dir) = (Tasks::new(), tempfile::tempdir().unwrap());
         let path = dir.path().join("resolv.conf");
@@ -191,7 +192,7 @@ async fn if_nobody_answers_the_client_is_told_to_try_again() {
     assert_eq!(site.counted(Answered::BY_NOBODY), 1);
 }
 
-/// Simulates a redirection that includes this process's own traffic.
+/// Simulates redirection rules that also capture the resolver's own traffic, so a forwarded query loops back to the resolver.
 #[tokio::test]
 async fn a_query_of_ours_that_comes_back_is_not_passed_on_again() {
     let site = Site::start(&["127.0.0.1"], 0).await;

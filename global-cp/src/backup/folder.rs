@@ -14,7 +14,7 @@ const PREFIX: &str = "ursa-";
 const SUFFIX: &str = ".age";
 /// The pattern of the time in a backup's name. Each `0` stands for any digit.
 const TIME: &str = "0000-00-00T00-00-00Z";
-/// A partial file that has not changed for this long was left by a killed process.
+/// Time without changes after which a partly written backup file is assumed to be left over from a killed process.
 const ABANDONED: Duration = Duration::from_secs(3600);
 
 /// Returns the path for a new backup. Creates the folder if it is missing, but not its parent.

@@ -55,7 +55,8 @@ impl Kubernetes {
             .with_context(|| format!("cannot read Secret {name}"))
     }
 
-    /// Creates a Secret, or replaces the version `before`. Returns `false` if someone else wrote it in the meantime.
+    /// Creates a Secret if `before` is `None`, and otherwise updates the Secret `before`. Returns `false` if another client wrote the
+    /// Secret in the meantime.
     pub(super) async fn store(&self, name: &str, before: Option<Secret>, texts: Texts) -> Result<bool> {
         let data = texts.into_iter().map(|(key, text)| (key, ByteString(text.into_bytes())));
         let is_new = before.is_none();
@@ -111,7 +112,8 @@ impl Kubernetes {
     }
 }
 
-/// Whether Kubernetes denied a request. Helm removes the service account and its permissions while the Pods are still terminating.
+/// Whether Kubernetes denied a request (401 or 403). This happens during an uninstall, because Helm removes the service account and its
+/// permissions while the Pods are still terminating.
 pub(super) fn is_refused(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(Error::Api(status)) if matches!(status.code, 401 | 403))
 }

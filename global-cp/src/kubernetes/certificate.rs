@@ -16,10 +16,10 @@ const RENEWED_BEFORE: Duration = Duration::days(30);
 pub(super) const CA: &str = "ca.crt";
 pub(super) const CERTIFICATE: &str = "node.crt";
 pub(super) const KEY: &str = "node.key";
-/// The file that records the certificate's inputs and expiry.
+/// Name of the file that records the node id, host names and CA for which the certificate was issued, and its expiry time.
 const MADE_FOR: &str = "certificate.json";
 
-/// The inputs from which a certificate was issued.
+/// The node id, host names and CA for which a certificate was issued.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct CertificateInputs {
     id: u64,
@@ -35,7 +35,8 @@ struct IssuedCertificate {
     ends: i64,
 }
 
-/// Issues a certificate unless the current one is still suitable. Returns whether it issued one.
+/// Issues a certificate for this Pod's node, unless the current certificate has the same id, names and CA and does not expire soon. Returns
+/// whether it issued one.
 ///
 /// # Errors
 /// A name is invalid, the CA cannot be used, or the files cannot be written.

@@ -1,5 +1,5 @@
-//! The Secret `NAME-cluster`, which all Pods share. It holds the CA and records which Pods founded the Raft group. The first Pod creates
-//! it. Like the volumes, the Secret remains after an uninstall.
+//! The Secret `NAME-cluster`, which all Pods share. It holds the CA and records which Pods bootstrapped the Raft group. The first Pod
+//! creates the Secret. Like the volumes, the Secret remains after an uninstall.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ const CA_KEY: &str = "ca.key";
 const FOUNDERS: &str = "founders";
 const FOUNDED: &str = "founded";
 
-/// The CA and the founding state of this installation's Raft group, as stored in the shared Secret.
+/// The content of the Secret that all Pods share: the cluster's CA, and the record of which Pods bootstrap the Raft group.
 pub(super) struct Group {
     pub(super) ca: CaMaterial,
     pub(super) founding: Founding,
@@ -38,7 +38,8 @@ impl Group {
             if let Some(secret) = kubernetes.secret(&name).await? {
                 return Self::read(secret).with_context(|| format!("Secret {name} is damaged; restore its previous content"));
             }
-            // The number of founders is the number of replicas at installation, and never changes.
+            // The founders are the Pods that bootstrap the Raft group. Their number is the replica count at installation, and never
+            // changes.
             let founders = kubernetes.replicas(&place.set()).await?.unwrap_or(1).max(1);
             let ca = ClusterCa::generate(&place.name.parse()?, OffsetDateTime::now_utc())?;
             let founding = Founding {
@@ -70,8 +71,8 @@ impl Group {
         Ok(Self { ca, founding, secret })
     }
 
-    /// Records that a Pod's node has joined the group, so that the Pod never founds a second group. Returns `false` if the caller
-    /// must retry.
+    /// Records that a Pod's Raft node has joined the Raft group, so that the Pod never bootstraps a second group. Returns `false` if the
+    /// caller must retry.
     pub(super) async fn note(&mut self, kubernetes: &Kubernetes, place: &PodIdentity, ordinal: u64) -> Result<bool> {
         if !self.founding.done.insert(ordinal) {
             return Ok(true);

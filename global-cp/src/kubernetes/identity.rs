@@ -6,11 +6,11 @@ use clap::Args;
 
 /// The in-memory folder in which the containers of a Pod share files.
 pub(super) const RUN_DIR: &str = "/run/ursa";
-/// Port on which the nodes talk to each other.
+/// Port on which the Raft nodes talk to each other.
 const PEERS: u16 = 5683;
 /// Port of the REST API.
 const API: u16 = 5682;
-/// Port of zone sync.
+/// Port on which zone control planes connect to sync resources (KDS).
 pub(super) const ZONE_SYNC: u16 = 5685;
 
 /// One Pod of an installation: its name, namespace and folders.
@@ -105,7 +105,7 @@ impl PodIdentity {
         self.volume.join("node")
     }
 
-    /// The folder that keeps the data of a removed node.
+    /// The folder to which this Pod's old data is moved when the Pod must join the Raft group as a new node.
     pub(super) fn former_dir(&self) -> PathBuf {
         self.volume.join("former-node")
     }

@@ -33,7 +33,7 @@ use crate::{admin, config::Config};
 
 /// Interval at which the node's status is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// Number of polls to skip before Kubernetes is queried again, when there is nothing to do.
+/// After a reconcile pass that left nothing to do, this many status polls pass before Kubernetes is queried again.
 const QUIET: u32 = 15;
 const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(2));
 const GRACE: Duration = Duration::from_secs(5);
@@ -153,7 +153,7 @@ impl Reconciler {
             false => format!("{host}:{port}"),
         });
         let Some(address) = self.args.zone_sync.clone().or(given) else {
-            // Zones have no address to connect to yet. Their Secrets are created later, when that address is known.
+            // The address that zones connect to is not known yet. The zones' Secrets are created later, when the address is known.
             return Ok(done && self.args.zones.is_empty());
         };
         for zone in &self.args.zones {
@@ -226,7 +226,7 @@ impl Reconciler {
         let _ = caller.write_all(answer.as_bytes()).await;
     }
 
-    /// Removes the node from the group if the StatefulSet has been scaled down below this Pod.
+    /// Removes this Pod's node from the Raft group if the StatefulSet has been scaled down and no longer includes this Pod.
     async fn leave(&self) -> Result<&'static str> {
         let place = &self.args.place;
         if !plan::leaves(self.ordinal, self.kubernetes.replicas(&place.set()).await?) {
@@ -237,7 +237,7 @@ impl Reconciler {
     }
 }
 
-/// Whether a zone's token is valid for long enough to keep it.
+/// Whether a zone's token is still valid after `RENEWED_BEFORE` has passed, and so needs no renewal yet.
 fn serves(token: &str) -> bool {
     visible_fault::<ZoneClaims>(token, OffsetDateTime::now_utc() + RENEWED_BEFORE).is_none()
 }

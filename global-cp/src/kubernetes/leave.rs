@@ -13,7 +13,7 @@ use super::identity::socket;
 /// Time for all Kubernetes nodes to learn that this Pod was removed from its Services. Kubernetes starts that removal when it
 /// calls this hook.
 const ENDPOINT_REMOVAL: Duration = Duration::from_secs(3);
-/// Maximum time for leaving. It normally takes less than a second.
+/// Timeout for removing this Pod's node from the Raft group. The removal normally takes less than a second.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// Asks the sidecar container to handle this node's shutdown, and prints its response.

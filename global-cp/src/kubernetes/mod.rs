@@ -1,9 +1,9 @@
 //! `global-cp kubernetes`: the commands that run a global control plane in a Kubernetes StatefulSet. The chart
 //! `deploy/charts/ursa-global` calls them. The guide for users is `docs/start/install-kubernetes.md`.
 //!
-//! Each Pod decides by itself whether its node founds the group, joins it or resumes ([`plan`]), so no Helm hooks or operator are
-//! needed. [`prepare`] makes this decision before the node starts. [`keep`] maintains the running node, and [`leave`] removes the
-//! node from the group when the StatefulSet shrinks. The state that all Pods share is in one Secret ([`group`]).
+//! Each Pod decides by itself whether its Raft node bootstraps the Raft group, joins the group or resumes with its data ([`plan`]). So no
+//! Helm hooks or operator are needed. [`prepare`] makes this decision before the node starts. [`keep`] maintains the running node, and
+//! [`leave`] removes the node from the group when the StatefulSet shrinks. The state that all Pods share is in one Secret ([`group`]).
 //!
 //! Only this module talks to Kubernetes. The node itself gets neither the CA's key nor a token for the API server.
 

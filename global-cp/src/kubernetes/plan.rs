@@ -1,32 +1,32 @@
-//! Pure functions that decide whether a Pod's node founds the group, resumes, joins or leaves.
+//! Pure functions that decide whether a Pod's Raft node bootstraps the Raft group, resumes with its data, joins the group or leaves it.
 //!
 //! - A node that is a member of the group is never replaced while its data exists.
-//! - Only the Pods of the initial installation bootstrap (found) the Raft group, and each does so only once. If such a Pod later starts
-//!   with an empty volume, it has lost its data and joins as a new node.
+//! - Only the Pods of the initial installation (the founders) bootstrap the Raft group, and each does so only once. If such a Pod later
+//!   starts with an empty volume, it has lost its data and joins as a new node.
 //! - A StatefulSet that is scaled to zero is paused, and no node leaves the group.
 
 use std::collections::BTreeSet;
 
 use super::identity::PodIdentity;
 
-/// Records which Pods bootstrap (found) the Raft group, and which have already been members. All Pods share this state.
+/// Records which Pods bootstrap the Raft group, and which Pods have already been members of it. All Pods share this state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Founding {
-    /// Number of founding Pods. A Pod is a founder if its ordinal is below this number.
+    /// Number of Pods that bootstrap the Raft group (the founders). A Pod is a founder if its ordinal is below this number.
     pub(super) founders: u64,
     /// Ordinals of the Pods whose node has been a member of the group.
     pub(super) done: BTreeSet<u64>,
 }
 
-/// The node that a data folder belongs to.
+/// The Raft node whose data is in a Pod's data folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct StoredNode {
     pub(super) id: u64,
-    /// Whether the node has been a member of the group.
+    /// Whether the node has ever been a member of the Raft group.
     pub(super) formed: bool,
 }
 
-/// A member of the group.
+/// A member of the Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Member {
     pub(super) id: u64,
@@ -37,12 +37,12 @@ pub(super) struct Member {
 /// How a node starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Start {
-    /// The node founds the group together with the other founders.
+    /// The node bootstraps the Raft group, together with the other Pods of the initial installation.
     Founder { id: u64 },
     /// The node resumes with its existing data.
     Resume { id: u64 },
-    /// The node joins with a new id. `lost` lists earlier members that had the same address and have lost their data. They are removed
-    /// first. Removing a dead voter is safe: it does not reduce the number of further failures that the group survives.
+    /// The node joins the Raft group with a new id. `lost` lists earlier members that had the same address and have lost their data. These
+    /// members are removed before the node joins. Removing a dead voter is safe: the group can survive as many further failures as before.
     Join { lost: Vec<u64> },
     /// The node must join, but no member responds yet.
     Wait,
@@ -117,8 +117,8 @@ mod tests {
             assert_eq!(started(ordinal, &[], None, None), Start::Founder { id: ordinal + 1 });
         }
         assert_eq!(started(3, &[], None, None), Start::Wait);
-        // A founder keeps its id in two cases: its node has started before but has not reached another node yet, or its volume became
-        // available only after the other Pods had founded the group.
+        // A Pod that bootstraps the Raft group (a founder) keeps its node id in two cases. First: its node has started before, but has not
+        // reached another node yet. Second: its volume became available only after the other Pods had bootstrapped the group.
         assert_eq!(started(2, &[], Some((3, false)), None), Start::Founder { id: 3 });
         let members = [member(1, 0), member(2, 1), member(3, 2)];
         assert_eq!(started(2, &[0, 1], None, Some(&members)), Start::Founder { id: 3 });
@@ -138,7 +138,7 @@ mod tests {
         let members = [member(1, 0), member(2, 1), member(3, 2)];
         assert_eq!(started(1, &[0, 1, 2], None, None), Start::Wait, "it must not found anything again");
         assert_eq!(started(1, &[0, 1, 2], None, Some(&members)), Start::Join { lost: vec![2] });
-        // The node was invited with id 4 and started, but never joined.
+        // The node got a join token for id 4 and started, but never joined the Raft group.
         assert_eq!(
             started(1, &[0, 1, 2], Some((4, false)), Some(&members)),
             Start::Join { lost: vec![2] }

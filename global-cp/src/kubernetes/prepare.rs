@@ -1,5 +1,5 @@
-//! `kubernetes prepare`: determines which node this Pod runs, and writes what the node needs to start. It is idempotent: it finds earlier decisions
-//! in the volume and in the group.
+//! `kubernetes prepare`: determines which Raft node this Pod runs, and writes the files that the node needs to start. The command is
+//! idempotent, because it reads its earlier decisions from the volume and from the Raft group's member list.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
@@ -31,7 +31,8 @@ use crate::{
 
 /// Minimum and maximum pause before the group is queried again.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
-/// Lifetime of a join token. The node starts soon, because its image is already pulled.
+/// Lifetime of the token with which a new node joins the Raft group. It can be short: the container image is already pulled, so the node
+/// starts soon.
 const TOKEN_LIFE: &str = "1h";
 const ADMIN_TOKEN: &str = "admin-token";
 const JOIN_TOKEN: &str = "join-token";
@@ -153,7 +154,8 @@ async fn find(
     })
 }
 
-/// Creates a client for the group. Returns `None` if the administrator's token does not exist yet, which means that there is no group.
+/// Creates a client for the control plane's REST API. Returns `None` if the administrator's token does not exist yet, which means that the
+/// Raft group has not been bootstrapped.
 async fn admin(place: &PodIdentity, kubernetes: &Kubernetes, (settings, checked): (&Path, &Config)) -> Result<Option<Admin>> {
     let secret = kubernetes.secret(&place.admin_secret()).await?;
     let Some(token) = secret.and_then(|secret| text(&secret, TOKEN)) else {
@@ -170,7 +172,7 @@ async fn admin(place: &PodIdentity, kubernetes: &Kubernetes, (settings, checked)
     access.open().map(Some)
 }
 
-/// Removes the `lost` members and invites a new node. Returns its id and join token.
+/// Removes the `lost` members from the Raft group, and registers a new node at `address`. Returns the new node's id and join token.
 async fn join(admin: &Admin, address: &str, lost: &[u64]) -> Result<(u64, String)> {
     for id in lost {
         warn!(
@@ -186,7 +188,7 @@ async fn join(admin: &Admin, address: &str, lost: &[u64]) -> Result<(u64, String
     id.zip(token.map(str::to_owned)).context("the group has given no token")
 }
 
-/// Moves the previous node's data aside, replacing any older copy.
+/// Moves the data folder of this Pod's previous Raft node to `former-node`. Any older data there is replaced.
 fn put_aside(place: &PodIdentity) -> Result<()> {
     let (now, former) = (place.data_dir(), place.former_dir());
     if !now.exists() {
@@ -199,8 +201,8 @@ fn put_aside(place: &PodIdentity) -> Result<()> {
     fs::rename(&now, &former).with_context(|| format!("cannot move {}", now.display()))
 }
 
-/// Returns the members' addresses. If the group is unreachable, returns the founders' addresses instead. That is enough, because
-/// a node with data uses the addresses that it has stored.
+/// Returns the addresses of the Raft group's members. If the group is unreachable, returns the addresses of the Pods that bootstrapped the
+/// group. That is enough, because a node with data uses the member addresses stored in its data folder.
 fn known(place: &PodIdentity, (ordinal, id): (u64, u64), founders: u64, members: Option<&[Member]>, lost: &[u64]) -> BTreeMap<u64, String> {
     let mut known: BTreeMap<u64, String> = match members {
         Some(members) => {

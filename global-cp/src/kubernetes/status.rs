@@ -57,7 +57,7 @@ impl Status {
         within(REQUEST_TIMEOUT, asking).await.context("the node")?
     }
 
-    /// Whether this node must be promoted to a voter.
+    /// Whether this Raft node is a learner that has found the other nodes, and so should now be promoted to a voter.
     pub(super) fn needs_vote(&self) -> bool {
         self.role == "learner" && self.recovered
     }

@@ -1,6 +1,6 @@
-//! Tests the operator's commands for disasters. A backup of a running control plane is restored into a new one. After the loss of
-//! two of three nodes, the third continues alone. Each misuse must be refused with a message that says what to do, and must lose
-//! nothing.
+//! Tests the operator's commands for disaster recovery. A backup of a running control plane is restored into a new one. After the loss of
+//! two of three nodes, the third continues alone. Each wrong use of a command must be rejected with a message that says what to do, and
+//! must lose no data.
 
 use std::path::Path;
 
@@ -72,8 +72,8 @@ async fn zone(cluster: &Cluster) -> Zone {
     Zone::connect(&cluster.dir.path().join("zone"), addresses.collect(), cluster.ca_pem()).await
 }
 
-/// Checks that the zone keeps the mesh `lost`, which the new control plane lacks, until the operator confirms the deletion. Also checks
-/// that all other resources are synced.
+/// Checks that the zone keeps the mesh named in `lost` until the operator confirms its deletion. The new global control plane does not have
+/// that mesh. Also checks that all other resources are synced.
 async fn held_in(zone: &Zone, cluster: &Cluster, lost: &str, before: ursa_state::GlobalRevision) {
     wait::until("the zone holds what the new one lacks", async || zone.held() == [lost]).await;
     assert!(zone.has(lost));
@@ -124,7 +124,8 @@ async fn a_backup_is_made_while_running_and_restored_into_a_new_control_plane() 
         0o600
     );
 
-    // A backup is refused without a recipient, with an invalid recipient, with a foreign token, and for a user without rights.
+    // A backup is refused without an age recipient (public key), with an invalid recipient, with a token of another control plane, and for
+    // a user without permission.
     let take = |more: &[&str]| {
         let mut args = vec!["backup", "--config", &config];
         args.extend(more);
@@ -326,7 +327,7 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
     refused(&["recover", "--config", &stale], "which is a majority: start this node instead");
     std::fs::write(&stale, text.split("cluster:").next().unwrap()).unwrap();
     refused(&["recover", "--config", &stale], "cannot be found out");
-    // The writes that the others commit without this node will be lost.
+    // The other nodes commit a write while this node is down. The write will be lost when the cluster is recovered from this node's data.
     wait::until("the others go on", async || {
         let document = json!({"type": "Mesh", "name": "lost"});
         matches!(cluster.call(2, "PUT", "/meshes/lost", Some(&document)).await, Some((200 | 201, _)))
@@ -388,7 +389,8 @@ async fn one_of_three_goes_on_when_the_others_are_lost() {
         .unwrap()
         .replace("cluster:\n", "cluster:\n  first_start: wait\n");
     std::fs::write(&second, text).unwrap();
-    // All configured members must be reachable before the cluster grows: otherwise a missing one would become a voter.
+    // Start node 3 too. All configured members must be reachable before the cluster grows, because otherwise a missing member would become
+    // a voter.
     let third = cluster.path("node3.yaml");
     let text = std::fs::read_to_string(&third)
         .unwrap()

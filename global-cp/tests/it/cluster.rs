@@ -12,7 +12,7 @@ use ursa_proto::{
 };
 use ursa_test_kit::wait;
 
-/// A zone's stream; dropping it ends the stream.
+/// A zone's KDS stream to the global control plane. Dropping this value closes the stream.
 struct ZoneStream {
     _requests: mpsc::Sender<DeltaDiscoveryRequest>,
     responses: Streaming<DeltaDiscoveryResponse>,
@@ -155,7 +155,8 @@ async fn three_processes_are_one_control_plane() {
 
     // Without a majority, a node is healthy but not ready, and it reports the reason.
     cluster.kill(others[1]);
-    // Wait for the loss of quorum first, because an earlier slow election may also have left the node unready.
+    // First wait until the node reports that it has no quorum. Checking only readiness is not enough, because an earlier slow election may
+    // also have made the node unready.
     wait::until("no majority", async || cluster.status(home).await["quorum"] == json!(false)).await;
     wait::until(
         "no majority, not ready",

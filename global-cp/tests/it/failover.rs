@@ -83,7 +83,8 @@ async fn no_client_of_another_node_hears_of_the_loss_of_the_leader() {
         } else {
             assert_ne!(cluster.ended(leader).await, 0);
             cluster.start(leader);
-            // Even in its first response, the restarted node must not return an error before it has waited `HELD` for a leader.
+            // The restarted node must wait at least `HELD` for a leader before it returns an error. This applies even to its first
+            // response.
             wait::until("the node that comes back answers", async || {
                 let asked = Instant::now();
                 match cluster.call(leader, "GET", "/meshes/default", None).await {

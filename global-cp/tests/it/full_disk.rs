@@ -40,7 +40,7 @@ async fn a_full_file_system_costs_nothing_but_writes_until_there_is_room() {
     assert!(matches!(cluster.call(1, "PUT", "/meshes/m", Some(&mesh)).await, Some((201, _))));
     assert!(matches!(put(&cluster, "before").await, Some((201, _))));
 
-    // Reach the file through the node's `/proc/PID/root`, because no other process sees this file system.
+    // Access the file through the node's `/proc/PID/root`, because the file system is mounted only in the node's mount namespace.
     let ballast: PathBuf = cluster.inside(1, "data1/ballast");
     let error = std::fs::write(&ballast, vec![1; (SIZE as usize) << 20]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);

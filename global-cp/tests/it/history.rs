@@ -1,5 +1,5 @@
-//! Tests the history with three nodes. All nodes show the same history. A rollback applies to all nodes and survives a kill. A
-//! compaction by the leader applies to all nodes too.
+//! Tests the history of resource changes on a cluster of three nodes. All nodes show the same history. A rollback applies to all nodes and
+//! survives a SIGKILL. A compaction by the leader applies to all nodes too.
 
 use crate::nodes::{Cluster, init};
 use serde_json::{Value, json};

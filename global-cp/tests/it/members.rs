@@ -113,7 +113,7 @@ async fn a_dead_node_is_replaced_and_stays_out() {
     }
     put_mesh(&cluster, 4, "after").await;
 
-    // The dead node restarts: it learns at every start that it was removed.
+    // Restart the dead node twice. At every start, it must learn that it was removed from the cluster.
     for _ in 0..2 {
         cluster.start(3);
         assert_eq!(cluster.ended(3).await, 1);
@@ -232,7 +232,7 @@ async fn a_node_moves_to_another_address() {
     let (old, new) = (format!("{}:5683", cluster.ip(3)), format!("{}:5683", cluster.ip(33)));
     refused(&cluster, 1, &["move", "3", "--member-address", "nowhere"], "host:port");
     assert!(done(&cluster, 1, &["move", "3", "--member-address", &new]).contains(&new));
-    // The configuration of the other nodes still has the old address.
+    // Change the address only in node 3's configuration. The configuration of the other nodes still has the old address.
     edit(&cluster, 3, |text| {
         text.replace(&format!("listen: \"{old}\""), &format!("listen: \"{new}\""))
     });

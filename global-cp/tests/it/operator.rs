@@ -37,7 +37,8 @@ async fn a_node_that_waits_for_the_others_ends_in_order_when_told_to() {
     }
 }
 
-/// Returns the expected items that are missing from the status and the metrics of node `n`. Node 3 has different Raft timings.
+/// Returns the items that node `n` should report in its status and metrics, but does not. In this test, node 3 has different Raft timings
+/// than the other nodes.
 fn lacking(n: u8, seen: &Value, metrics: &str) -> Vec<String> {
     let mut lacks = Vec::new();
     let mut check = |what: String, is: bool| {
@@ -143,7 +144,8 @@ async fn every_node_shows_all_and_says_what_is_configured_otherwise() {
     assert!(!refused.status.success() && told.contains("set it to 300ms or more"), "{told}");
 }
 
-/// A stream on which a zone sends its resources, opened in the same way as by a stock Kuma zone.
+/// A KDS stream on which a zone sends its resources to the global control plane. The test opens it in the same way as an unmodified Kuma
+/// zone does.
 struct Up {
     responses: mpsc::Sender<DeltaDiscoveryResponse>,
     _requests: Streaming<DeltaDiscoveryRequest>,
@@ -272,7 +274,7 @@ async fn held_removals_are_shown_kept_and_confirmed_at_any_node() {
         "it names another protocol, but the server speaks TLS",
     );
 
-    // The command also works at a node that is neither the leader nor connected to the zone.
+    // The command also works on a node that is not the leader and to which the zone is not connected.
     let listed = run(&["held-removals", "list", "--config", &config]);
     let told = String::from_utf8(listed.stdout).unwrap();
     assert!(

@@ -12,7 +12,7 @@ pub struct Applied {
     pub zones: Vec<ZoneState>,
 }
 
-/// Progress of one zone.
+/// How far one zone has received and stored the revisions of the global control plane.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ZoneState {

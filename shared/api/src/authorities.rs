@@ -27,7 +27,7 @@ pub struct Rotation {
     /// When the step began, in RFC 3339.
     pub since: String,
     pub waits_for: Option<String>,
-    /// The zones that the rotation does not wait for.
+    /// The zones that the CA rotation skips: it moves to the next step without waiting for them.
     pub without: BTreeSet<String>,
 }
 

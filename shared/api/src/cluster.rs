@@ -19,7 +19,8 @@ pub struct ClusterView {
     pub term: u64,
     pub leader: Option<u64>,
     pub history: String,
-    /// If this cluster was recovered from an earlier cluster's data, the store history that the data came from.
+    /// Set if this cluster's data was taken from an earlier cluster. It gives the id of the earlier cluster's revision history, and the
+    /// last revision that was taken from it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<ursa_state::HistoryOrigin>,
     pub revision: u64,
@@ -37,10 +38,10 @@ pub struct ClusterView {
     /// Why the disk of this node refuses writes, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_refuses: Option<String>,
-    /// Number of log syncs since the start, and their total duration.
+    /// Number of times that this node has flushed its Raft log to disk since it started. `log_sync_micros` is their total duration.
     pub log_syncs: u64,
     pub log_sync_micros: u64,
-    /// Size of the stored resources without their history, and its limit.
+    /// Size of the stored resources, without their old revisions. `store_max_bytes` is the limit for this size.
     pub store_bytes: u64,
     pub store_max_bytes: u64,
     /// Free bytes of the file system with the data folder, if known.
@@ -57,10 +58,10 @@ pub struct ClusterView {
     pub clock_ms: u64,
     /// The longest round trip between any two members.
     pub longest_round_trip_ms: u64,
-    /// A warning with advice, if the configured timings are too short for the longest round trip.
+    /// A warning with advice. Set if the configured Raft timings are too short for the longest round trip between two members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timings_problem: Option<String>,
-    /// The heartbeat interval in effect. The next two fields are the election timeouts in effect.
+    /// The Raft heartbeat interval that this node currently uses.
     pub heartbeat_ms: u64,
     pub election_timeout_min_ms: u64,
     pub election_timeout_max_ms: u64,
@@ -80,7 +81,7 @@ pub struct MemberView {
     pub leader: bool,
     /// Whether the member has responded in the last few seconds. Always true for this node.
     pub healthy: bool,
-    /// The role that the member reports. The next four fields come from its report too.
+    /// The Raft role that the member reports. `term`, `ready`, `revision` and `logs` come from the same report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -110,15 +111,17 @@ pub struct MemberView {
     /// A problem with the member: a connection error, or a difference between its configuration and this node's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// Whether the stream is open on which the member sends its observed state, such as its zones' connections.
+    /// Whether this node has an open stream from the member for observed (in-memory) state, such as which zones are connected to the
+    /// member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub observed_connected: Option<bool>,
-    /// The node that relays the member's state, if there is no direct stream.
+    /// Id of the node that forwards the member's observed (in-memory) state to this node. Set only if there is no direct stream from the
+    /// member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heard_through: Option<u64>,
 }
 
-/// The feature levels that a node's version knows.
+/// The lowest and highest feature level that a node's software version supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct FeatureLevels {

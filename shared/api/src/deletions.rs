@@ -1,4 +1,4 @@
-//! Resources that were missing when a zone reconnected, and are not deleted yet.
+//! Pending deletions: resources that a zone no longer sent after it reconnected, and that are not deleted yet.
 use serde::{Deserialize, Serialize};
 
 /// The response of `GET /held-removals`.
@@ -12,7 +12,7 @@ pub struct DeletionList {
     pub unreachable_nodes: Vec<u64>,
 }
 
-/// The pending deletions of one zone and kind, as they are shown.
+/// The pending deletions of one resource kind from one peer, as the REST API returns them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct DeletionsView {
@@ -22,12 +22,13 @@ pub struct DeletionsView {
     pub count: usize,
     /// At most 100 of the missing resources, as `mesh/name`.
     pub names: Vec<String>,
-    /// Since when the first of the resources has been missing.
+    /// The time at which the earliest of these resources went missing.
     pub since: String,
-    /// `time` if the resources are deleted at `ends`, or `operator` if an administrator must confirm the deletion.
+    /// The trigger for the deletion: `time` if the resources are deleted automatically at the time in `ends`, or `operator` if an
+    /// administrator must confirm it.
     pub waits_for: String,
-    /// When the first of the resources will be deleted, unless the peer sends it again. Absent if an administrator must decide, the deletion was cancelled, or
-    /// the peer is not connected.
+    /// The time at which the earliest of the missing resources will be deleted, unless the peer sends that resource again. Absent if an
+    /// administrator must decide, the deletion was cancelled, or the peer is not connected.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ends: Option<String>,
     /// Whether the peer is connected. While it is not, the countdown is paused and the deletions cannot be confirmed.

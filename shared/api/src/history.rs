@@ -88,7 +88,7 @@ pub struct RolledBack<T> {
     pub history: String,
     /// The revision that was restored.
     pub to: u64,
-    /// The new revision. After a dry run, or if nothing had to change, it is the newest existing one.
+    /// The revision that the rollback created. After a dry run, or if nothing had to change, this is the newest existing revision.
     #[serde(default)]
     pub revision: u64,
     #[serde(default)]
@@ -98,7 +98,7 @@ pub struct RolledBack<T> {
     pub skipped: Vec<SkippedResource>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// In a dry run with `force=true`: the rollouts that the write would abort, as `mesh/name`.
+    /// The rollouts that this rollback would abort, as `mesh/name`. Set only in a dry run with `force=true`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aborts_rollouts: Vec<String>,
 }

@@ -15,13 +15,13 @@ pub struct Owned {
     pub history: String,
     pub revision: u64,
     pub resources: Vec<OwnedResource>,
-    /// The rollouts that the zone has started, running or ended.
+    /// The rollouts that the zone has started, both running and finished ones.
     pub rollouts: Vec<OwnedRollout>,
-    /// The progress of all zones.
+    /// For each zone, the revisions that it has received and stored.
     pub zones: Vec<ZoneState>,
 }
 
-/// A stored resource.
+/// A resource that the global control plane stores and one zone owns.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OwnedResource {
     pub key: ResourceKey,
@@ -34,7 +34,7 @@ pub struct OwnedResource {
     pub warnings: Vec<String>,
 }
 
-/// A rollout with its changes.
+/// A rollout that one zone has started, with the resource changes that it rolls out.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OwnedRollout {

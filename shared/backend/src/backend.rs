@@ -49,8 +49,8 @@ pub enum ProposeError {
     NoSpace(String),
 }
 
-/// An error from `Backend::propose_in`, which commits a changeset that was prepared from a possibly outdated view. The changeset was not
-/// committed, or its outcome is unknown.
+/// An error from `Backend::propose_in`. That method commits a changeset that was prepared from a possibly outdated view. The error means
+/// that the changeset was not committed, or that its outcome is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProvisionalProposeError {
     /// This node lost the leadership, so the view may have been outdated. Nothing was changed.
@@ -74,7 +74,7 @@ pub trait Events: Send + Sync + 'static {
     /// A receiver that changes whenever new events can be read.
     fn newest(&self) -> watch::Receiver<u64>;
 
-    /// Owns the tasks of clients that follow the events.
+    /// Returns the task group that runs the tasks which stream events to clients.
     fn tasks(&self) -> &Tasks;
 }
 
@@ -104,7 +104,7 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
-    /// The status of a resource, if it is computed on read. `None` means that the stored status applies.
+    /// Returns a resource's status if the control plane computes that status on each read. With `None`, the caller uses the stored status.
     fn status(&self, _resource: &Resource) -> Option<Value> {
         None
     }

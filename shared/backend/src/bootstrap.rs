@@ -1,10 +1,11 @@
-//! Creates the resources that every control plane starts with: the default Mesh, a zone's own Zone, the rules for hostnames, the keys that sign tokens, the
-//! first administrator's token, and the id of the deployment.
+//! Creates the resources that every control plane starts with: the default Mesh, a zone's own Zone resource, the HostnameGenerators, the
+//! token signing keys, the first administrator's token, and the id of the deployment.
 //!
 //! The resources are created in one atomic changeset. The operation is idempotent, and several nodes may run it at the same time.
 //!
-//! Source: Kuma, `pkg/defaults` and `pkg/plugins/authn/api-server/tokens/admin_token_bootstrap.go`. Unlike in Kuma, a federated zone has its own
-//! administrators. Ursa trusts no client because of its address, and does not sync the global control plane's user token keys to zones.
+//! Source: Kuma, `pkg/defaults` and `pkg/plugins/authn/api-server/tokens/admin_token_bootstrap.go`. Unlike in Kuma, a federated zone has
+//! its own administrators. Ursa never trusts a client just because of its IP address, and does not sync the global control plane's user
+//! token keys to zones.
 
 use std::time::Duration;
 
@@ -121,7 +122,7 @@ pub fn ensure_defaults<'a>(backend: &'a dyn Backend, site: &'a Site, options: &'
 /// this API. Returns the number of resources created.
 ///
 /// # Errors
-/// As [`ensure_defaults`].
+/// Fails in the same cases as [`ensure_defaults`].
 pub fn complete_meshes<'a>(backend: &'a dyn Backend, site: &'a Site) -> BoxFuture<'a, Result<usize, Error>> {
     Box::pin(create_missing(backend, site, None))
 }

@@ -1,9 +1,10 @@
-//! Tracks the machines of a fleet, which all enrol with one token. The token has a limited number of places, and each machine holds one.
-//! This module finds which machine holds each place, and which machines have disappeared. It does no I/O.
+//! Tracks the machines of a fleet, which is a group of machines that all enrol with one token. The token has a limited number of slots
+//! (`place` in the code), and each machine occupies one. This module finds which machine occupies each slot, and which machines have
+//! disappeared. It does no I/O.
 //!
-//! A place is stored as the Enrolment `ID-NUMBER`. Its label [`MACHINE`] names the machine that holds it. The machine's credential and its
-//! Dataplanes contain the same name. Invariant: a credential is accepted only while its machine holds the place. So deleting or reassigning
-//! a place revokes the credential.
+//! A slot is stored as an Enrolment resource named `ID-NUMBER`. The Enrolment's label [`MACHINE`] names the machine that occupies the slot.
+//! The machine's credential and its Dataplanes contain the same name. Invariant: a credential is accepted only while its machine occupies
+//! the slot. So deleting or reassigning a slot revokes the credential.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -40,7 +41,8 @@ pub fn present(view: &View) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Returns how long the Enrolment `place` has marked its machine as absent. The machine may have returned in the meantime: see [`present`].
+/// Returns how long ago the Enrolment `place` got the label that marks its machine as absent, or `None` if it has no such label. The
+/// machine may have returned since then: see [`present`].
 pub fn absent_for(place: &Resource, now: Timestamp) -> Option<Duration> {
     let since: u64 = place.label(ABSENT_SINCE)?.parse().ok()?;
     Some(Duration::from_secs((now.0 / 1000).saturating_sub(since)))

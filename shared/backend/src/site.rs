@@ -14,7 +14,7 @@ pub enum Site {
 }
 
 impl Site {
-    /// Converts the site to the model's type, which is needed to compute labels.
+    /// Converts this value to `labels::Site`, the type that is needed to compute a resource's labels.
     pub fn labels(&self) -> labels::Site<'_> {
         match self {
             Self::Global => labels::Site::Global,
@@ -42,7 +42,8 @@ impl Site {
         }
     }
 
-    /// Whether the kind cannot be written over REST here. Source: Kuma, `IsReadOnly` in `pkg/core/resources/model/resource.go`.
+    /// Whether this control plane rejects REST writes to resources of this kind. Source: Kuma, `IsReadOnly` in
+    /// `pkg/core/resources/model/resource.go`.
     pub fn is_read_only(&self, kind: Kind) -> bool {
         let descriptor = kind.descriptor();
         descriptor.read_only

@@ -20,9 +20,10 @@ pub enum Change {
     MoveNode(u64, String),
     /// Transfer leadership to the given node. With `None`, the node with the most recent log becomes the leader.
     TransferLead(Option<u64>),
-    /// Delete the resources that a zone lacked when it reconnected: all of them, or only those of the given kind.
+    /// Confirm a zone's pending deletions, which are the resources that the zone no longer sent after it reconnected. If a kind is given,
+    /// only resources of that kind are deleted.
     ConfirmDeletions(String, Option<String>),
-    /// Keep the resources that a zone lacks, instead of deleting them later.
+    /// Cancel a zone's pending deletions: keep the resources that the zone no longer sent after it reconnected.
     CancelDeletions(String),
 }
 

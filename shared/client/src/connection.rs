@@ -47,7 +47,7 @@ pub enum Error {
     /// The server's certificate was rejected. Trust another CA, or use a server name that is in the certificate.
     #[error("{0}; --ca-file names the CA of its certificate")]
     Certificate(String),
-    /// The address or the request is invalid for any server. Correct it.
+    /// The address or the request is malformed, so trying another server does not help. Correct the input.
     #[error("{0}")]
     Malformed(String),
 }
@@ -106,7 +106,8 @@ impl Connection {
         let is_used = std::mem::replace(&mut self.is_used, true);
         let (address, sender) = (&self.address, &mut self.sender);
         let sent = async {
-            // Skip `ready` on a new connection: if the server refuses the connection, only the request's error gives the reason.
+            // Do not call `ready` before the first request. If the server rejects the connection, the error of `send_request` gives the
+            // reason, but the error of `ready` does not.
             if is_used {
                 sender.ready().await?;
             }

@@ -25,8 +25,8 @@ use crate::{
 const LOST_FOR: u64 = 3600 * 1000;
 /// Maximum number of incidents that get a finding of their own.
 const INCIDENTS: usize = 20;
-/// Minimum number of services at which the check suggests loading destinations on demand. From this size on, on-demand loading saves more
-/// than a third of a sidecar's memory.
+/// Minimum number of services in a mesh at which the health check suggests that sidecars load destinations on demand. With this many
+/// services, on-demand loading saves more than a third of a sidecar's memory.
 const MANY_SERVICES: usize = 100;
 
 /// The response of `GET /_health`.
@@ -240,7 +240,7 @@ fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Ve
     found
 }
 
-/// The advice for anything that a rollout is changing.
+/// Returns the advice for a finding about a running rollout: the commands that show its status and abort it.
 pub(crate) fn rollout_advice(rollout: &Active) -> String {
     let (name, mesh) = (rollout.resource.name(), rollout.resource.mesh());
     format!("`ursactl rollout status {name} --mesh {mesh}` shows its calls; `ursactl rollout abort` undoes it")
@@ -268,7 +268,8 @@ fn rollouts(evidence: &Evidence) -> Vec<Finding> {
     evidence.list(Kind::Rollout).iter().filter_map(Active::of).map(finding).collect()
 }
 
-/// Warns of each zone whose calls go to other zones, so that no drain is forgotten.
+/// Returns a finding for each drained zone, whose calls are shifted to other zones. The finding reminds the operator that the drain is
+/// still in effect.
 fn drains(evidence: &Evidence) -> Vec<Finding> {
     let finding = |Drain { zone, record, .. }: Drain| {
         let verdict = if record.is_running() { Verdict::Ok } else { Verdict::Warning };
@@ -279,7 +280,8 @@ fn drains(evidence: &Evidence) -> Vec<Finding> {
     Drain::all(&evidence.catalog.durable).filter_map(finding).collect()
 }
 
-/// Suggests loading destinations on demand for each large mesh that has no label to turn this feature on or off.
+/// Suggests that sidecars load destinations on demand. The suggestion is made for each large mesh, unless the mesh has a label that turns
+/// this feature on or off.
 fn destinations(evidence: &Evidence) -> Vec<Finding> {
     let finding = |mesh: &Arc<Resource>| {
         let (catalog, name) = (&evidence.catalog, mesh.name());

@@ -79,7 +79,8 @@ impl Evidence {
         }
     }
 
-    /// Whether a hidden zone's self-probes fail. A self-probe goes from the zone to its relay, and returns through the zone's tunnel.
+    /// Whether the tunnel of a hidden zone is down. A hidden zone is reachable only through its tunnel to a relay zone. The zone tests the
+    /// tunnel by probing its own ingress through the relay.
     pub(crate) fn has_no_tunnel(&self, zone: &str) -> bool {
         self.cannot_reach(zone).any(|prober| prober == zone)
     }

@@ -16,8 +16,8 @@ use crate::{Evidence, listed};
 
 /// Label in which a zone records that a proxy is `starting`, or `draining` with an optional suffix.
 const PHASE: &str = "ursa.io/phase";
-/// Grace period in milliseconds. A proxy counts as offline if it is still starting, or still exists after its drain, when this time has
-/// passed.
+/// How long a starting or draining proxy may be offline before this is reported as a fault, in milliseconds. The time counts from the last
+/// change of the proxy's Dataplane.
 const PHASE_GRACE: u64 = 120_000;
 
 /// How well a proxy, a zone or a service works.

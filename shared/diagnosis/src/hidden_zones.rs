@@ -1,5 +1,5 @@
-//! Checks hidden zones, which other zones reach only through a tunnel from a relay zone. It checks whether the relay can serve them,
-//! whether a tunnel is open, and which callers cannot balance their calls through the relay.
+//! Checks hidden zones, which other zones reach only through a tunnel from a relay zone. The checks cover whether the relay zone is usable,
+//! whether a tunnel is open, and which zones cannot load-balance the calls that they send through the relay.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +15,11 @@ use ursa_state::Catalog;
 
 use crate::{Evidence, Finding, Verdict, health, listed};
 
-/// The advice for a hidden zone without a tunnel.
+/// The advice for a hidden zone (one that is reachable only through a relay zone) if its tunnel to the relay is down.
 pub(crate) const TUNNEL_ADVICE: &str = "The log of the hidden zone's ingress says why it cannot connect to the relay";
 
-/// A zone of one mesh that is called through a relay.
+/// A zone that other zones cannot reach directly. They call it through a tunnel from a relay zone. The value describes the zone in one
+/// mesh.
 pub(crate) struct HiddenZone {
     pub(crate) zone: String,
     pub(crate) relay: String,
@@ -26,8 +27,8 @@ pub(crate) struct HiddenZone {
     addresses: Arc<[Arc<Resource>]>,
 }
 
-/// Returns the hidden zones of a mesh, found by the relay label of MeshZoneAddresses and ingresses. The ingresses are needed because a zone
-/// whose relay is unknown has no MeshZoneAddress.
+/// Returns the mesh's hidden zones, which are reachable only through a relay zone. They are found by the relay label on MeshZoneAddresses
+/// and on ingresses. Ingresses must be searched too, because a zone has no MeshZoneAddress while its relay is unknown.
 pub(crate) fn of_mesh(catalog: &Catalog, mesh: &str) -> Vec<HiddenZone> {
     let addresses: Arc<[_]> = catalog.list_in(Kind::MeshZoneAddress, mesh).into();
     let proxies = catalog.list_in(Kind::Dataplane, mesh);
@@ -50,7 +51,7 @@ impl HiddenZone {
         self.addresses_of(zone).flat_map(|address| relay::ingress_ids(address)).collect()
     }
 
-    /// Says why the zone's configuration allows no tunnel, and how to change that.
+    /// Returns the reason and the advice if this hidden zone's configuration makes a tunnel to its relay impossible.
     pub(crate) fn problem(&self) -> Option<(String, &'static str)> {
         let Self { zone, relay, .. } = self;
         let choose = "Name a zone that others can reach: `ingress.relay` in the chart, or `--relay`";
@@ -82,7 +83,8 @@ impl HiddenZone {
     }
 }
 
-/// Returns the findings for all hidden zones that this control plane is responsible for.
+/// Returns the findings for hidden zones, which are reachable only through a relay zone. A global control plane checks the tunnel of every
+/// hidden zone, and a zone control plane only its own.
 pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
     let mut found = Vec::new();
     for mesh in evidence.catalog.list(Kind::Mesh) {
@@ -131,8 +133,9 @@ fn same_identities(all: &[HiddenZone]) -> Option<Finding> {
     ))
 }
 
-/// Warns about zones of an older version, which treat a relay and its hidden zones as one endpoint. It warns only if a MeshMultiZoneService
-/// has instances in several zones behind that endpoint.
+/// Warns about zones that run an older version. Such a zone treats a relay zone and the hidden zones behind it as one endpoint, so it
+/// cannot balance calls between them. The warning appears only if a MeshMultiZoneService has instances in several zones behind that
+/// endpoint.
 fn unbalanced(evidence: &Evidence, mesh: &str, all: &[HiddenZone]) -> Option<Finding> {
     let catalog = &evidence.catalog;
     let is_old = |zone: &&Arc<Resource>| health::zone_insight(catalog, zone.name()).is_some_and(|insight| !insight.ursa_hidden_zones);

@@ -27,7 +27,8 @@ mod tls;
 
 pub use changes::ChangedResource;
 
-/// Maximum number of seconds by which the alarm of a root cause may begin after the alarm that it causes.
+/// Tolerance in seconds when alarms are linked by cause. An alarm can still count as the cause of another alarm if it began at most this
+/// much later.
 const ROOT_LATER: u64 = 20;
 
 /// The response of `GET /traffic/alarms`.
@@ -44,12 +45,12 @@ pub struct Incidents {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Blame {
-    /// A change of configuration: the alarm's `cause`.
+    /// A configuration change caused the incident. The alarm's `cause` field identifies the change.
     Change,
     Application,
     /// One instance of the service.
     Instance,
-    /// A service that this one calls: the incident's `root`.
+    /// Another service, which the affected service calls, caused the incident. The incident's `root` field names that service.
     Dependency,
     /// The ingress of the service's zone, or the network path to it.
     Ingress,
@@ -78,13 +79,14 @@ pub struct Incident {
     /// What to do.
     #[serde(default)]
     pub advice: String,
-    /// The service at the end of the chain of failures, if this incident is a consequence.
+    /// The service that is the root cause, if this incident results from the failure of another service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub root: Option<Callee>,
     /// All affected services, if the incident is about an ingress.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub services: Vec<Callee>,
-    /// The resources that were changed by the revision that the alarm blames, as far as this control plane knows them.
+    /// The resources that changed in the revision that is the alarm's suspected cause. Lists only the changes that this control plane
+    /// knows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<ChangedResource>,
 }
@@ -137,14 +139,14 @@ impl Incident {
         (self.blame, self.advice) = (blame, advice.into());
     }
 
-    /// Whether at least half of the bad calls had a reason that `is_wanted` accepts.
+    /// Whether at least half of the alarm's failed or refused calls had a reason for which `is_wanted` returns `true`.
     fn is_mostly(&self, is_wanted: impl Fn(Reason) -> bool) -> bool {
         let is_own = |reason: Reason| reason.is_refusal() == (self.alarm.what == Kind::Refused);
         let wanted = self.alarm.counts.calls_with(|reason| is_own(reason) && is_wanted(reason));
         wanted > 0 && wanted * 2 >= self.alarm.counts.calls_with(is_own)
     }
 
-    /// The command that checks the first affected call step by step.
+    /// Returns the `ursactl` command that diagnoses the first affected caller-service pair step by step.
     pub(crate) fn why_command(&self) -> String {
         let command = |Edge { from, to, .. }: &Edge| {
             let to = Callee {
@@ -214,8 +216,8 @@ fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evide
     }
 }
 
-/// Returns, for each incident, the index of the incident that directly causes it, if any. The causing incident is about a dependency of the
-/// affected service, and must not have begun later.
+/// Returns, for each incident, the index of the incident that directly causes it, if any. The causing incident must be about a service that
+/// the affected service calls. It must also have begun at most `ROOT_LATER` seconds after the incident that it causes.
 fn direct_roots(incidents: &[Incident], services: &[Option<&ServiceHealth>]) -> Vec<Option<usize>> {
     let mut by_caller: BTreeMap<(&str, &Caller), Vec<usize>> = BTreeMap::new();
     for (index, Incident { alarm, .. }) in incidents.iter().enumerate() {

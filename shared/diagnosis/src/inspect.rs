@@ -1,7 +1,7 @@
-//! Computes the effect of a mesh's policies on its proxies, for the inspect endpoints. Pure.
+//! Computes the effect of a mesh's policies on its proxies, for the inspect endpoints. This module does no I/O.
 //!
-//! Policies are matched by the same code that builds the proxies' configuration ([`ursa_policy`]). A proxy that a rollout has reached is
-//! shown with the rollout's policies.
+//! Policies are matched by the same code that builds the proxies' configuration ([`ursa_policy`]). If a rollout already applies to a proxy,
+//! the proxy is shown with the rollout's changed policies.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -28,7 +28,8 @@ pub struct MeshPicture {
     mesh: String,
     catalog: Catalog,
     rollouts: Vec<Active>,
-    /// A cache of the policies in effect. The key lists the indexes of the rollouts that have reached a proxy.
+    /// A cache of the policies in effect for a proxy. The key lists the rollouts that already apply to the proxy, as indexes into
+    /// `rollouts`.
     policies: Mutex<BTreeMap<Vec<usize>, Arc<Policies>>>,
     pub destinations: Destinations,
     by_kri: BTreeMap<Kri, Arc<Resource>>,
@@ -43,7 +44,7 @@ fn rollouts_of(catalog: &Catalog, mesh: &str) -> Vec<Active> {
     catalog.durable.list_in(Kind::Rollout, mesh).filter_map(Active::of).collect()
 }
 
-/// The resources of a kind, in key order, for a proxy that these rollouts have reached.
+/// Returns the resources of one kind, with the changes of `rollouts` applied to them. The result is sorted by key.
 fn in_effect(catalog: &Catalog, kind: Kind, mesh: &str, rollouts: &[&Active]) -> Vec<Arc<Resource>> {
     let mut all = catalog.list_in(kind, mesh);
     for change in rollouts
@@ -112,7 +113,7 @@ pub fn dataplanes(catalog: &Catalog, mesh: &str) -> Vec<Arc<Parsed<Dataplane>>> 
     parsed(catalog, Kind::Dataplane, mesh)
 }
 
-/// The top-level target of a policy; `Err` if it cannot be read.
+/// Returns the top-level `targetRef` of a policy, or `Err` if it cannot be parsed.
 fn target(policy: &Resource) -> Result<Option<TargetRef>, serde_json::Error> {
     let target = policy.spec.get("targetRef").filter(|t| !t.is_null());
     target.map(|t| serde_json::from_value(t.clone())).transpose()
@@ -125,7 +126,8 @@ fn selected_by(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed
     selects(policy, target, dataplane).unwrap_or_default()
 }
 
-/// Returns the part of a proxy that a policy selects. A policy in shadow mode, or with an unknown target, selects nothing.
+/// Returns the inbounds and listeners of a proxy that a policy selects. A policy in shadow mode, or with an unknown target, selects
+/// nothing.
 pub fn selected(policy: &Resource, dataplane: &Parsed<Dataplane>) -> Selected {
     target(policy).map_or_else(|_| Selected::default(), |t| selected_by(policy, t.as_ref(), dataplane))
 }

@@ -15,8 +15,8 @@ use crate::{
 /// The thresholds at which a service without an alarm counts as degraded: the share of failed calls in the last minute, and the minimum number of calls.
 const DEGRADED: (f64, u64) = (0.05, 20);
 
-/// Describes the last minute's calls to a service, if they make it degraded even without an alarm. Denials count only if at least half of the calls were
-/// denied, because some denials are normal.
+/// Returns a message if so many calls to a service failed or were denied in the last minute that the service counts as degraded, even
+/// without an alarm. Denials count only if at least half of the calls were denied, because some denials are normal.
 pub(crate) fn bad_calls(service: &ServiceHealth) -> Option<String> {
     let calls = service.traffic.as_ref().filter(|calls| calls.calls >= DEGRADED.1)?;
     let denied: u64 = calls

@@ -1,4 +1,5 @@
-//! The storage format of a zone drain, and the part of a drain that zones act on.
+//! The storage format of a zone drain, which moves a zone's traffic to other zones. Also defines the fields of a drain that zone control
+//! planes read.
 //!
 //! A drain is stored as a Config resource at the global control plane, because every version can store that kind. The Config's text is a
 //! JSON object with the fields of a [`Shift`], plus fields that only the global control plane reads.
@@ -13,10 +14,11 @@ use crate::{Kind, Origin, Resource, ResourceKey, kind::config::Config};
 pub const PREFIX: &str = "ursa-zone-drain-";
 /// The [`Shift::percent`] of a zone that is fully drained.
 pub const DRAINED: u8 = 100;
-/// Name of an empty Envoy cluster. A gateway that has it reports that it is not ready.
+/// Name of an empty Envoy cluster that serves as a marker. A gateway whose configuration contains this cluster reports that it is not
+/// ready.
 pub const NOT_READY_CLUSTER: &str = "system_zone_drained";
 
-/// The part of a drain that zones act on: how much of one zone's traffic is moved to other zones.
+/// The fields of a zone drain that zone control planes read: how much of the drained zone's traffic is moved to other zones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Shift {

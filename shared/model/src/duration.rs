@@ -120,7 +120,7 @@ impl<'de> Deserialize<'de> for GoDuration {
     }
 }
 
-/// The `expecting` text of the duration visitor.
+/// Describes a valid duration in serde's error messages (`Visitor::expecting`).
 pub(crate) const EXPECTED: &str = "a duration such as 15s";
 
 struct Text;

@@ -128,7 +128,7 @@ pub fn pack(message: &DynamicMessage) -> Result<DynamicMessage, String> {
 mod tests {
     use super::*;
 
-    /// The test case is realistic: the routes of a gateway with a login have an empty filter configuration like this one.
+    /// This case occurs in practice: the routes of a gateway that authenticates users have an empty filter configuration like this one.
     #[test]
     fn a_filter_that_is_switched_on_by_an_empty_configuration_is_shown() {
         let switch = decode("envoy.config.route.v3.FilterConfig", &[0x0a, 0]).unwrap();

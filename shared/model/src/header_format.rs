@@ -5,7 +5,7 @@
 //!
 //! Source: Envoy, "Access log command operators". A test with a real Envoy 1.40 checks which commands work in a header. Access logs accept the same commands.
 
-/// Commands without an argument.
+/// Envoy's format commands that take no argument, such as `%PROTOCOL%`.
 pub const PLAIN: &[&str] = &[
     "ACCESS_LOG_TYPE",
     "BYTES_RECEIVED",
@@ -168,7 +168,7 @@ const TIME_COMMANDS: &[&str] = &[
     "UPSTREAM_PEER_CERT_V_START",
 ];
 
-/// Further commands with an argument.
+/// Envoy's format commands that take an argument other than a header name, a metadata path or a time format.
 const OTHERS: &[&str] = &[
     "ENVIRONMENT",
     "QUERY_PARAM",
@@ -401,7 +401,7 @@ pub fn refusal(command: &str) -> String {
 mod tests {
     use super::*;
 
-    /// An API request may have 2 MiB, so a single format can be that long.
+    /// Escaping must take linear time, because a format string can be as long as an API request (2 MiB).
     #[test]
     fn a_long_text_takes_no_longer_than_its_length_explains() {
         let text = "%R(".repeat(600_000);

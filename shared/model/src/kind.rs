@@ -143,7 +143,7 @@ pub enum Tier {
     Observed,
 }
 
-/// The parts that a target-ref policy has.
+/// Describes which sections (`to`, `rules`, `default`) the spec of a policy kind has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PolicyInfo {
     /// Whether the policy has `to` items (outbound).
@@ -210,7 +210,7 @@ pub struct Descriptor {
     pub internal: bool,
     /// The display name must be an RFC 1035 label.
     pub label_name: bool,
-    /// The kind is a destination of calls, and shows `snis` in REST.
+    /// Whether resources of this kind can be the destination of calls. The REST API shows the field `snis` for them.
     pub destination: bool,
     /// The kind exists only in Ursa. It is never requested from or sent to Kuma.
     pub is_ours: bool,

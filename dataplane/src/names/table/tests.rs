@@ -163,7 +163,7 @@ fn a_newer_version_of_edns_is_refused_as_the_rfc_wants() {
     let mut edns = Edns::new();
     edns.set_version(1);
     newer.set_edns(edns);
-    // Compare the number, because 16 (BADVERS) has another name in other contexts.
+    // Compare the response code as a number, because code 16 has two names: BADVERS and BADSIG.
     assert_eq!(u16::from(ask_over(Transport::Udp, &newer).metadata.response_code), 16);
 }
 

@@ -117,7 +117,7 @@ impl Cluster {
         true
     }
 
-    /// The path of this file of node `n`, as seen through the node's own mounts.
+    /// Returns the path at which the test can access the file `name` of node `n`, through that node's mount namespace.
     pub fn inside(&self, n: u8, name: &str) -> PathBuf {
         let pid = self.nodes[usize::from(n) - 1].as_ref().unwrap().id();
         PathBuf::from(format!("/proc/{pid}/root{}", self.path(name)))

@@ -1,4 +1,4 @@
-//! A zone's store and its side of zone sync, in the test's own process.
+//! Runs a zone's store and its KDS client inside the test process.
 use std::{path::Path, sync::Arc, time::Duration};
 
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use ursa_state::{
 use ursa_store::{Store, StoreConfig, disk::RealDisk};
 use ursa_sync::{ClientConfig, ClientParts, Deletions, KdsClient, Metrics, client::Token};
 
-/// Answers each query about a proxy by echoing the proxy's name in the zone and the query.
+/// A fake that answers each query about a proxy. The response contains the query itself and the name that the proxy has in its zone.
 struct Echo;
 
 impl Respondent for Echo {

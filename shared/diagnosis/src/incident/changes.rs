@@ -1,4 +1,4 @@
-//! Finds the resources that were changed by the revision that an alarm blames.
+//! Finds the resources that changed in the revision that is an alarm's suspected cause.
 
 use serde::{Deserialize, Serialize};
 use ursa_model::{Kind, Resource};
@@ -19,7 +19,7 @@ const DERIVED: [Kind; 6] = [
     Kind::Zone,
 ];
 
-/// A resource that a blamed revision has changed.
+/// A resource that changed in the revision that is an alarm's suspected cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangedResource {
@@ -31,18 +31,19 @@ pub struct ChangedResource {
     pub changed_again: Option<u64>,
 }
 
-/// Returns the number that a stored revision has at the control plane where `blamed` originates. Returns `None` if that control plane has
-/// no such revision.
+/// Translates the revision of `changes` into the numbering of the control plane where `blamed` (an alarm's suspected cause) was written.
+/// Returns `None` if `changes` has no revision number at that control plane.
 fn number(evidence: &Evidence, blamed: &Revision, changes: &RevisionChanges) -> Option<u64> {
     match blamed.zone.as_str() {
         zone if zone == evidence.here.as_deref().unwrap_or_default() => Some(changes.revision),
-        // A zone revision that was synced from the global control plane also records the global revision.
+        // An empty zone name means the global control plane. Changes that were synced from there also record their global revision number.
         "" => changes.global.map(|global| global.revision),
         _ => None,
     }
 }
 
-/// Whether these revisions only added zones, services and proxies. Such changes reconfigure many proxies, but cannot break a call that worked before.
+/// Whether the revisions in `blamed` only added zones, services and proxies. Such changes reconfigure many proxies, but cannot break a call
+/// that worked before.
 pub(crate) fn only_add(evidence: &Evidence, blamed: &Revision) -> bool {
     let view = &evidence.catalog.durable;
     let is_blamed = |changes: &RevisionChanges| {
@@ -57,7 +58,8 @@ pub(crate) fn only_add(evidence: &Evidence, blamed: &Revision) -> bool {
     is_complete && changes.peek().is_some() && changes.all(|change| change.before.is_none() && DERIVED.contains(&change.key.kind()))
 }
 
-/// Finds the resources that users changed in these revisions. Returns an empty list if this control plane does not have the revisions.
+/// Finds the resources that users changed in the revisions in `blamed`. Returns an empty list if this control plane does not have these
+/// revisions.
 pub(super) fn of(evidence: &Evidence, blamed: &Revision) -> Vec<ChangedResource> {
     let view = &evidence.catalog.durable;
     let is_by_people = |resource: &Resource| {
@@ -93,7 +95,7 @@ pub(super) fn of(evidence: &Evidence, blamed: &Revision) -> Vec<ChangedResource>
     found
 }
 
-/// Returns the reason and the advice for an alarm that blames these revisions.
+/// Returns the reason and the advice for an alarm whose suspected cause is the revisions in `blamed`.
 pub(super) fn describe(blamed: &Revision, changes: &[ChangedResource]) -> (String, String) {
     let Revision { revision, after, zone } = blamed;
     let (of_zone, there) = match zone.as_str() {

@@ -11,11 +11,12 @@ use crate::{
     services::ServiceHealth,
 };
 
-/// Returns the blame, the reason and the advice, if failed TLS handshakes explain the incident. This takes precedence over a configuration change as the
-/// cause.
+/// Returns the kind of cause, the reason and the advice, if failed TLS handshakes explain the incident. This explanation takes precedence
+/// over a configuration change as the cause.
 pub(super) fn explain(incident: &Incident, service: Option<&ServiceHealth>, evidence: &Evidence) -> Option<(Blame, String, String)> {
     let alarm = &incident.alarm;
-    // The threshold is only one fifth, because one failed handshake fails all requests that wait for its connection.
+    // Treat TLS as a possible cause if the number of TLS failures is at least one fifth of the number of failed calls. The threshold is low
+    // because one failed handshake fails all requests that wait for its connection.
     if alarm.what != detector::Kind::Failed || alarm.counts.tls_failures * 5 < alarm.counts.failed().max(1) {
         return None;
     }

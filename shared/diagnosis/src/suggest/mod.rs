@@ -27,14 +27,14 @@ pub struct Suggestions {
     pub items: Vec<Suggestion>,
     /// Calls for which nothing is suggested, each with the reason.
     pub skipped: Vec<String>,
-    /// Existing allow entries that no call used. Set only for permission suggestions.
+    /// The allow entries in existing permissions that matched no observed call. Set only for permission suggestions.
     pub unused: Vec<Unused>,
 }
 
 /// The response of `GET /meshes/MESH/_suggestions/…`.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SuggestionsBody {
-    /// The time span that the statistics cover, in seconds. If zones differ, it is the shortest span.
+    /// The time span that the traffic statistics cover, in seconds. If the zones cover different spans, this is the shortest one.
     pub seconds: u64,
     #[serde(flatten)]
     pub suggestions: Suggestions,
@@ -53,7 +53,7 @@ pub struct Suggestion {
 pub struct Unused {
     pub policy: String,
     pub field: String,
-    /// The caller that the item allows.
+    /// The caller that this unused entry allows.
     pub caller: String,
 }
 

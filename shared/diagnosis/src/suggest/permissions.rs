@@ -223,7 +223,7 @@ impl EnforcementPoint {
     }
 }
 
-/// Finds the entries of the existing permissions that no call used.
+/// Finds the allow entries in existing permissions that matched no observed call.
 fn unused(state: &MeshState<'_>, entrances: &BTreeMap<Callee, EnforcementPoint>) -> Vec<Unused> {
     let mut by_id: BTreeMap<&str, Vec<(&str, &EnforcementPoint)>> = BTreeMap::new();
     for entrance in entrances.values() {

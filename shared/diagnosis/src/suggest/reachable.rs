@@ -52,8 +52,8 @@ pub fn reachable_backends(state: &MeshState<'_>, flows: &[Flow]) -> Suggestions 
     found
 }
 
-/// Returns the services whose routes lead to one of `services`. The statistics show a route's backend, but the proxy must also be able to reach the service
-/// that the application called.
+/// Returns the services that have a route to one of `services`. The traffic statistics show only the route's backend, but the proxy must
+/// also be able to reach the service that the application originally called.
 fn routed_to(state: &MeshState<'_>, proxy: &Parsed<Dataplane>, services: &BTreeSet<Kri>) -> Vec<Kri> {
     let (matched, destinations) = (state.picture.matched(proxy), &state.picture.destinations);
     let tables = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute].map(|kind| matched.outbound.get(&kind));

@@ -101,8 +101,8 @@ fn only_the_callers_that_were_let_in_are_allowed() {
         .collect();
     assert_eq!(unused, ["east", "old"].map(|policy| (policy, "spec.rules[0].default.allow[0]")));
 
-    // Replace the permissions with the suggestions. The same calls must be allowed, no rule may be unused, and the call to the other zone
-    // must be denied.
+    // Replace the permissions with the suggested ones. The observed calls to `backend` in zone west must still be allowed, and no rule may
+    // be unused. A call to `backend` in zone east must be denied.
     apply(&mut mesh, &found);
     let again = suggested(&mesh, permissions, &flows);
     assert_eq!((&again.items[0].resource, again.unused.len()), (&found.items[0].resource, 0));

@@ -36,8 +36,8 @@ pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, f
     }
 }
 
-/// Extends the finding of [`Step::Outbound`] for a caller that loads destinations on demand. The added text says whether the proxy has
-/// loaded the service, and why.
+/// Adds text to the finding of [`Step::Outbound`] if the caller's proxy loads destinations on demand. The text says either why the proxy
+/// has already loaded the service, or that it will load the service at the first call.
 pub fn add_loading(steps: &mut [Finding], ends: &CallEndpoints, loaded: &Loaded) {
     let service = ends.cluster.parse::<Kri>().map(|port| port.with_section("").to_string());
     let text = match loaded.items.iter().find(|item| Ok(&item.kri) == service.as_ref()) {
@@ -170,7 +170,8 @@ fn ingress(state: &MeshState<'_>, zone: &str) -> Finding {
     }
     let is_ingress = |proxy: &&Arc<Parsed<Dataplane>>| proxy.spec.zone_listeners().0 && state.zone(&proxy.resource) == zone;
     let ingresses: Vec<_> = state.proxies.iter().filter(is_ingress).cloned().collect();
-    // An empty list is not a failure: an ingress can run without a Dataplane, behind an address that an administrator configured.
+    // It is not a failure if the zone has no ingress Dataplane. An ingress can run without a Dataplane, behind an address that an
+    // administrator configured.
     if !ingresses.is_empty() && !online(state, &ingresses) {
         let names = listed(ingresses.iter().map(|proxy| proxy.resource.display_name()));
         return Finding::failed(

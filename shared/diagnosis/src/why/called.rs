@@ -103,7 +103,7 @@ pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, b
 
 /// Returns the proxies that accept the call, and the problems of the others.
 pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<ServingProxy>, Vec<Finding>) {
-    // The gateway step has already checked the egresses.
+    // Report no findings for a call that leaves the mesh, because `Step::Gateway` has already checked the egresses.
     if target.is_outside() {
         return (egresses(state, target), Vec::new());
     }
@@ -193,8 +193,8 @@ fn elsewhere(target: &Target<'_>, service: &Parsed<MeshService>) -> Finding {
     }
 }
 
-/// Returns the port of a member service that corresponds to the `called` port. Members may use different port names, so if no port is
-/// identical, the first port with the same number is used.
+/// Returns the port of `service` that corresponds to the `called` port. The MeshServices behind one destination may use different port
+/// names. So if no port is identical, the first port with the same number is used.
 pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -> Option<&'a Port> {
     let ports = &service.spec.ports;
     ports

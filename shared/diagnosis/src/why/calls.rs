@@ -9,7 +9,8 @@ use ursa_traffic::{Edge, Reason, picture::Figures};
 use super::{CallEndpoints, Finding, Step};
 use crate::{Evidence, check, hidden_zones, incident, listed};
 
-/// Returns a finding for each rollout whose changes already apply to these calls. The other steps evaluate the changed policies.
+/// Returns a finding for each rollout whose changes already apply to the calls of `edge` (one caller and one service). The other diagnosis
+/// steps evaluate the policies with these changes applied.
 pub(super) fn rollouts(catalog: &Catalog, edge: &Edge) -> Vec<Finding> {
     let of_mesh = Active::all(&catalog.durable).filter(|rollout| rollout.resource.mesh() == edge.mesh);
     let reaching = of_mesh.filter(|rollout| Scope::of(rollout, catalog).has_changes(edge));
@@ -49,8 +50,9 @@ pub fn last_minute(ends: &CallEndpoints, evidence: &Evidence) -> Option<Figures>
     Some(Figures::of(&flow.counts, flow.open, ursa_traffic::monitor::MINUTE)).filter(|figures| figures.calls > 0)
 }
 
-/// Returns the findings for the last minute's calls and for their alarms. Only an alarm or a missing tunnel gives the verdict `Failed`.
-/// Failed calls alone do not, because the fault may already be fixed.
+/// Returns the findings for the last minute's calls between `ends`, and for alarms about these calls. The verdict is `Failed` only if there
+/// is an alarm, or if a hidden zone has no tunnel to its relay. Failed calls alone do not give that verdict, because the fault may already
+/// be fixed.
 pub fn findings(ends: &CallEndpoints, evidence: &Evidence) -> Vec<Finding> {
     let missing = evidence.missing.iter().find(|missing| missing.zone == ends.edge.from.zone);
     let calls = match (last_minute(ends, evidence), missing) {
@@ -82,7 +84,7 @@ pub fn findings(ends: &CallEndpoints, evidence: &Evidence) -> Vec<Finding> {
     let incidents = incident::of(evidence).alarms.into_iter();
     let own = incidents.filter(|incident| incident.alarm.edges.contains(&ends.edge));
     let alarms = own.map(|mut incident| {
-        // Do not advise the command that the user has just run.
+        // Remove the `ursactl why` command from the advice, because the user has just run it.
         if let Some(rest) = incident.advice.strip_suffix(&incident.why_command()) {
             incident.advice = rest.trim_end_matches(['.', ' ']).to_owned();
         }

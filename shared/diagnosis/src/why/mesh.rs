@@ -101,8 +101,9 @@ impl<'a> MeshState<'a> {
         self.insight(proxy).is_some_and(|insight| insight.binds_outbounds())
     }
 
-    /// Whether an identity may have issued certificates in a zone. The zone creates the MeshTrust before the first certificate, unless the operator
-    /// provides it.
+    /// Whether a MeshIdentity may have issued certificates in a zone. Normally the evidence is the identity's MeshTrust, which the zone
+    /// creates before the first certificate. If the operator provides the trust or SPIRE is used, there is no such evidence and the result
+    /// is `true`.
     fn may_have_issued(&self, identity: &Parsed<MeshIdentity>, zone: &str) -> bool {
         let kri = identity.kri().to_string();
         let is_its_own = |trust: &Arc<Resource>| {
@@ -126,8 +127,8 @@ impl<'a> MeshState<'a> {
             Ok(id) => Security::Certificate(id),
             Err(why) => Security::Missing(format!("MeshIdentity {} gives it no name: {why}", issuer.resource.display_name())),
         };
-        // An identity takes effect once it has issued a certificate. An identity without a provider never issues certificates, so it takes
-        // effect immediately.
+        // A MeshIdentity takes effect once it has issued a certificate. One without a provider takes effect immediately, because it never
+        // issues certificates.
         let in_force = selecting
             .iter()
             .find(|i| i.spec.provider.is_none() || self.may_have_issued(i, zone));
@@ -166,7 +167,7 @@ fn reason(identity: &Resource) -> String {
 }
 
 impl MeshState<'_> {
-    /// Adds the origin label that this control plane requires for a write. A zone accepts only its own resources.
+    /// At a zone control plane, sets the resource's origin label to `zone`. A zone control plane rejects writes without that label.
     pub(crate) fn label_origin(&self, resource: &mut serde_json::Value) {
         if self.here.is_some() {
             resource["labels"] = serde_json::json!({labels::ORIGIN: "zone"});

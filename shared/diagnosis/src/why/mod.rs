@@ -55,9 +55,9 @@ pub enum Step {
     Refusals,
     /// A rollout is changing the configuration of the proxies that handle the call.
     Rollout,
-    /// The results of these calls in the last minute.
+    /// The results of the calls from this caller to this service in the last minute.
     Calls,
-    /// The alarm about these calls.
+    /// An alarm about the calls from this caller to this service.
     Alarm,
     /// A step that this version does not know.
     #[serde(other)]
@@ -112,9 +112,9 @@ pub struct CallEndpoints {
     pub caller: Arc<Resource>,
     /// The name of the Envoy cluster for the service in the caller's proxy.
     pub cluster: String,
-    /// The called side. `None` if this control plane cannot query it.
+    /// The proxy that receives the call. `None` if this control plane cannot query that proxy.
     pub called: Option<CalledEnd>,
-    /// The key of these calls in traffic statistics.
+    /// The caller-service pair under which traffic statistics list these calls.
     pub edge: Edge,
     /// The caller's timeouts for these calls, in words. Empty if no MeshTimeout applies.
     pub timeouts: String,
@@ -127,7 +127,8 @@ pub struct CalledEnd {
     pub inbound: String,
 }
 
-/// The diagnosis of a call: one finding per step, and the proxies whose statistics can add more.
+/// The diagnosis of a call: one finding per step, and the two proxies of the call. Their Envoy statistics can be fetched for further
+/// findings.
 #[derive(Clone, Debug, Default)]
 pub struct Explanation {
     pub steps: Vec<Finding>,

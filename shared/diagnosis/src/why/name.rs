@@ -68,7 +68,7 @@ fn destination_kind(word: &str) -> Option<Kind> {
     kinds.find(|kind| word.eq_ignore_ascii_case(kind.name()) || word.eq_ignore_ascii_case(kind.descriptor().path))
 }
 
-/// Finds the service that `text` names. `None` means that the call fails at this step.
+/// Finds the service that `text` names, and returns it with the finding for this step. The service is `None` if the name does not resolve.
 pub(super) fn find<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, text: &str) -> (Option<Found<'a>>, Finding) {
     if let Some(backend) = text.parse::<Kri>().ok().and_then(|kri| state.picture.destinations.port(&kri)) {
         let message = format!("That is {}, port {}", title(state, backend.destination), backend.port.port);
@@ -215,7 +215,7 @@ fn generators(state: &MeshState<'_>) -> Vec<HostnameGenerator> {
         .collect()
 }
 
-/// Returns a copy of a destination with the labels that it has in `zone`. There, a resource from another zone has the origin label
+/// Returns a copy of a resource with the labels that it has in `zone`. In that zone, a resource from another zone has the origin label
 /// `global`. This matters because HostnameGenerators select by that label.
 fn seen_in(resource: &Resource, zone: &str) -> Resource {
     let mut labels = resource.labels.clone();
@@ -248,8 +248,8 @@ fn hostnames(state: &MeshState<'_>, caller: &Parsed<Dataplane>, destination: &De
     selecting.filter_map(|generator| generator.hostname(&seen, zone).ok()).collect()
 }
 
-/// Finds a service by display name, stored name or Kubernetes-style `name.namespace`. Prefers one that the caller has an outbound for, then the
-/// nearest.
+/// Finds a service by display name, stored name or Kubernetes-style `name.namespace`. If several match, prefers a service for which the
+/// caller has an outbound, and then the one nearest to the caller.
 fn by_name<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedName) -> Option<&'a Destination> {
     let short = ["svc.cluster.local", "svc"]
         .iter()

@@ -31,7 +31,7 @@ enum Decision {
     Allowed(String),
     /// Only some requests are allowed. The string describes those requests.
     Limited(String),
-    /// The proxy has no identity, or accepts callers without one.
+    /// The proxy allows every caller, because it has no identity or accepts callers that have no identity.
     Everybody,
     Denied(String),
     /// No policy allows the caller.
@@ -59,7 +59,7 @@ struct Call<'a> {
     path: Option<&'a str>,
 }
 
-/// How many of a call's requests match one allow or deny entry of a permission.
+/// Whether one allow or deny entry of a permission matches none, some or all of a caller's requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Coverage {
     None,
@@ -231,8 +231,8 @@ fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<Item = (&'a S
     rules.filter_map(|rule| Some((&rule.origin.policy.name, rule.conf()?)))
 }
 
-/// Evaluates the permissions for a call. A caller without a SPIFFE ID needs no allow entry. Such a caller is affected only by deny entries
-/// that have a condition on the request.
+/// Evaluates the permissions for a call. A caller without a SPIFFE ID needs no allow entry. For such a caller, a deny entry applies only if
+/// it has a condition on the HTTP request, such as a path or method.
 fn evaluate(matched: &Matched, section: &str, call: Call<'_>) -> Decision {
     let is_anonymous = call.id.is_empty();
     let mut allowing = is_anonymous.then_some(Decision::Everybody);

@@ -365,7 +365,7 @@ fn permissions_are_named_and_a_missing_one_is_given_as_an_example() {
     mesh.delete(Kind::MeshTrafficPermission, "frontend");
     let explanation = mesh.why("frontend", "backend");
     ends(&explanation, Step::Permission, FRONTEND, "Apply one");
-    // The example fixes the call, and allows nothing more.
+    // Applying the example policy from the finding must fix the call, and must allow no other calls.
     let example = problems(&explanation)[0].example.clone().unwrap();
     let written = Kind::MeshTrafficPermission.written(&example["spec"]).unwrap();
     mesh.store(Kind::MeshTrafficPermission, "example", Labels::new(), written.spec);

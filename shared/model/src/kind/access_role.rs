@@ -239,7 +239,8 @@ pub fn token_tags(workload: &str, tags: impl IntoIterator<Item = (String, Vec<St
     tags.into_iter().chain(workload).collect()
 }
 
-/// Whether every part of a policy meets one of the conditions. A condition with `to` allows only the policy's `to` items for those destinations.
+/// Whether every part of a policy (each `to` item, and the rest of the spec) meets one of the conditions in `when`. A condition that has
+/// `to` can be met only by `to` items that target the condition's destinations.
 fn fits(when: &[Condition], policy: &Value) -> bool {
     let target = |at: &Value| {
         at.get("targetRef")

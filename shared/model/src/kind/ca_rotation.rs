@@ -1,7 +1,8 @@
 //! CaRotation: tracks the replacement of the CAs that the zones generated for a MeshIdentity. The resource has the same name as that
 //! identity.
 //!
-//! The kind is specific to Ursa. The global control plane writes it, and advances it when the zones report that the next step is safe.
+//! The kind is specific to Ursa. The global control plane writes the resource, and moves the rotation to the next step when the zones
+//! report that this is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::Spec;
 use crate::{labels::is_label_value, validate::Violations};
 
-/// Label on the Secrets of a CA: the id of the rotation that created it.
+/// Label on the Secrets of a CA. Its value is the id of the rotation that created the CA.
 pub const LABEL: &str = "ursa.io/ca-rotation";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

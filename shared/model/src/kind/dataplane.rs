@@ -206,7 +206,7 @@ pub enum ListenerState {
     NotReady,
 }
 
-/// A listener of a zone proxy.
+/// A listener of a zone ingress or zone egress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listener {
     #[serde(rename = "type", default, skip_serializing_if = "is_default")]

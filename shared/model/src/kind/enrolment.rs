@@ -48,7 +48,8 @@ pub enum Purpose {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Used {
-    /// The id that the machine chose for itself. Only this machine may repeat the request if the response was lost.
+    /// The id that the machine chose for itself. If the enrolment response was lost, only the machine with this id may repeat the enrolment
+    /// request.
     pub installation: String,
     /// When the token was used (RFC 3339).
     pub at: String,

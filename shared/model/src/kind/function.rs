@@ -11,7 +11,7 @@ const AT: &str = "extension.config";
 /// The validated configuration of a cloud function extension.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Function {
-    /// The function's origin. Callers supply the path.
+    /// The function's base URL, without a path. Callers supply the path.
     pub url: HttpsUrl,
     pub cloud: Cloud,
     /// The name of the Secret with the credentials. If `None`, the egress uses the cloud role of its machine.
@@ -54,7 +54,7 @@ enum CredentialsType {
     MachineRole,
 }
 
-/// A violation: the field's path below [`AT`], with a leading dot, and the reason.
+/// A validation error: the field's path and the reason. The path starts with a dot and is relative to [`AT`].
 type Refusal = (&'static str, String);
 
 fn refuse<T>(field: &'static str, why: &str) -> Result<T, Refusal> {

@@ -49,7 +49,7 @@ struct BoundListener<'a> {
     address: Address<'a>,
     /// Path of the field, such as `networking.outbound[0]`.
     field: String,
-    /// Describes the destination of connections to this listener, for messages.
+    /// Text for warnings that says where the connections to this listener go.
     reaches: &'static str,
 }
 

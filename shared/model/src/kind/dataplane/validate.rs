@@ -23,7 +23,7 @@ use crate::{
 const MAX_LIST: usize = 1024;
 const BACKEND_KINDS: [&str; 3] = ["MeshService", "MeshExternalService", "MeshMultiZoneService"];
 const PROTOCOLS: [&str; 7] = ["grpc", "http", "http2", "kafka", "mysql", "tcp", "tls"];
-/// The IP family modes that a peer can decode. `UnSpecified` is the default.
+/// The valid IP family modes. Other control planes cannot decode any other value. `UnSpecified` is the default.
 const IP_FAMILIES: [&str; 4] = ["UnSpecified", "DualStack", "IPv4", "IPv6"];
 const SERVICE_TAG: &str = "kuma.io/service";
 const PROTOCOL_TAG: &str = "kuma.io/protocol";
@@ -157,7 +157,7 @@ fn calls_itself(net: &Networking, inbound: &Inbound) -> bool {
     is_same_port && !inbound.service_address.is_empty() && [&net.address, &inbound.address].contains(&&inbound.service_address)
 }
 
-/// Checks the admin port against the other ports. Envoy's admin interface listens on 127.0.0.1.
+/// Checks that no other port of the Dataplane conflicts with Envoy's admin port, which listens on 127.0.0.1.
 fn validate_admin(net: &Networking, port: u32, out: &mut Violations) {
     let is_taken = |address: &str, taken: u32| {
         taken == port
