@@ -126,8 +126,8 @@ fn selected_by(policy: &Resource, target: Option<&TargetRef>, dataplane: &Parsed
     selects(policy, target, dataplane).unwrap_or_default()
 }
 
-/// Returns the inbounds and listeners of a proxy that a policy selects. A policy in shadow mode, or with an unknown target, selects
-/// nothing.
+/// Returns the parts of a proxy that a policy selects: inbounds and listeners, or the whole proxy if it has neither. A policy in shadow
+/// mode, or with an unknown target, selects nothing.
 pub fn selected(policy: &Resource, dataplane: &Parsed<Dataplane>) -> Selected {
     target(policy).map_or_else(|_| Selected::default(), |t| selected_by(policy, t.as_ref(), dataplane))
 }
