@@ -17,7 +17,8 @@ pub struct Kri {
 }
 
 impl Kri {
-    /// The KRI of a resource; `None` for kinds without a short name.
+    /// Returns the KRI (Kuma resource identifier) of a resource. Returns `None` if the resource's kind has no short name, which a KRI
+    /// requires.
     pub fn of(resource: &Resource) -> Option<Self> {
         let short = resource.kind().descriptor().short;
         if short.is_empty() {

@@ -29,13 +29,13 @@ pub const K8S_NAMESPACE: &str = "k8s.kuma.io/namespace";
 pub const K8S_SERVICE_ACCOUNT: &str = "k8s.kuma.io/service-account";
 /// Prefix of the labels that only a Kubernetes control plane sets.
 pub const K8S_PREFIX: &str = "k8s.kuma.io/";
-/// Values of [`ENV`]: on VMs, and in a cluster.
+/// The values of the label [`ENV`]: `universal` on VMs, and `kubernetes` in a Kubernetes cluster.
 pub const UNIVERSAL: &str = "universal";
 pub const KUBERNETES: &str = "kubernetes";
 pub const PROXY_TYPE: &str = "kuma.io/proxy-type";
 pub const DELETION_GRACE: &str = "kuma.io/deletion-grace-period-started-at";
-/// The label with the namespace of a multi-zone service. In Kubernetes it is always the service's own namespace. A VM can choose any namespace, and the
-/// default is `default`.
+/// The label that holds the namespace of a multi-zone service. In Kubernetes, the value is always the service's own namespace. On a VM, the
+/// value can be any namespace, and defaults to `default`.
 pub const MULTI_ZONE_NAMESPACE: &str = "ursa.io/multi-zone-namespace";
 /// The label that holds the service's name on a MeshMultiZoneService that the global control plane generated.
 pub const MULTI_ZONE_SERVICE: &str = "ursa.io/multi-zone-service";
@@ -50,7 +50,7 @@ pub const WHOLE_HEADLESS: &str = "ursa.io/whole-headless-service";
 /// Maximum number of labels of a resource. It also limits the memory that a peer's resource can take.
 pub const MAX_LABELS: usize = 256;
 
-/// Where a resource was made.
+/// Whether a resource was created at the global control plane or in a zone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Global,
@@ -87,7 +87,7 @@ pub fn matches(labels: &Labels, display_name: &str, wanted: &Labels) -> bool {
     })
 }
 
-/// The control plane that handles a write. It determines the computed labels.
+/// The control plane that handles a write. The labels that are added to the resource depend on it.
 #[derive(Clone, Copy, Debug)]
 pub enum Site<'a> {
     Global,

@@ -76,7 +76,7 @@ pub fn validate(at: &str, text: &str, out: &mut Violations) {
 mod tests {
     use super::*;
 
-    /// An API request may have 2 MiB, so a single format can be that long.
+    /// Parsing must take linear time, because an API request may contain a log format of up to 2 MiB.
     #[test]
     fn a_long_text_takes_no_longer_than_its_length_explains() {
         assert_eq!(parts(&"%KUMA_MESH%".repeat(180_000)).len(), 360_001);

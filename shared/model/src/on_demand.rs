@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The feature flag that a sidecar announces if it can load destinations on demand. Such a sidecar asks the zone control plane to resolve
 /// names, and sets [`ZONE_UNREACHABLE`].
 pub const FEATURE: &str = "feature-destinations-on-demand";
-/// The runtime value by which a sidecar tells its Envoy that the zone's control plane is unreachable.
+/// The key of the Envoy runtime value that a sidecar sets to tell its Envoy that the zone's control plane is unreachable.
 pub const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
 /// Maximum time that the first connection to a service waits for the proxy to load that service.
 pub const FIRST_CALL: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub struct LoadedService {
     pub cause: Cause,
 }
 
-/// Why a proxy has loaded a service. If several causes apply, the first variant is shown.
+/// Why a proxy has loaded a service. If several causes apply, the one that is declared first in this enum is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Cause {

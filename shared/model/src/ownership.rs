@@ -10,10 +10,11 @@ pub const CLUSTER: &str = "ursa.io/cluster";
 /// Label that identifies the Kubernetes namespace and CRD that hold the object for this resource. The value changes if the namespace or the
 /// CRD is deleted and recreated.
 pub const CLUSTER_ID: &str = "ursa.io/cluster-id";
-/// Request header with which a zone writes the resources that its cluster owns.
+/// The request header that a zone sends when it writes a global resource that is owned by the zone's Kubernetes cluster.
 pub const HEADER: &str = "ursa-cluster";
 
-/// Whether a cluster can own resources of this kind. Secrets and roles are left out, because a zone may not read them back.
+/// Whether a Kubernetes cluster can own global resources of this kind. Secrets and roles are excluded, because a zone is not allowed to
+/// read them from the global control plane.
 pub fn can_be_owned(kind: Kind) -> bool {
     rollout::can_change(kind)
         || matches!(
@@ -43,7 +44,7 @@ pub fn keep_owner(labels: &mut Labels, stored: Option<&Labels>) {
     }
 }
 
-/// Whether a label records the ownership.
+/// Whether `key` is one of the labels that record which Kubernetes cluster owns a resource.
 pub fn is_label(key: &str) -> bool {
     key == CLUSTER || key == CLUSTER_ID
 }

@@ -15,13 +15,15 @@ use std::collections::BTreeSet;
 const MAX_REPEAT: u64 = 1_000;
 /// Maximum nesting of groups. RE2's own limit is 1000.
 const MAX_DEPTH: usize = 250;
-/// Maximum estimated number of instructions. It is half of RE2's limit (87,000), to allow for errors in the estimate.
+/// Maximum estimated number of RE2 instructions in a compiled pattern. It is about half of RE2's limit (87,000), to allow for errors in the
+/// estimate.
 const MAX_COST: u64 = 40_000;
-/// The estimated instruction count of a named class. No such class has more than a dozen ranges among the 256 byte values.
+/// The estimated number of RE2 instructions for a named character class, such as `\d`. No such class has more than a dozen ranges among the
+/// 256 byte values.
 const NAMED_CLASS: u64 = 24;
-/// The estimated instruction count of `.`, a range or an assertion.
+/// The estimated number of RE2 instructions for `.`, a character range or an assertion.
 const RANGE: u64 = 4;
-/// The estimated instruction count of one byte, including its other letter case.
+/// The estimated number of RE2 instructions that match one byte. It allows for both upper and lower case.
 const BYTE: u64 = 2;
 
 /// The accepted Unicode class names: the general categories, and the common scripts that RE2 knows.
@@ -89,7 +91,7 @@ const POSIX: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct", "space", "upper", "word", "xdigit",
 ];
 
-/// Maximum length of a repetition after its `{`: two numbers of nine digits, a comma and the `}`.
+/// Maximum length of a repetition such as `{2,5}`, without the opening `{`: two numbers of nine digits, a comma and the `}`.
 const MAX_COUNTS: usize = 20;
 
 /// Why RE2 rejects a pattern.
@@ -139,9 +141,9 @@ pub fn check(pattern: &str) -> Result<(), Invalid> {
 /// The size estimates for a part of a pattern.
 #[derive(Clone, Copy, Debug, Default)]
 struct Node {
-    /// Estimated number of instructions.
+    /// Estimated number of RE2 instructions to which this part of the pattern compiles.
     cost: u64,
-    /// The greatest product of nested repetitions.
+    /// The largest product of nested repetition counts in this part of the pattern. For `(a{2}){3}` it is 6.
     repeats: u64,
 }
 
@@ -173,7 +175,8 @@ impl Node {
     }
 }
 
-/// The number of instructions for a single character.
+/// Estimates the number of RE2 instructions that match the character `c`. RE2 matches byte by byte, so the cost is `BYTE` for each byte of
+/// the character's UTF-8 encoding.
 fn bytes(c: char) -> u64 {
     BYTE * u64::try_from(c.len_utf8()).unwrap_or(1)
 }
@@ -465,7 +468,7 @@ impl<'a> Parser<'a> {
 mod tests {
     use super::*;
 
-    /// An API request may have 2 MiB, so a single pattern can be that long.
+    /// The check must take linear time, because an API request may contain a pattern of up to 2 MiB.
     #[test]
     fn a_long_pattern_takes_no_longer_than_its_length_explains() {
         assert_eq!(check(&"[:a".repeat(600_000)), Err(Invalid::Bracket));

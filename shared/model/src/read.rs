@@ -41,7 +41,8 @@ pub struct ParsedSpec {
     pub spec: Value,
     /// Warnings about accepted fields that have no effect or a surprising one.
     pub warnings: Vec<String>,
-    /// Violations from [`Spec::validate_new`]. They reject a new write, but an existing resource stays in use.
+    /// Validation errors from [`Spec::validate_new`]. A new write with such errors is rejected, but a resource that already exists stays in
+    /// use.
     pub harmful: Violations,
 }
 
@@ -53,8 +54,8 @@ struct ParseContext<'de> {
     /// The paths of invalid or missing values. At these paths, the parser reads a default value (a "blank") instead.
     blanks: Vec<Vec<Step<'de>>>,
     passed: RefCell<SkippedFields>,
-    /// Records which kind of value a type asks the deserializer for. Set only when the schema is derived, in which case there is no
-    /// document.
+    /// The tracer that records which kind of value each type asks the deserializer for. It is set only while a schema is derived from the
+    /// types. No document is parsed in that mode.
     tracer: Option<&'de Tracer<'de>>,
 }
 
@@ -101,7 +102,8 @@ impl<'de> ParseContext<'de> {
         self.blanks.iter().filter_map(below).filter(|name| !is_there(name)).collect()
     }
 
-    /// Rejects a null field in strict mode. In YAML, `labels:` with only a comment below it is null, and must not select all proxies.
+    /// Records an error for a null field, if parsing is strict. In YAML, a `labels:` key with only a comment below it is null. Accepting
+    /// that would make the policy select all proxies.
     fn pass_null(&self, place: &FieldPath<'_, 'de>, name: &'de str) {
         if self.is_strict && !self.is_proto {
             self.refuse(place, name, "has no value: write one, or leave the field out".to_owned());
@@ -251,8 +253,8 @@ impl<'de> ParseAttempt<'de> {
         true
     }
 
-    /// Drops validation results at, above or below a value that was replaced by a default. The first `unread` violations come from parsing
-    /// and are kept.
+    /// Drops validation errors that may be caused by a default value which the parser substituted for an invalid one. These are the errors
+    /// at that value's path, or at a parent or child path. The first `unread` errors come from parsing and are always kept.
     fn forget_blanks(&mut self, unread: usize) {
         let judged = self.found.0.split_off(unread);
         self.add_judged(judged);

@@ -5,21 +5,24 @@
 
 use crate::{Labels, Resource};
 
-/// Label that names the relay, on the ingresses and the MeshZoneAddresses of a hidden zone.
+/// Label on the ingresses and MeshZoneAddresses of a hidden zone (a zone that opens no port). Its value names the relay: the zone that
+/// forwards calls to the hidden zone.
 pub const RELAY: &str = "ursa.io/relay";
-/// Label of an ingress whose program can open and accept tunnels. Its value is `direct` or [`THROUGH_PROXY`].
+/// Label of a zone ingress that supports tunnels, which carry calls into a zone that opens no port. Its value is `direct` or
+/// [`THROUGH_PROXY`].
 pub const TUNNELS: &str = "ursa.io/tunnels";
-/// Value of [`TUNNELS`] on a hidden ingress that reaches other zones through an HTTP proxy.
+/// Value of [`TUNNELS`] for an ingress that opens its tunnels to other zones through an HTTP proxy.
 pub const THROUGH_PROXY: &str = "proxy";
-/// Prefix of the labels of a MeshZoneAddress that hold the SPIFFE IDs of the zone's ingresses. Hidden zones and relays have them.
+/// Prefix of the MeshZoneAddress labels that hold the SPIFFE IDs of the zone's ingresses. Both ends of a tunnel publish these labels: the
+/// hidden zone and its relay zone.
 pub const INGRESS_IDS: &str = "ursa.io/ingress-ids-";
-/// Maximum length of the published SPIFFE IDs, with a space between two of them.
+/// Maximum total length of the SPIFFE IDs that a MeshZoneAddress publishes in its labels, including the spaces that separate the IDs.
 pub const MAX_IDS_LENGTH: usize = 16 * BYTES_PER_LABEL;
 /// Number of bytes of the SPIFFE IDs that fit into one label. A label value has at most 63 characters and no slash, so the IDs are written
 /// in hexadecimal.
 const BYTES_PER_LABEL: usize = 31;
 
-/// Returns the labels that publish these SPIFFE IDs. There are none if the IDs exceed [`MAX_IDS_LENGTH`].
+/// Encodes these SPIFFE IDs as labels for a MeshZoneAddress. Returns no labels if the total length of the IDs exceeds [`MAX_IDS_LENGTH`].
 pub fn id_labels(ids: &[String]) -> Labels {
     let text = Some(ids.join(" ")).filter(|text| text.len() <= MAX_IDS_LENGTH).unwrap_or_default();
     let label = |(number, part): (usize, &[u8])| {
@@ -29,7 +32,7 @@ pub fn id_labels(ids: &[String]) -> Labels {
     (1..).zip(text.as_bytes().chunks(BYTES_PER_LABEL)).map(label).collect()
 }
 
-/// Returns the SPIFFE IDs that a MeshZoneAddress publishes. Labels that cannot be read give none.
+/// Decodes the ingresses' SPIFFE IDs from the labels of a MeshZoneAddress. Returns an empty list if the labels are invalid.
 pub fn ingress_ids(address: &Resource) -> Vec<String> {
     let parts = (1..=MAX_IDS_LENGTH / BYTES_PER_LABEL).map_while(|number| address.label(&format!("{INGRESS_IDS}{number}")));
     let digits: String = parts.collect();
@@ -40,12 +43,13 @@ pub fn ingress_ids(address: &Resource) -> Vec<String> {
     text.split(' ').filter(is_id).map(str::to_owned).collect()
 }
 
-/// Appends the name of a hidden zone to an SNI that contains no zone, so that the relay knows where to forward the call.
+/// Appends the name of a hidden zone (a zone that opens no port) to an SNI that contains no zone. The relay zone reads this name to decide
+/// where to forward the call.
 pub fn sni_via(sni: &str, zone: &str) -> String {
     format!("{sni}.{zone}.via")
 }
 
-/// The SNI with which a hidden zone opens a tunnel.
+/// Returns the SNI with which a hidden zone (a zone that opens no port) opens a tunnel to its relay zone.
 pub fn tunnel_sni(zone: &str) -> String {
     format!("{zone}.tunnel")
 }

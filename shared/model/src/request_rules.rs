@@ -18,14 +18,14 @@ const FIRST_CHARACTERS: &str = "abcdefghijklmnopqrstuvwxyz0123456789-._";
 /// The form in which KDS sends a policy to a zone that cannot authorize single requests.
 #[derive(Debug, PartialEq)]
 pub enum Fallback {
-    /// The policy has no request rules.
+    /// The policy is sent unchanged, because it has no rules for individual requests.
     Unchanged,
     Stricter(Value),
     /// The policy is not sent to the zone, because it contains only entries that allow specific requests.
     Withheld,
 }
 
-/// Returns the form of a spec for a zone without request rules.
+/// Returns the form in which a policy is sent to a zone that cannot authorize individual requests.
 pub fn fallback(kind: Kind, spec: &Value) -> Fallback {
     let stricter = match kind {
         Kind::MeshTrafficPermission => serde::Deserialize::deserialize(spec).ok().and_then(permission),

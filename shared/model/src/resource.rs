@@ -127,7 +127,8 @@ impl fmt::Debug for ResourceKey {
     }
 }
 
-/// Milliseconds since the Unix epoch, in UTC. The node that proposes a write reads the clock. The state machine's `apply` never reads it.
+/// A time in milliseconds since the Unix epoch, in UTC. For a write, the Raft node that proposes it reads the clock. The state machine's
+/// `apply` never reads the clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
@@ -208,7 +209,7 @@ impl Resource {
         self.key.mesh()
     }
 
-    /// The stored name, hash suffix included.
+    /// The name under which the resource is stored. Unlike the display name, it may end with a hash suffix.
     pub fn name(&self) -> &str {
         self.key.name()
     }

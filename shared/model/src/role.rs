@@ -18,7 +18,7 @@ const CONSUMER: &str = "consumer";
 /// The role of a policy for calls to the proxies of its namespace.
 const WORKLOAD_OWNER: &str = "workload-owner";
 
-/// The role of a policy that somebody wrote in a namespace.
+/// Returns the role of a policy that a user created in the Kubernetes namespace `namespace`.
 ///
 /// # Errors
 /// The policy mixes several roles. The error is a message for its author.
@@ -51,7 +51,7 @@ fn is_local_service(target: &Value, namespace: &str) -> bool {
     if !matches!(text("kind"), Some("MeshService" | "MeshHTTPRoute")) {
         return false;
     }
-    // Kuma 2 refers by name and namespace, Kuma 3 by labels.
+    // Kuma 2 refers to a service by name and namespace. Kuma 3 refers to it by labels.
     if text("name").is_some() {
         return text("namespace").is_none_or(|n| n == namespace);
     }

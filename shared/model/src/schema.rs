@@ -1,8 +1,8 @@
 //! The OpenAPI schema of a kind's spec, for its CRD. Kubernetes requires a "structural" schema, in which every value has a type. `kubectl explain` shows it.
 //!
-//! The schema is derived from the Rust types. Each type is deserialized from default values. A [`Tracer`] records which kind of value the
-//! type asks for at one path, and then aborts the read. A struct's fields are known only after the struct has been asked for, so each field
-//! takes another pass.
+//! The schema is derived from the Rust types, by deserializing each type from default values. In each pass, a [`Tracer`] records which kind
+//! of value the type expects at one path, and then aborts deserialization. One pass reveals the names of a struct's fields, and each field
+//! then needs a pass of its own.
 //!
 //! The schema describes fields but does not validate: unknown fields pass, and enum values appear only in descriptions. [`Kind::written`] does the validation.
 //! Source: <https://kubernetes.io/docs/tasks/extend-kubernetes/custom-resources/custom-resource-definitions/#specifying-a-structural-schema>.
@@ -31,7 +31,7 @@ pub(crate) enum Shape {
     Object(&'static [&'static str]),
     Map,
     List,
-    /// One of several names.
+    /// An enum: the value is one of these names.
     Choice(&'static [&'static str]),
 }
 
@@ -42,7 +42,8 @@ pub(crate) struct Tracer<'a> {
 }
 
 impl Tracer<'_> {
-    /// The next step at this depth. `None` at the target path.
+    /// Returns the field or key that the deserializer must enter at this depth. Returns `None` once it has reached the path that is being
+    /// traced.
     pub(crate) fn step(&self, depth: usize) -> Option<&'static str> {
         self.steps.get(depth).copied()
     }
@@ -53,7 +54,8 @@ impl Tracer<'_> {
         }
     }
 
-    /// Records a scalar. A custom `expecting` text, such as a duration's, becomes its description.
+    /// Records that the type expects a scalar. If the type's visitor has a custom `expecting` text, as a duration does, that text becomes
+    /// the description in the schema.
     pub(crate) fn note_value(&self, depth: usize, kind: &str, expected: &dyn Expected) {
         let expected = expected.to_string();
         let is_plain = ["a string", "a boolean", "i", "u", "f"]

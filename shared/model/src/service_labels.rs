@@ -20,7 +20,7 @@ const LONGEST_SLOW_START: Duration = Duration::from_secs(3600);
 /// The number of characters of a DNS label that remain for the name when a hash suffix is added.
 const BEFORE_HASH: usize = 46;
 
-/// The name and namespace of a multi-zone service. The MeshServices of all zones that share them form one group.
+/// Identifies a multi-zone service by name and namespace. The MeshServices with this name and namespace, in all zones, form one group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group<'a> {
     pub name: &'a str,
@@ -70,8 +70,8 @@ pub fn slow_start(labels: &Labels) -> Option<Duration> {
     (!time.is_zero() && time <= LONGEST_SLOW_START).then_some(time)
 }
 
-/// Returns the labels of [`TOPOLOGY`] that an instance should share with its caller, the most preferred first.
-/// Source: <https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-distribution>.
+/// Returns the [`TOPOLOGY`] labels by which a caller prefers nearby instances, the most preferred first. An instance is preferred if it has
+/// the same label value as the caller. Source: <https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-distribution>.
 pub fn preferred_topology(labels: &Labels) -> &'static [&'static str] {
     match labels.get(TRAFFIC_DISTRIBUTION).map(String::as_str) {
         Some("PreferSameNode") => &TOPOLOGY,
@@ -80,7 +80,7 @@ pub fn preferred_topology(labels: &Labels) -> &'static [&'static str] {
     }
 }
 
-/// Returns a message for each of these labels that has no effect, because its value is invalid.
+/// Checks the service labels that this module defines. Returns a message for each label that is ignored because its value is invalid.
 pub fn problems(labels: &Labels) -> Vec<String> {
     let problem = |(key, value): (&String, &String)| {
         let wanted = match key.as_str() {

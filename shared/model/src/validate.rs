@@ -11,7 +11,7 @@ pub struct Violation {
     pub reason: String,
 }
 
-/// Maximum number of unreadable fields reported per document. Each costs another parse.
+/// Maximum number of parse errors that are reported for one document. Each error requires parsing the document again.
 pub(crate) const MAX_UNREAD: usize = 20;
 
 /// All violations found; empty means valid.
@@ -26,7 +26,8 @@ impl Violations {
         });
     }
 
-    /// The parse violation at `field`, if there is one. Parse violations come first in the list, and their number is limited.
+    /// Returns the parse error for `field`, if there is one. Parse errors come first in the list and their number is limited, so only the
+    /// start of the list is searched.
     pub(crate) fn unread_at(&mut self, field: &str) -> Option<&mut Violation> {
         self.0.iter_mut().take(MAX_UNREAD).find(|violation| violation.field == field)
     }

@@ -1,4 +1,5 @@
-//! Files that are encrypted to recipients, in the format of age (`age -d` opens them): X25519 recipients, no passphrases, no armor.
+//! Public-key encryption of files in the age format, which `age -d` can decrypt. It supports X25519 recipients, but not passphrases or
+//! ASCII armor.
 //!
 //! A file that was changed, truncated or reordered is never returned as complete. Memory is bounded by one chunk. All cryptography comes from
 //! aws-lc-rs; the crate `age` would add a second implementation of every primitive. `tests` has files that were made with that crate.
@@ -6,8 +7,8 @@
 //! Source: the specification at age-encryption.org/v1.
 //!
 //! - [`keys`]: recipients and identities as text.
-//! - `header`: the key of the file, once for each recipient.
-//! - `stream`: the content.
+//! - `header`: the file's header, which holds the file key, encrypted once for each recipient.
+//! - `stream`: the file's encrypted content.
 mod header;
 mod keys;
 mod stream;
@@ -27,7 +28,7 @@ pub const MAX_RECIPIENTS: usize = 64;
 pub enum Error {
     #[error("{given:?} is not an age recipient ({reason}): one looks like age1..., `global-cp backup keys` makes one")]
     NoRecipient { given: String, reason: String },
-    /// The text is not an identity. The message does not quote the text, because it may be a mistyped secret key.
+    /// The text is not an age identity (a secret key). The message does not quote the text, because the text may be a mistyped secret key.
     #[error("there is no age identity in it ({reason}): a line of it looks like AGE-SECRET-KEY-1...")]
     NoIdentity { reason: String },
     #[error("between 1 and {MAX_RECIPIENTS} recipients are needed, not {0}")]
@@ -37,7 +38,7 @@ pub enum Error {
     Format(String),
     #[error("it is encrypted to {0} other recipients: none of them belongs to the identities that were given")]
     NotForUs(usize),
-    /// One of the identities matches a recipient, but the rest of the file is invalid.
+    /// The file was encrypted to one of the given secret keys, but the rest of the file is invalid.
     #[error("it was changed or damaged: {0}")]
     Damaged(&'static str),
     #[error("it ends too early: it was cut short, or its end was changed")]

@@ -44,7 +44,7 @@ pub enum Error {
     /// The CA belongs to another trust domain.
     #[error("{id} is not in the trust domain of the CA")]
     TrustDomain { id: SpiffeId },
-    /// The id names a trust domain, not a workload.
+    /// The SPIFFE ID has no path, so it identifies a trust domain and not a workload.
     #[error("{id} has no path, so names no workload")]
     NoPath { id: SpiffeId },
     /// The CA or one of its issuers is not valid at the time of issuing.
@@ -89,7 +89,7 @@ impl KeyType {
 /// A CA's certificate and key. They are stored as two secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub struct CaMaterial {
-    /// The certificate.
+    /// The CA's certificate, in PEM.
     pub cert_pem: String,
     /// The CA's private key, in PKCS#8.
     pub key_pem: String,
@@ -283,7 +283,7 @@ impl CertificateAuthority {
         self.not_after
     }
 
-    /// The expiry, formatted for messages.
+    /// Returns the CA's expiry time as text for messages.
     pub fn end(&self) -> String {
         text::moment(&self.not_after)
     }

@@ -42,7 +42,7 @@ pub enum Error {
     /// A cluster's name is not usable.
     #[error("{0:?} cannot name a cluster: 1 to {MAX_CLUSTER_NAME} lower-case letters, digits and dashes, no dash at either end")]
     ClusterName(String),
-    /// Node ids begin at 1.
+    /// The node id is 0. Node ids begin at 1.
     #[error("a node's id is 1 or greater")]
     NodeId,
     /// An address is neither IP nor DNS name.
@@ -85,7 +85,7 @@ impl From<rcgen::Error> for Error {
 pub struct ClusterName(Arc<str>);
 
 impl ClusterName {
-    /// The name.
+    /// Returns the cluster name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -112,7 +112,7 @@ impl fmt::Display for ClusterName {
 /// One node of one cluster, as its certificate names it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeIdentity {
-    /// The cluster.
+    /// The control plane cluster to which the node belongs.
     pub cluster: ClusterName,
     /// The node's id, 1 or greater.
     pub id: u64,
@@ -179,7 +179,7 @@ fn uris(certificate: &X509Certificate<'_>) -> Result<Vec<String>, String> {
 /// Certificate and key of one node.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NodeCertificate {
-    /// The certified node.
+    /// The cluster and node id for which the certificate was issued.
     pub identity: NodeIdentity,
     /// The node's certificate, without the CA. The CA is stored in a separate file.
     pub cert_pem: String,
@@ -251,7 +251,8 @@ impl ClusterCa {
         Self::from_parts(&der, pair, None).map_err(of("certificate"))
     }
 
-    /// Loads the server CA of a control plane that began as a single node, for use as its cluster CA. Existing clients keep trusting it.
+    /// Loads a server CA for use as the cluster CA. This is for a control plane that grows from a single node into a cluster: its clients
+    /// already trust the server CA.
     ///
     /// # Errors
     /// [`Error::Ca`] with the reason.

@@ -25,8 +25,8 @@ pub(crate) fn signed(issuer: &TrustedCa, issued: &TrustedCa) -> bool {
         .any(|algorithm| algorithm.verify_signature(key, message, &issued.signature_value.data).is_ok())
 }
 
-/// Returns the path from `from` to the nearest root, or as far as `among` reaches. Among paths of equal length, prefers certificates that expire
-/// last.
+/// Returns the certification path from the CA `from` to the nearest root, using the certificates in `among`. If no root can be reached,
+/// returns a partial path. Among paths of equal length, prefers certificates that expire last.
 pub(crate) fn up(from: &TrustedCa, among: &[TrustedCa]) -> Vec<TrustedCa> {
     let mut among: Vec<&TrustedCa> = among.iter().filter(|ca| ca.is_ca()).collect();
     among.sort_by_key(|ca| std::cmp::Reverse(ca.validity().1));

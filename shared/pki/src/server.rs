@@ -108,9 +108,10 @@ pub fn host_names(pem: &[u8]) -> Vec<String> {
     found
 }
 
-/// Names the format of a file without a PEM certificate, and the command that converts it.
+/// Returns the error message for a file that has no PEM certificate. If the file's format is recognized, the message gives the command that
+/// converts it to PEM.
 fn other_format(file: &[u8], is_pkcs7: bool) -> &'static str {
-    // The content of the outer ASN.1 sequence, after a length of 0 to 3 bytes.
+    // Skip the tag and length of the outer ASN.1 sequence. The start of its content identifies the file format.
     let content = match file {
         [0x30, length @ 0x80..=0x83, rest @ ..] => rest.get(usize::from(length - 0x80)..),
         _ => None,
@@ -124,8 +125,8 @@ fn other_format(file: &[u8], is_pkcs7: bool) -> &'static str {
     }
 }
 
-/// Checks that the certificate names a host. A mesh's CA certificate fails this check. So nobody can obtain the CA's private key by
-/// configuring the CA's Secret as a gateway's certificate.
+/// Checks that the certificate contains a host name or IP address. This rejects a mesh's CA certificate. Otherwise a user could obtain the
+/// CA's private key by configuring the CA's Secret as a gateway's certificate.
 fn check_names(certificate: &X509Certificate<'_>) -> Result<(), String> {
     let names = certificate.subject_alternative_name().ok().flatten();
     let mut names = names.iter().flat_map(|names| &names.value.general_names);

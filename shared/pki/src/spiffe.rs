@@ -46,7 +46,7 @@ pub enum Error {
 pub struct TrustDomain(Arc<str>);
 
 impl TrustDomain {
-    /// The name.
+    /// Returns the trust domain's name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }

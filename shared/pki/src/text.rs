@@ -9,7 +9,7 @@ use time::format_description::well_known::Rfc3339;
 /// Maximum size of a PEM text. A key or a CA takes 1 to 4 KB, a bundle of many zones a few hundred KB.
 pub(crate) const MAX_PEM_BYTES: usize = 1024 * 1024;
 
-/// Label of a certificate.
+/// The PEM label of a certificate section.
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
 
 /// The sections of `text`, in order. Text around them is allowed; a broken section is an error.
@@ -32,8 +32,8 @@ const BEGIN: &[u8] = b"-----BEGIN ";
 /// [`BEGIN`] in base64.
 const BEGIN_IN_BASE64: &[u8] = b"LS0tLS1CRUdJTi";
 
-/// Converts other encodings to plain PEM. Handles UTF-16, which Windows tools write, and PEM on one line, as in an environment variable. That line
-/// either has `\n` for line ends, or is encoded in base64 as a whole.
+/// Converts other encodings to plain PEM. It handles UTF-16, which Windows tools write. It also handles PEM on a single line, as in an
+/// environment variable: either with `\n` in place of line breaks, or entirely encoded in base64.
 fn plain(text: &[u8]) -> Cow<'_, [u8]> {
     let text = match text {
         [0xff, 0xfe, rest @ ..] => Cow::Owned(from_utf16(rest, u16::from_le_bytes)),

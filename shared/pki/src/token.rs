@@ -39,8 +39,8 @@ pub const MAX_KEY_ID_BYTES: usize = 128;
 /// Tokens are backdated by this much, to allow for clock skew. Kuma uses the same value.
 pub const BACKDATE: Duration = Duration::seconds(5);
 
-/// A token is accepted this long before it becomes valid: a node whose clock is behind must not refuse new tokens. RFC 7519, 4.1.5 allows
-/// "usually no more than a few minutes".
+/// A token is accepted up to this long before its validity starts, so that a node whose clock is behind does not reject new tokens. RFC
+/// 7519, 4.1.5 allows "usually no more than a few minutes".
 pub const LEEWAY: Duration = Duration::minutes(5);
 
 /// The kind of a token's holder.
@@ -108,7 +108,7 @@ pub enum IssueError {
     Sign(#[source] jsonwebtoken::errors::Error),
 }
 
-/// Registered claims, as Kuma writes them.
+/// The standard ("registered") JWT claims, as Kuma writes them.
 #[derive(Debug, Serialize)]
 struct Registered {
     exp: i64,
@@ -187,11 +187,11 @@ pub fn issue<C: Claims>(
 /// An accepted token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Validated<C> {
-    /// Its claims.
+    /// The token's claims.
     pub claims: C,
-    /// Its id.
+    /// The token's id, by which it can be revoked.
     pub jti: String,
-    /// Id of the key it was signed with.
+    /// The id of the key that signed the token.
     pub key_id: String,
     /// When the token expires.
     pub expires_at: OffsetDateTime,

@@ -86,7 +86,7 @@ impl fmt::Debug for Fingerprint {
     }
 }
 
-/// A CA certificate in a trust bundle. It may have expired, which verifiers check.
+/// A CA certificate in a trust bundle. The certificate may have expired: expiry is checked only when a chain is verified.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TrustedCa {
     der: Arc<[u8]>,

@@ -26,7 +26,8 @@ impl TokenFile {
         }
     }
 
-    /// Writes the token of this view, unless the view has none or the file already has it.
+    /// Writes the administrator's token from the store snapshot `view` to the file. Does nothing if `view` has no token, or if this token
+    /// was already written.
     ///
     /// # Errors
     /// The file cannot be written.

@@ -116,7 +116,7 @@ fn make(export: &Export, recipients: &[Recipient], pieces: Pieces) {
     let mut broken = BrokenOff(Some(pieces.clone()));
     let mut out = BufWriter::with_capacity(PIECE, pieces);
     let written = export.write(recipients, &mut out).and_then(|()| Ok(out.flush()?));
-    // Take the writer apart, so that it does not flush its buffer after a failure.
+    // Discard the buffer. If the `BufWriter` were simply dropped, it would flush its buffer even after a failure.
     let (_, _) = out.into_parts();
     let revision = export.head.revision;
     match written {

@@ -31,8 +31,9 @@ const READINESS: Duration = Duration::from_millis(500);
 /// A node is not ready after this long without contact with a majority, or after two election timeouts if that is longer.
 const CONTACT: Duration = Duration::from_secs(2);
 
-/// The reasons that `notReady` can show. `quorum`: the node has no contact with a majority. `behind`: it has not applied entries that were committed long ago.
-/// `vote`: it must be a voter to be ready, and is not one yet.
+/// The reasons that the field `notReady` can show. `quorum`: the node has no contact with a Raft majority. `behind`: the node has not yet
+/// applied log entries that were committed long ago. `vote`: the node is configured to be ready only as a Raft voter, and is not a voter
+/// yet.
 const NO_QUORUM: &str = "quorum";
 const BEHIND: &str = "behind";
 const NO_VOTE: &str = "vote";
@@ -123,11 +124,11 @@ impl Quorum for StoreQuorum {
     }
 }
 
-/// Updates the process' readiness until cancelled. The process is not ready while it cannot answer linearizable reads or, with `needs_vote`, while it is not a
-/// voter.
+/// Updates the readiness of the process until cancelled. The process is not ready while it cannot serve linearizable reads. If `needs_vote`
+/// is true, it is also not ready while it is not a Raft voter.
 ///
-/// This function marks the process as not ready immediately, before the returned future is polled. The caller may drop its own readiness
-/// guards before that first poll.
+/// This function marks the process as not ready immediately, before the returned future is first polled. So the caller can drop its own
+/// readiness guards right away, and the process does not briefly appear ready.
 pub(crate) fn watch_readiness(store: Store, needs_vote: bool, readiness: Readiness, cancel: CancellationToken) -> impl Future<Output = ()> {
     let guard = readiness.guard(NO_QUORUM);
     follow_readiness(store, needs_vote, (readiness, guard), cancel)
@@ -168,7 +169,8 @@ async fn follow_readiness(store: Store, needs_vote: bool, (readiness, guard): (R
                 Some(_) => info!("this node is behind the others: not ready"),
                 None => {}
             }
-            // Take the new guard before the old one is dropped. Otherwise the node would be ready for a moment.
+            // A readiness guard keeps the node unready while it exists. Create the new guard before the old one is dropped, or the node
+            // would be ready for a moment.
             unready = why.map(|why| (why, readiness.guard(why)));
         }
         tokio::select! {
@@ -199,7 +201,7 @@ mod tests {
         let tasks = Tasks::new();
         let mut tls = store_config(&cluster, dir.path(), &tasks).unwrap().tls;
         assert_eq!(tls.borrow_and_update().cert_pem, "old cert\n");
-        // A file that cannot be read now is tried again later.
+        // While the key file is missing, reloading fails. A later reload must still pick up the new files.
         std::fs::remove_file(file("key")).unwrap();
         tokio::time::advance(RENEWAL * 2).await;
         write("new");

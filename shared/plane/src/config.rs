@@ -106,7 +106,8 @@ pub struct Cluster {
     /// one heartbeat interval. A fail-over takes up to about twice this time. Default 450ms.
     #[serde(with = "humantime_serde")]
     pub election_timeout_max: Duration,
-    /// The action of this node when it starts with an empty data folder. Later starts ignore it. Default `found`.
+    /// How this node enters a cluster when it starts with an empty data folder. The setting is ignored once the folder has data. Default
+    /// `found`.
     ///
     /// `found` creates a new Raft group with the other members. `join` joins a running group. `wait` waits until a node with data adds this node. To grow a
     /// single node into a cluster, use `found` on that node and `wait` on the new ones.
@@ -115,8 +116,8 @@ pub struct Cluster {
     /// deleted once the node has joined.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub join_token_file: Option<PathBuf>,
-    /// Whether this node reports ready only while it has a vote. Set it when nodes are replaced one by one based on `/ready`, as in Kubernetes: no
-    /// other node may stop until the new one can vote. Default false.
+    /// Whether this node reports ready only while it is a Raft voter. Set it if nodes are replaced one by one based on `/ready`, as in
+    /// Kubernetes. The next node is then not stopped until the new node can vote. Default false.
     pub ready_with_vote_only: bool,
     /// This node's certificate, PEM; `global-cp pki node` makes it. It also serves the REST API and zone sync unless `tls` is configured.
     pub cert_file: PathBuf,
@@ -126,7 +127,7 @@ pub struct Cluster {
     pub ca_file: PathBuf,
 }
 
-/// The action of a node whose data folder is empty.
+/// How a node enters a cluster when it starts with an empty data folder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FirstStart {

@@ -18,7 +18,7 @@ use ursa_runtime::{lease::within, serve::ShutdownSignal};
 use ursa_store::{EncryptionStatus, Store, seal};
 
 const ACCESS: &str = "the encryption of the control plane's data";
-/// Longest wait of a request. The client can repeat the request after that.
+/// Maximum time that a request waits for a key rotation to complete. The client can repeat the request to wait longer.
 const WAIT_LIMIT: Duration = Duration::from_secs(50);
 
 pub(crate) fn view(status: EncryptionStatus) -> EncryptionView {
@@ -45,7 +45,7 @@ pub(crate) fn router(store: Store) -> Router {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct StatusQuery {
-    /// How long to wait until everything is encrypted with one key; at most 50 s.
+    /// How long the request waits for a key rotation to complete, so that all data is encrypted with the same key. At most 50 s.
     #[serde(default, with = "humantime_serde")]
     wait: Duration,
 }

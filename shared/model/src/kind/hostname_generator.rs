@@ -16,7 +16,8 @@ use crate::{
 pub struct HostnameGenerator {
     #[serde(default)]
     pub selector: Selector,
-    /// A DNS name with `{{ .DisplayName }}`, `{{ .Name }}`, `{{ .Namespace }}`, `{{ .Mesh }}`, `{{ .Zone }}` or `{{ label "key" }}` in it.
+    /// The template of the host name. It is a DNS name that may contain the placeholders `{{ .DisplayName }}`, `{{ .Name }}`, `{{
+    /// .Namespace }}`, `{{ .Mesh }}`, `{{ .Zone }}` and `{{ label "key" }}`.
     #[serde(default)]
     pub template: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -119,7 +120,7 @@ impl Spec for HostnameGenerator {
     }
 }
 
-/// A default generator's spec, for the destinations of a kind that have these labels.
+/// Builds the spec of a HostnameGenerator that selects the destinations of type `kind` that have the labels `wanted`.
 fn generator(kind: &str, wanted: &[(&str, &str)], template: &str) -> Value {
     let wanted: Labels = wanted.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
     json!({"selector": {kind: {"matchLabels": wanted}}, "template": template})
@@ -134,8 +135,8 @@ const OF_MACHINES: &str = "{{ .DisplayName }}.svc.{{ .Zone }}.mesh.local";
 /// Returns the built-in generators with their names. They are never stored, and apply after all others. A stored generator with the same name replaces a
 /// built-in one.
 ///
-/// The built-in generators give a service the same host name in its own zone as in other zones. The members of a database cluster need such
-/// a name.
+/// The built-in generators give a service one host name that works both in the service's own zone and in other zones. The members of a
+/// database cluster need such a name to address each other.
 pub fn built_in() -> [(&'static str, Value); 6] {
     let (own, kubernetes) = ((labels::ORIGIN, "zone"), (labels::ENV, labels::KUBERNETES));
     let generated = (labels::MANAGED_BY, labels::MULTI_ZONE_GENERATOR);

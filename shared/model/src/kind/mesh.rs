@@ -34,7 +34,7 @@ impl Spec for Mesh {
     }
 }
 
-/// How proxies treat the services of another zone when none of its ingresses responds.
+/// How proxies treat the services of an offline zone. A zone is offline when none of its ingresses responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OfflineZones {
     /// Keep calling the offline zone's services.

@@ -23,7 +23,7 @@ pub struct MeshAccessLog {
     pub target_ref: Option<TargetRef>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub to: Vec<TargetItem<Conf>>,
-    /// Each rule logs independently: traffic that matches several rules is logged several times.
+    /// The logging rules for inbound traffic. Each rule logs independently: traffic that matches several rules is logged several times.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
 }
@@ -42,7 +42,7 @@ pub enum BackendType {
     OpenTelemetry,
 }
 
-/// A backend. Only the field that `type` names is set.
+/// A destination for access logs. Only the field that corresponds to `type` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
@@ -79,7 +79,7 @@ pub struct OtelBackend {
     pub backend_ref: Option<BackendRef>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributes: Option<Vec<Field>>,
-    /// A text, or an `AnyValue` of OpenTelemetry as JSON.
+    /// The body of the log record: a string, or an OpenTelemetry `AnyValue` in JSON form.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body: Option<Value>,
 }
@@ -257,8 +257,8 @@ impl Spec for MeshAccessLog {
         validate_rules(&self.rules, out, |rule, at, out| rule.default.validate(at, out));
     }
 
-    /// Rejects unknown command operators, but only in resources that users write. A peer may know more operators than Ursa. Ursa logs such
-    /// operators as literal text.
+    /// Rejects unknown command operators (placeholders such as `%START_TIME%`) in resources that users write. Resources from another
+    /// control plane are not checked, because that control plane may support more operators. Ursa logs an unknown operator as literal text.
     fn validate_written(&self, _written: &Value, out: &mut Violations) {
         let to = self
             .to

@@ -20,12 +20,12 @@ pub struct MeshCircuitBreaker {
     pub to: Vec<TargetItem<Conf>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule>,
-    /// Kuma 2's form of `rules`.
+    /// The settings for inbound traffic in Kuma 2's format. Kuma 3 uses `rules` instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<TargetItem<Conf>>,
 }
 
-/// A rule for all inbound traffic. It has no matches.
+/// A rule that applies to all inbound traffic. Unlike the rules of some other policies, it has no `matches` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     #[serde(default)]
@@ -41,7 +41,7 @@ pub struct Conf {
     pub outlier_detection: Option<OutlierDetection>,
 }
 
-/// Limits per upstream cluster and proxy; absent means Envoy's default.
+/// Connection and request limits. Each proxy applies them to each upstream cluster separately. An absent limit has Envoy's default value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConnectionLimits {

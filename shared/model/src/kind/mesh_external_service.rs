@@ -15,7 +15,7 @@ use super::{
 };
 use crate::validate::{Violations, one_of};
 
-/// Maximum number of endpoints, and of alternative names, of one service.
+/// Maximum number of endpoints of one service. The same limit applies to its subject alternative names.
 const MAX_LIST: usize = 256;
 /// The largest priority number that Envoy accepts.
 const MAX_PRIORITY: u32 = 128;
@@ -23,7 +23,7 @@ const PROTOCOLS: [&str; 4] = ["tcp", "grpc", "http", "http2"];
 /// Maximum length of a DNS name, in bytes.
 const MAX_NAME: usize = 255;
 
-/// Label that names a zone: calls from all zones then use only that zone's egress.
+/// Label of a MeshExternalService. Its value is a zone name: calls from all zones then leave the mesh through that zone's egress.
 pub const EGRESS_ZONE: &str = "ursa.io/egress-zone";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -70,7 +70,8 @@ pub struct Endpoint {
     pub priority: Option<u32>,
 }
 
-/// TLS that the egress originates. If it is absent or disabled, the egress forwards the bytes unchanged.
+/// Settings for the TLS connection from the egress to the external server. If TLS is absent or disabled, the egress forwards the bytes
+/// unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
@@ -165,7 +166,7 @@ pub enum SanMatchType {
 }
 
 impl MeshExternalService {
-    /// The one port that applications call. Its section name is its number.
+    /// Returns the service's only port, which applications call. The port has no name, so a `sectionName` refers to it by its number.
     pub fn port(&self) -> Port {
         Port {
             name: String::new(),
@@ -175,7 +176,8 @@ impl MeshExternalService {
         }
     }
 
-    /// The cloud function behind this service, or its violations. `None` if the service is not a function.
+    /// Returns the settings of the cloud function that this service calls, or the validation errors in those settings. Returns `None` if
+    /// the service is not a cloud function.
     pub fn function(&self) -> Option<Result<Function, Violations>> {
         Function::of(self.extension.as_ref()?)
     }

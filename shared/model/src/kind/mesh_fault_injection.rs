@@ -1,4 +1,4 @@
-//! MeshFaultInjection: an inbound aborts, delays or throttles some requests, to test how callers cope. Source: Kuma,
+//! MeshFaultInjection: a proxy aborts, delays or throttles some inbound requests, to test how callers handle failures. Source: Kuma,
 //! `pkg/plugins/policies/meshfaultinjection`. As in Kuma, a `to` item of kind Mesh is accepted, but has no effect.
 
 use serde::{Deserialize, Serialize};
@@ -73,7 +73,8 @@ pub struct ResponseBandwidth {
 }
 
 impl ResponseBandwidth {
-    /// The limit in KiB per second, which is how Kuma interprets `kbps`. `None` unless it is a positive number with a unit.
+    /// Returns the bandwidth limit in KiB per second. As in Kuma, `kbps` means KiB per second. Returns `None` if the limit is not a
+    /// positive number with a unit.
     pub fn kibibytes(&self) -> Option<u64> {
         let units = [("kbps", 1), ("Mbps", 1_000), ("Gbps", 1_000_000)];
         let (number, factor) = units

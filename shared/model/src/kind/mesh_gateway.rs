@@ -67,10 +67,11 @@ pub struct HttpOptions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathHandling {
-    /// `//` becomes `/`, and a path with `%2F` is redirected to the one with `/`.
+    /// The gateway replaces `//` in a path with `/`. If a path contains `%2F`, the gateway redirects the client to the same path with `/`
+    /// instead.
     Normalized,
-    /// The backend gets `//` and `%2F` as they were sent. However, the gateway rejects `%2F` if a MeshJWT, a permission or external
-    /// authorization protects paths.
+    /// The backend gets `//` and `%2F` as the client sent them. Exception: if a MeshJWT, a permission or external authorization restricts
+    /// access by path, the gateway rejects paths with `%2F`.
     Unchanged,
 }
 
@@ -79,7 +80,7 @@ impl HttpOptions {
         validate_len(&format!("{at}.upgrades"), &self.upgrades, MAX_UPGRADES, out);
         for (i, name) in self.upgrades.iter().enumerate() {
             let is_protocol = (1..=64).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_./+".contains(&c));
-            // An upgrade to HTTP would tunnel requests past routes and policies.
+            // Reject upgrades that can carry HTTP, because the tunneled requests would bypass routes and policies.
             if !is_protocol
                 || ["connect", "connect-udp", "h2", "h2c"]
                     .iter()
@@ -144,11 +145,12 @@ pub struct Tls {
     pub certificates: Vec<SecureDataSource>,
 }
 
-/// A group of servers outside the mesh's services, which the gateway calls directly. A route refers to the group by `kind: GatewayBackend` and `sectionName`.
+/// A group of servers that the gateway calls directly, not through a mesh service. A route refers to the group by `kind: GatewayBackend`
+/// and `sectionName`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GatewayBackend {
     pub name: String,
-    /// The servers speak HTTP/2, as those of gRPC do. Default: HTTP/1.1.
+    /// Whether the servers use HTTP/2, as gRPC servers do. Default: HTTP/1.1.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub http2: bool,
     #[serde(default)]
@@ -160,8 +162,8 @@ pub struct Endpoint {
     /// IP address or DNS name.
     pub address: String,
     pub port: u32,
-    /// The name of the Dataplane of the server's sidecar. If that sidecar has an identity and an inbound on this port, the gateway calls it
-    /// with mutual TLS.
+    /// If the server has a sidecar, the name of the sidecar's Dataplane. The gateway uses mutual TLS if that sidecar has an identity and an
+    /// inbound on this port.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub dataplane: String,
 }
@@ -196,7 +198,7 @@ impl ClientAddress {
 }
 
 impl Listener {
-    /// The listener's host name, as a pattern of [`hostname`].
+    /// Returns the listener's host name as a [`hostname`] pattern. Without a host name, the pattern matches every host.
     pub fn host(&self) -> &str {
         self.hostname.as_deref().unwrap_or(hostname::ANY)
     }

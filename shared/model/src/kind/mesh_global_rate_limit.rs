@@ -34,7 +34,7 @@ pub struct MeshGlobalRateLimit {
 pub struct Conf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<Http>,
-    /// Absent means Limit.
+    /// Whether requests above the rate are rejected or only counted. Default: `Limit`, which rejects them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
 }

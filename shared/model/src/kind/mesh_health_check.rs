@@ -51,7 +51,8 @@ pub struct Conf {
     /// Maximum random time added to each interval, in percent of the interval: 0..=100.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_jitter_percent: Option<u32>,
-    /// Fail requests when most endpoints are unhealthy. Otherwise all endpoints are used again (Envoy's panic mode).
+    /// The behavior when most endpoints are unhealthy (Envoy's panic mode). If true, requests fail. If false, they go to all endpoints,
+    /// including the unhealthy ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fail_traffic_on_panic: Option<bool>,
     /// A file on the caller's machine for health check events.
@@ -73,7 +74,7 @@ pub struct Conf {
     pub reuse_connection: Option<bool>,
 }
 
-/// A TCP health check. Without `receive`, a successful connection passes.
+/// A TCP health check. If `receive` is not set, the check passes as soon as the connection succeeds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tcp {
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -40,7 +40,7 @@ pub struct MeshHTTPRoute {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct To {
-    /// Services that the requests are for, or the gateway at which they arrive.
+    /// The services to which the routed requests are addressed, or the gateway at which the requests arrive.
     pub target_ref: TargetRef,
     /// The host names that the rules apply to. Only for gateways. Empty means all hosts of the gateway's listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -60,8 +60,8 @@ pub struct Rule {
     pub default: RuleConf,
 }
 
-/// The name that Kuma gives a rule's matches: base64 of the SHA-256 of their JSON.
-/// Source: Kuma, `HashMatches` in `pkg/plugins/policies/meshhttproute/api/v1alpha1/meshhttproute.go`, `pkg/xds/cache/sha256`.
+/// Computes the hash by which Kuma identifies a rule's matches: the SHA-256 of their JSON, in base64. Source: Kuma, `HashMatches` in
+/// `pkg/plugins/policies/meshhttproute/api/v1alpha1/meshhttproute.go`, `pkg/xds/cache/sha256`.
 pub fn hash_matches(matches: &[Match]) -> String {
     // Characters that Go's encoder escapes and serde_json does not. In JSON they occur only inside strings.
     const ESCAPED: [(char, &str); 5] = [
@@ -190,13 +190,13 @@ pub struct RuleConf {
 }
 
 impl RuleConf {
-    /// The services that must allow each request of the rule, in order.
+    /// Returns the rule's external authorization filters, in order. Each filter calls a service that must allow the request.
     pub fn external_auth(&self) -> impl Iterator<Item = &ExternalAuth> {
         self.filters.iter().flatten().filter_map(|filter| filter.external_auth.as_ref())
     }
 }
 
-/// A change to requests or responses. Only the field that `kind` names is set.
+/// A filter that changes requests or responses. Only the field that corresponds to `kind` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Filter {
@@ -233,7 +233,7 @@ pub enum FilterType {
     ExternalAuth,
 }
 
-/// Changes to the headers of a request or response. A header name may appear only once in the three lists together.
+/// Changes to the headers of a request or response. A header name may appear only once across `set`, `add` and `remove`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeaderModifier {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -286,7 +286,8 @@ impl Scheme {
     }
 }
 
-/// A rewrite of the request path. Only the field that `kind` names is set. `ReplacePrefixMatch` requires that all matches of the rule are `PathPrefix`.
+/// A rewrite of the request path. Only the field that corresponds to `kind` is set. `ReplacePrefixMatch` requires that all matches of the
+/// rule are `PathPrefix`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PathRewrite {
@@ -358,7 +359,7 @@ impl BackendRef {
     }
 }
 
-/// A number that Kubernetes lets users write as an integer or, for decimals, as a text: `10` or `"10.5"`.
+/// A number in a Kubernetes resource. Users write it as an integer (`10`) or, if it has decimals, as a string (`"10.5"`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, expecting = "must be a whole number, or a text with a decimal number")]
 pub enum IntOrString {
@@ -366,7 +367,7 @@ pub enum IntOrString {
     String(String),
 }
 
-/// Longest text of a number, in bytes.
+/// Maximum length of a number that is written as a string, in bytes.
 const MAX_NUMBER: usize = 32;
 
 impl IntOrString {

@@ -30,9 +30,9 @@ pub struct IdentitySelector {
     pub dataplane: Option<LabelSelector>,
 }
 
-/// Variables of the template of a trust domain.
+/// Variables that a trust domain template may use.
 pub const DOMAIN_VARIABLES: [&str; 2] = ["Mesh", "Zone"];
-/// Variables of the template of a path.
+/// Variables that the template of a SPIFFE ID's path may use.
 pub const PATH_VARIABLES: [&str; 4] = ["TrustDomain", "Namespace", "ServiceAccount", "Workload"];
 
 /// The templates of a SPIFFE ID's trust domain and path, in Go's template syntax.
@@ -177,7 +177,7 @@ impl MeshIdentity {
     }
 
     /// Returns the configuration of the `vault` or `certmanager` extension, which signs each zone's CA. Returns `None` if the identity has
-    /// neither, and the violations if the configuration is invalid.
+    /// neither extension. Returns the validation errors if the configuration is invalid.
     pub fn signed_ca(&self) -> Option<Result<SignedCa, Violations>> {
         SignedCa::of(self.provider_of(ProviderType::Extension)?.extension.as_ref()?)
     }
@@ -307,7 +307,8 @@ mod tests {
         for (spec, fields) in [
             (json!({}), vec![]),
             (bundled(json!({"ca": both})), vec![]),
-            // This is valid, because Kuma accepts it and sends it to zones. Its status will say that it cannot issue certificates.
+            // This spec is valid, because Kuma accepts it and sends it to zones. The identity's status will report that it cannot issue
+            // certificates.
             (bundled(json!({"autogenerate": {"enabled": true}})), vec![]),
             (bundled(json!({})), vec!["provider.bundled.ca"]),
             (bundled(json!({"autogenerate": {"enabled": false}})), vec!["provider.bundled.ca"]),
@@ -350,7 +351,7 @@ mod tests {
             (json!({"spiffeID": {"path": "/app/{{ .Workload }}/{{ label \"team\" }}"}}), vec![]),
             (json!({"spiffeID": {"path": "app"}}), vec!["spiffeID.path"]),
             (json!({"spiffeID": {"path": "/app/"}}), vec!["spiffeID.path"]),
-            // The template of a trust domain cannot use the workload.
+            // A trust domain template cannot use the `Workload` variable.
             (
                 json!({"spiffeID": {"trustDomain": "{{ .Workload }}.local"}}),
                 vec!["spiffeID.trustDomain"],

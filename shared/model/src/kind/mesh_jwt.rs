@@ -1,4 +1,4 @@
-//! MeshJWT: an inbound accepts only requests with a valid JSON Web Token, such as an end user's.
+//! MeshJWT: a proxy accepts only inbound requests that have a valid JSON Web Token, such as an end user's token.
 //!
 //! The kind is specific to Ursa. The terms are those of Envoy and the Envoy Gateway: `providers` issue tokens, and `requirements` say which requests need one.
 
@@ -38,12 +38,13 @@ pub struct MeshJwt {
 pub struct Conf {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub providers: Option<Vec<Provider>>,
-    /// The first requirement that matches a request applies. If none matches, the request needs a token from any provider.
+    /// Which requests need a token. The first requirement that matches a request applies. If no requirement matches, the request needs a
+    /// valid token from one of the providers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requirements: Option<Vec<Requirement>>,
 }
 
-/// A token issuer, and where its tokens are in a request.
+/// A token issuer, and the places in a request where the proxy looks for its tokens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Provider {

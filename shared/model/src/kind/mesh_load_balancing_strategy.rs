@@ -50,15 +50,15 @@ pub struct LocalityAwareness {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalZone {
-    /// Tags that define the preferred endpoints. Each endpoint belongs to the group of the first tag for which it has the same value as the
-    /// caller.
+    /// Tags that define the preferred endpoints. Each tag defines a group: the endpoints that have the same value for that tag as the
+    /// caller. An endpoint that matches several tags belongs to the first tag's group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity_tags: Option<Vec<AffinityTag>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AffinityTag {
-    /// A label of Dataplanes.
+    /// The key of a Dataplane label. Endpoints are preferred if this label has the same value for them as for the caller.
     pub key: String,
     /// Relative share of the requests; the endpoints that match no tag have weight 1. Set it on all tags or on none. By default, each tag has ten
     /// times the weight of the next.
@@ -69,7 +69,7 @@ pub struct AffinityTag {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CrossZone {
-    /// Failover rules in order of priority. The zones of the first rule come right after the caller's zone.
+    /// Failover rules in order of priority. If the caller's own zone cannot serve a request, the zones of the first rule are tried next.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failover: Option<Vec<Failover>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -112,7 +112,7 @@ pub struct FailoverThreshold {
     pub percentage: IntOrString,
 }
 
-/// The load balancing algorithm. Only the settings of the one that `kind` names have an effect.
+/// The load balancing algorithm. `kind` selects the algorithm, and the settings of other algorithms are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LoadBalancer {
@@ -139,7 +139,7 @@ pub enum LoadBalancerType {
     Maglev,
 }
 
-/// An algorithm without settings.
+/// The empty settings of a load balancing algorithm that has no options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Nothing {}
 
@@ -180,7 +180,7 @@ pub struct Maglev {
     pub table_size: Option<u32>,
 }
 
-/// One input of the request hash. `kind` names the field that applies.
+/// One input of the request hash. Only the field that corresponds to `kind` is used.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HashPolicy {

@@ -33,7 +33,7 @@ pub struct Conf {
     /// Which of the proxy's own metrics are exported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sidecar: Option<Sidecar>,
-    /// The applications beside the proxy that it scrapes.
+    /// The applications that run beside the proxy. The proxy scrapes their metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub applications: Option<Vec<Application>>,
     /// Where the metrics go. Without a backend, none are exported.
@@ -112,7 +112,7 @@ fn metrics() -> String {
     "/metrics".into()
 }
 
-/// Adds a missing leading slash, as Kuma's programs do.
+/// Deserializes a URL path, and adds the leading slash if it is missing, as Kuma does.
 fn path<'de, D: Deserializer<'de>>(written: D) -> Result<String, D::Error> {
     let path = String::deserialize(written)?;
     Ok(match path.starts_with('/') {
@@ -127,7 +127,7 @@ pub enum BackendType {
     OpenTelemetry,
 }
 
-/// A backend. Only the field that `type` names is set.
+/// A destination for metrics. Only the field that corresponds to `type` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {

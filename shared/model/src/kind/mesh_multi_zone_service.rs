@@ -13,7 +13,7 @@ use crate::validate::{Violations, one_of};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshMultiZoneService {
     pub selector: Selector,
-    /// The ports of the selected services, matched by number.
+    /// The ports of this service. Each one leads to the port with the same number in the selected MeshServices.
     pub ports: Vec<Port>,
 }
 

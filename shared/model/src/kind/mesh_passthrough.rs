@@ -58,7 +58,7 @@ pub enum Mode {
 pub struct Match {
     #[serde(rename = "type")]
     pub kind: MatchType,
-    /// An address, a network, or a name, which may begin with `*.`.
+    /// The destination: an IP address, a network in CIDR notation, or a DNS name. A DNS name may begin with `*.`.
     pub value: String,
     /// The destination port. Absent means every port.
     #[serde(default, skip_serializing_if = "Option::is_none")]

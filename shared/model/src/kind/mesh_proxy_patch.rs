@@ -28,7 +28,8 @@ pub struct MeshProxyPatch {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Conf {
-    /// The modifications of several policies are concatenated, with those of the highest precedence last.
+    /// The changes to the Envoy configuration. If several policies apply, their lists are concatenated, and the policy with the highest
+    /// precedence comes last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub append_modifications: Option<Vec<Modification>>,
 }
@@ -64,7 +65,8 @@ pub struct Change<M> {
     pub json_patches: Option<Vec<JsonPatch>>,
 }
 
-/// How to change a resource. Filters are added at a position in their list; other resources are unordered.
+/// How a patch changes an Envoy resource. An operation that adds a filter also gives its position in the filter list. Other resources have
+/// no order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     Add,
@@ -76,7 +78,7 @@ pub enum Operation {
     AddLast,
 }
 
-/// Selects clusters. All fields that are set must match. `origin` is the purpose of a resource, such as `inbound`.
+/// Selects Envoy clusters. All fields that are set must match. `origin` selects clusters by their purpose, such as `inbound`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterMatch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -119,7 +121,7 @@ pub struct VirtualHostMatch {
     pub route_configuration_name: Option<String>,
 }
 
-/// An operation of RFC 6902 on the JSON form of a message.
+/// A JSON Patch operation (RFC 6902), applied to the JSON form of an Envoy message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JsonPatch {
     pub op: JsonOperation,
@@ -162,7 +164,8 @@ impl JsonPatch {
 }
 
 impl<M> Change<M> {
-    /// Validates the change. `names_it` says that the match includes a name. `is_filter` says that the change is to a filter, whose position matters.
+    /// Validates one modification. `names_it` is true if its `match` includes a name. `is_filter` is true if it modifies a filter, whose
+    /// position in the list matters.
     fn validate(&self, at: &str, names_it: bool, is_filter: bool, out: &mut Violations) {
         use Operation::{Add, AddAfter, AddBefore, AddFirst, AddLast, Patch, Remove};
         let available = if is_filter {
@@ -296,7 +299,8 @@ impl Spec for MeshProxyPatch {
         }
     }
 
-    /// Only user writes are checked against Envoy's schema, because a peer may use another Envoy version.
+    /// Checks the patches against Envoy's schema. This is done only for resources that users write, because another control plane may use a
+    /// different Envoy version.
     fn validate_written(&self, _written: &Value, out: &mut Violations) {
         for (at, modification) in self.modifications() {
             modification.validate_value(&at, out);

@@ -127,7 +127,7 @@ pub enum ResetFormat {
     UnixTimestamp,
 }
 
-/// How the host of a retry is chosen.
+/// A rule for choosing the upstream host to which a retry is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Predicate {
@@ -135,7 +135,8 @@ pub struct Predicate {
     pub kind: PredicateType,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tags: Option<Labels>,
-    /// Used by `OmitPreviousPriorities`, where it must be greater than 0.
+    /// For `OmitPreviousPriorities`: the number of attempts after which Envoy recomputes which priorities to skip. It must be greater than
+    /// 0.
     #[serde(default = "two")]
     pub update_frequency: i32,
 }
@@ -162,7 +163,7 @@ pub enum HttpRetryOn {
     Status(u32),
 }
 
-/// The conditions that have names, as Kuma writes them.
+/// The named conditions of `http.retryOn`, in Kuma's spelling.
 const HTTP_RETRY_ON: [(&str, HttpRetryOn); 17] = [
     ("5xx", HttpRetryOn::Condition("5xx")),
     ("GatewayError", HttpRetryOn::Condition("gateway-error")),
@@ -199,7 +200,7 @@ fn named<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
 }
 
 impl HttpRetryOn {
-    /// Reads a condition: one that has a name, or a known status code.
+    /// Parses a retry condition, which is either a name or a known HTTP status code.
     pub fn parse(text: &str) -> Option<Self> {
         let status = || text.parse().ok().filter(|code| text.len() == 3 && is_known_status(*code));
         named(&HTTP_RETRY_ON, text).or_else(|| status().map(Self::Status))

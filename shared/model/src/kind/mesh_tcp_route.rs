@@ -25,7 +25,7 @@ pub struct MeshTCPRoute {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct To {
-    /// Services that the connections are for, or the gateway at which they arrive.
+    /// The services to which the routed connections are addressed, or the gateway at which the connections arrive.
     pub target_ref: TargetRef,
     /// The TLS server names (SNI) that the rule applies to. Only for gateways. Empty means all names of the gateway's listeners.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

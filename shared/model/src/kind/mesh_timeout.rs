@@ -20,7 +20,7 @@ pub struct MeshTimeout {
     pub to: Vec<TargetItem<Conf>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<Rule<Conf>>,
-    /// Kuma 2's form of `rules`.
+    /// The settings for inbound traffic in Kuma 2's format. Kuma 3 uses `rules` instead.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub from: Vec<TargetItem<Conf>>,
 }
@@ -72,7 +72,8 @@ impl Conf {
         }
     }
 
-    /// Validates a rule that matches callers. It must not have connection or listener timeouts, because these cannot depend on the caller.
+    /// Validates a rule that applies only to specific callers. Such a rule must not set connection or listener timeouts, because these
+    /// cannot depend on the caller.
     fn validate_for_callers(&self, at: &str, out: &mut Violations) {
         let http = self.http.clone().unwrap_or_default();
         for (field, set) in [

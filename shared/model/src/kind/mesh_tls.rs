@@ -20,7 +20,7 @@ pub struct MeshTls {
     pub rules: Vec<Rule>,
 }
 
-/// A rule for all inbound traffic. It has no matches.
+/// A rule that applies to all inbound traffic. Unlike the rules of some other policies, it has no `matches` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rule {
     #[serde(default)]

@@ -41,7 +41,7 @@ pub enum BackendType {
     OpenTelemetry,
 }
 
-/// A backend. Only the field that `type` names is set.
+/// A destination for traces. Only the field that corresponds to `type` is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
@@ -82,7 +82,7 @@ pub enum ApiVersion {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Datadog {
-    /// The agent's URL: `http`, with host and port.
+    /// The URL of the Datadog agent, in the form `http://HOST:PORT`.
     pub url: String,
     /// Add the traffic direction and the destination to the service name.
     #[serde(default)]
@@ -102,10 +102,10 @@ pub struct Sampling {
     /// Upper limit on the percentage of traced requests, applied after the other sampling rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overall: Option<IntOrString>,
-    /// Percentage of requests with the header `x-client-trace-id` to trace.
+    /// Percentage of requests that are traced, among the requests that have the header `x-client-trace-id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<IntOrString>,
-    /// Percentage to trace among requests for which tracing was not requested.
+    /// Percentage of requests that are traced, among the requests that did not ask for tracing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub random: Option<IntOrString>,
 }

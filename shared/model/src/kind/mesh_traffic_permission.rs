@@ -34,7 +34,8 @@ pub struct Rule {
     pub default: RuleConf,
 }
 
-/// The callers that a rule allows or denies. A list applies if any of its entries matches. A deny overrides every allow.
+/// The callers that a rule allows or denies. A request matches a list if it matches any entry of that list. If a request is both allowed
+/// and denied, it is denied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleConf {
@@ -45,7 +46,7 @@ pub struct RuleConf {
     pub allow_with_shadow_deny: Vec<Access>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow: Vec<Access>,
-    /// A service that must also allow each HTTP request.
+    /// An external authorization service. An HTTP request passes only if this service allows it too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub external_auth: Option<ExternalAuth>,
 }
@@ -56,7 +57,7 @@ impl RuleConf {
         self.external_auth.is_some() || self.lists().iter().flat_map(|(_, list)| *list).any(Access::names_requests)
     }
 
-    /// The three lists, each with the name of its field.
+    /// Returns the lists `allow`, `allowWithShadowDeny` and `deny`, each with its field name.
     fn lists(&self) -> [(&'static str, &[Access]); 3] {
         [
             ("allow", &self.allow),

@@ -11,7 +11,8 @@ pub const EGRESS_WORKLOADS: &str = "ursa.io/egress-workloads";
 pub const EGRESS_NAMESPACE: &str = "ursa.io/egress-namespace";
 /// Label with the ServiceAccount of the zone's egresses, if they are Pods.
 pub const EGRESS_SERVICE_ACCOUNT: &str = "ursa.io/egress-service-account";
-/// Label that is set on a MeshZoneAddress while one of the ingresses behind that address is draining. Callers then open new connections.
+/// Label that is set on a MeshZoneAddress while one of the ingresses behind that address is draining. It makes the proxies in other zones
+/// open new connections to the address.
 pub const DRAINING: &str = "ursa.io/ingress-draining";
 /// The labels that the zone control plane derives from its proxies and keeps up to date.
 pub const DERIVED_LABELS: [&str; 4] = [EGRESS_WORKLOADS, EGRESS_NAMESPACE, EGRESS_SERVICE_ACCOUNT, DRAINING];

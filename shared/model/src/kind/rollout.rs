@@ -1,7 +1,8 @@
-//! Rollout: changes of resources that reach the zones in waves. The kind is specific to Ursa, and exists only at the global control plane.
+//! Rollout: a set of resource changes that is applied in steps ("waves"), each of which reaches more zones or proxies. The kind is specific
+//! to Ursa, and exists only at the global control plane.
 //!
-//! The stored resources stay unchanged while a rollout runs. Zones whose wave has begun receive the changed versions instead. The last step stores the changes
-//! as one changeset.
+//! The stored resources stay unchanged while a rollout runs. Once a zone's wave has begun, that zone receives the changed versions instead
+//! of the stored ones. At the end, the rollout stores all its changes as one changeset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,11 +25,11 @@ pub struct Rollout {
     pub changes: Vec<Change>,
     /// The waves in order. The last one covers all zones.
     pub waves: Vec<Wave>,
-    /// How long each wave is watched.
+    /// The bake time: how long the rollout monitors each wave before it continues.
     pub bake: GoDuration,
-    /// Minimum number of calls for a wave to pass.
+    /// Minimum number of calls that the rollout must observe during a wave. With fewer calls, the wave cannot pass.
     pub min_calls: u64,
-    /// The gates to ignore. The rollout continues even if they fail.
+    /// The health checks ("gates") to ignore. The rollout continues even if these checks fail.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ignore: BTreeSet<Gate>,
 }
@@ -50,7 +51,7 @@ pub struct Change {
     pub replaces: Option<u64>,
 }
 
-/// Zones that get the changes together.
+/// One step of a rollout: the zones that get the changes at the same time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wave {
     /// The zones of the wave. Empty means all zones, including those that join later.
@@ -64,13 +65,13 @@ pub struct Wave {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Gate {
-    /// Fails if more calls than before end with a 5xx status or without a response.
+    /// Fails if more calls end with a 5xx status, or without a response, than before the wave began.
     Failed,
-    /// Fails if more calls than before end with a 4xx status.
+    /// Fails if more calls end with a 4xx status than before the wave began.
     Refused,
-    /// Fails if calls take longer than before.
+    /// Fails if calls take longer than before the wave began.
     Slow,
-    /// Fails if fewer calls than before reach a service.
+    /// Fails if a service receives fewer calls than before the wave began.
     Volume,
     /// Fails if an Envoy rejects its configuration.
     Config,
@@ -81,7 +82,7 @@ pub enum Gate {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     Running,
-    /// No further wave begins. The gates can still roll the changes back.
+    /// The rollout does not start the next wave. If a health check (gate) fails, the changes are still rolled back.
     Paused,
     Succeeded,
     /// A gate failed, and the changes were rolled back.
@@ -92,7 +93,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Whether zones get the rollout's changes in place of the stored resources.
+    /// Whether the rollout is running or paused. In these phases, zones get the rollout's changes instead of the stored resources.
     pub fn is_active(self) -> bool {
         matches!(self, Self::Running | Self::Paused)
     }
@@ -104,18 +105,20 @@ pub struct RolloutStatus {
     pub phase: Phase,
     /// The number of the current wave, counted from 1.
     pub wave: usize,
-    /// What happened last, and why.
+    /// A message for users that describes the rollout's latest event and its reason.
     pub message: String,
     /// When the wave began (RFC 3339). The gates compare the calls after this time with the calls before it.
     pub wave_started: String,
-    /// When the bake time began (RFC 3339). It is `None` until the zones of the wave have the changes.
+    /// When the rollout began to monitor the current wave (RFC 3339). The bake time counts from this moment. It is `None` until the wave's
+    /// zones have received the changes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub watched_since: Option<String>,
-    /// Number of proxies that get the changes and were connected when the wave began.
+    /// Number of proxies that receive the changes, counting only those that were connected when the current wave began.
     pub proxies: u64,
     /// Number of configurations that the proxies counted in `proxies` had already rejected when the wave began.
     pub rejections: u64,
-    /// The proxies whose Envoy had refused a configuration when the wave began, by their stored names. At most 200 are listed.
+    /// The proxies whose Envoy had already rejected a configuration when the current wave began. The key is the proxy's stored name. At
+    /// most 200 are listed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub refusing: BTreeMap<String, Refusals>,
 }

@@ -41,7 +41,7 @@ fn plain(data: String) -> String {
     if STANDARD.decode(&text).is_ok() { text } else { data }
 }
 
-/// Whether the data is a PEM key or certificate that the user did not encode.
+/// Whether the data is a raw PEM key or certificate, which means that the user did not encode it in base64.
 fn is_pem(data: &str) -> bool {
     data.contains("-----BEGIN ")
 }

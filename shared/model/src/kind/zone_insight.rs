@@ -27,10 +27,11 @@ pub struct ZoneInsight {
     /// Whether the zone supports per-request permissions and external authorization. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_request_rules: bool,
-    /// Whether the zone supports zone drains, so that its proxies move their calls away from drained zones. An Ursa extension.
+    /// Whether the zone supports zone drains. If it does, its proxies move their calls away from a drained zone. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_zone_drains: bool,
-    /// Whether the zone supports hidden zones, so that its proxies tell a relay which hidden zone they call. An Ursa extension.
+    /// Whether the zone can call hidden zones. A hidden zone opens no port and is reached through another zone, its relay. The caller's
+    /// proxy must tell the relay which hidden zone it calls. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_hidden_zones: bool,
 }
@@ -39,7 +40,8 @@ pub struct ZoneInsight {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UrsaProgress {
-    /// The id of the store history that the revisions belong to. Revisions of different histories cannot be compared.
+    /// Identifies the sequence of revisions (the "history") of the global control plane's store. Two revisions can be compared only if they
+    /// have the same history id.
     #[serde(default)]
     pub history: String,
     /// All changes up to this revision were sent to the zone.

@@ -9,7 +9,7 @@ use crate::validate::one_of;
 /// The fields whose value determines which other fields their object needs.
 const DISCRIMINATORS: [&str; 7] = ["type", "kind", "operation", "op", "protocol", "from", "cloud"];
 
-/// A step down in a document.
+/// One step of a field path, from a value to one of its children.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step<'de> {
     /// A step to a named field of a struct.
@@ -40,12 +40,12 @@ impl<'a, 'de> FieldPath<'a, 'de> {
         self.above.is_none()
     }
 
-    /// The number of steps from the document to here.
+    /// Returns the number of steps in this path, counted from the root of the document.
     pub(super) fn depth(&self) -> usize {
         self.above.map_or(0, |(above, _)| above.depth() + 1)
     }
 
-    /// The steps from the document to here.
+    /// Returns the steps of this path, starting at the root of the document.
     pub(super) fn steps(&self) -> Vec<Step<'de>> {
         let Some((above, step)) = self.above else { return Vec::new() };
         let mut steps = above.steps();
@@ -53,7 +53,7 @@ impl<'a, 'de> FieldPath<'a, 'de> {
         steps
     }
 
-    /// Whether these steps lead here.
+    /// Whether this path consists of exactly these steps.
     pub(super) fn is(&self, steps: &[Step<'de>]) -> bool {
         match (self.above, steps.split_last()) {
             (None, None) => true,

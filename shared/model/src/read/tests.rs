@@ -166,7 +166,7 @@ fn an_unknown_value_hides_its_neighbours_only_if_it_decides_their_meaning() {
     assert_eq!(found[3].1, "must be one of: HostnameGenerator");
 }
 
-/// Missing fields must be reported even if their type does not accept an empty string, as with a duration.
+/// A missing field must be reported even if its type, such as a duration, cannot be parsed from an empty string.
 #[test]
 fn whatever_is_missing_is_told_of_each_item() {
     let rate = json!({"default": {"local": {"http": {"requestRate": {}}}}});
@@ -447,7 +447,7 @@ fn a_route_needs_what_kuma_s_schema_requires() {
             told(Kind::MeshHTTPRoute, spec.clone()),
             [(field.to_owned(), "is required".to_owned())]
         );
-        // Earlier versions stored the spec in this form.
+        // Earlier versions of Ursa stored the canonical form of such a spec, so a user must be able to write that form back.
         let stored = canonical(Kind::MeshHTTPRoute, spec);
         Kind::MeshHTTPRoute.written(&stored).unwrap();
     }

@@ -3,10 +3,10 @@
 /// Maximum length of a field name for which a correction is suggested.
 const MAX_NAME: usize = 64;
 
-/// Fields of Kuma 2 that Kuma 3 no longer has. Source: `reserved` in Kuma's `api/mesh/v1alpha1/{mesh,dataplane}.proto`, and the CRDs of
-/// 2.14 beside those of 3.0.
+/// Fields of Kuma 2 that Kuma 3 no longer has. Source: `reserved` in Kuma's `api/mesh/v1alpha1/{mesh,dataplane}.proto`, and a comparison of
+/// the CRDs of Kuma 2.14 and 3.0.
 pub(super) struct RemovedFields {
-    /// The name of Ursa's type that would contain the fields.
+    /// The name of the Ursa type that corresponds to the object in which Kuma 2 had these fields.
     of: &'static str,
     fields: &'static [&'static str],
     /// Whether the fields are accepted and ignored, so that exports from Kuma 2 work. It is false if ignoring the fields would make the
@@ -84,7 +84,7 @@ pub fn unknown_field(name: &str, known: &[&str]) -> String {
     }
 }
 
-/// The closest known name, if it differs in at most a third of its letters. Ignores case.
+/// Returns the name in `known` that is most similar to `name`, if at most a third of the letters differ. Ignores case.
 pub fn nearest<'a>(name: &str, known: &[&'a str]) -> Option<&'a str> {
     if name.len() > MAX_NAME {
         return None;

@@ -49,12 +49,14 @@ impl<'a, 'de> Reader<'a, 'de> {
         Err(Fault::noted())
     }
 
-    /// When a schema is being derived, records a shape that has no children, and stops reading.
+    /// When a schema is being derived, records that the type expects `shape` here, and stops reading. Use it for a shape without child
+    /// values.
     fn wants(&self, shape: Shape) -> Result<(), Fault<'de>> {
         self.wants_parts(shape)?.map_or(Ok(()), |_| Err(Fault::noted()))
     }
 
-    /// When a schema is being derived, records a shape that has children. Returns the child to descend into.
+    /// When a schema is being derived, records that the type expects `shape` (an object, map or list) here. Returns the name of the child
+    /// value to read next.
     fn wants_parts(&self, shape: Shape) -> Result<Option<&'static str>, Fault<'de>> {
         let Some(tracer) = self.notes.tracer else { return Ok(None) };
         let depth = self.place.depth();
@@ -85,7 +87,8 @@ impl<'a, 'de> Reader<'a, 'de> {
         })
     }
 
-    /// Returns the members of a struct or map. If the struct is replaced by a default, every field of its type is returned.
+    /// Returns the members of a struct or map. If the struct is missing or invalid, returns every field of its type, so that each field
+    /// gets a default value.
     fn members(&self, of: Option<Type>) -> Result<Members<'a, 'de>, Fault<'de>> {
         let (entries, missing) = match (self.value, of) {
             (Some(Value::Object(map)), Some(of)) => (Some(map.iter()), self.notes.missing(self.place, map, of)),
@@ -146,7 +149,7 @@ impl<'de> Deserializer<'de> for Reader<'_, 'de> {
         match self.value {
             None => {
                 self.wants(Shape::Any)?;
-                // Use 0 as the default value, because types that take either a number or a string accept it.
+                // The value is missing or invalid, so substitute 0. Types that take either a number or a string accept 0.
                 visitor.visit_u64(0)
             }
             Some(Value::Null) => visitor.visit_unit(),
@@ -309,7 +312,7 @@ fn read_below<'de, S: DeserializeSeed<'de>>(
     }
 }
 
-/// The members of an object, one by one: the fields of a type, or those of a map.
+/// Iterates over the members of a JSON object, which are the fields of a struct or the entries of a map.
 struct Members<'a, 'de> {
     place: &'a FieldPath<'a, 'de>,
     notes: &'a ParseContext<'de>,
@@ -345,7 +348,8 @@ impl<'a, 'de> Members<'a, 'de> {
     fn enter(&mut self) -> (Option<&'de Value>, FieldPath<'a, 'de>) {
         let (name, value) = self.current.take().unwrap_or_default();
         let step = if self.of.is_some() { Step::Field(name) } else { Step::Key(name) };
-        // The members of an object that was replaced by a default are not in the document, so they use the object's own path.
+        // If the parser substituted a default for the whole object, its members are not in the document. Report them at the object's own
+        // path.
         let is_in_blank = self.entries.is_none() && self.notes.tracer.is_none();
         (value, if is_in_blank { *self.place } else { self.place.below(step) })
     }

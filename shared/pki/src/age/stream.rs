@@ -136,7 +136,8 @@ impl<R: BufRead> Reader<R> {
         }
         let opened = self.open(last);
         let Some(len) = opened else {
-            // Detect truncation: the file ends here, but its final chunk is incomplete or is not marked as the last one.
+            // Check whether the file was truncated. That is the case if the input ends here, and its final chunk is incomplete or is not
+            // marked as the last one.
             let cut = last && (self.chunk.len() < CHUNK + TAG || self.open(false).is_some());
             return Err(if cut {
                 Error::CutShort
@@ -173,7 +174,7 @@ impl<R: BufRead> Read for Reader<R> {
                 return Ok(0);
             }
             self.next().inspect_err(|_| {
-                // A later read must not return any part of this chunk either.
+                // The chunk is invalid. Mark it as fully read, so that a later read cannot return any part of it.
                 self.given = self.chunk.len();
             })?;
         }

@@ -150,7 +150,7 @@ proptest! {
     }
 }
 
-/// The files were made by the crate `age` 0.11.
+/// The test files were encrypted with version 0.11 of the crate `age`.
 #[test]
 fn files_of_another_program_are_opened() {
     let one = Identity::read_all(include_str!("tests/identity.txt")).unwrap();

@@ -9,7 +9,8 @@ use rcgen::{Error, KeyPair, PublicKeyData, SignatureAlgorithm, SigningKey};
 const SEQUENCE: u8 = 0x30;
 const BIT_STRING: u8 = 0x03;
 
-/// Makes rcgen write a draft certificate without computing a signature, which would be thrown away.
+/// A signing key for rcgen that skips computing the signature. rcgen only writes a draft certificate, and `reissue` replaces the draft's
+/// signature anyway.
 pub(super) struct Unsigned<'a>(pub(super) &'a KeyPair);
 
 impl PublicKeyData for Unsigned<'_> {
@@ -28,7 +29,8 @@ impl SigningKey for Unsigned<'_> {
     }
 }
 
-/// Sets the issuer of `draft` to `name` (DER), and signs the result with `key`. The draft must name the algorithm of that key.
+/// Sets the issuer of the certificate `draft` to `name` (DER), and signs the result with `key`. The signature algorithm in `draft` must be
+/// the algorithm of `key`.
 pub(super) fn reissue(draft: &[u8], name: &[u8], key: &KeyPair) -> Result<Vec<u8>, Error> {
     let (before, after, algorithm) = around_issuer(draft).ok_or(Error::CouldNotParseCertificate)?;
     let content = wrap(SEQUENCE, &[before, name, after]);

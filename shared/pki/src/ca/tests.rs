@@ -48,7 +48,7 @@ pub(crate) struct Company {
     pub(crate) root: String,
     pub(crate) issuing: String,
     pub(crate) mesh: CaMaterial,
-    /// A rollover certificate: it has the root's name and next key, and is signed with the root's current key.
+    /// A certificate for the root CA's key rollover. It has the root's name and the root's new key, and is signed with the root's old key.
     pub(crate) rollover: String,
 }
 

@@ -10,7 +10,7 @@ use super::{Error, Kind, LowercaseClaims};
 
 /// Claims of one kind of token.
 pub trait Claims: Serialize + Sized {
-    /// The kind.
+    /// The kind of token that has these claims.
     const KIND: Kind;
 
     /// Reads the claims of a token whose signature was checked.
@@ -19,13 +19,13 @@ pub trait Claims: Serialize + Sized {
     /// [`Error::WrongKind`], or [`Error::Malformed`].
     fn from_claims(claims: &LowercaseClaims) -> Result<Self, Error>;
 
-    /// The token's id, if these claims determine it. Otherwise each token gets a random one.
+    /// Returns the token's id if it is derived from these claims. If this returns `None`, the token gets a random id.
     fn id(&self) -> Option<String> {
         None
     }
 }
 
-/// Prefix of the id of a token that names a machine.
+/// Prefix of the token id, for a dataplane token that is issued to a specific machine.
 const MACHINE_ID: &str = "machine.";
 
 /// Claims of a dataplane token. They restrict which proxies may use it; an empty field restricts nothing.
@@ -43,8 +43,8 @@ pub struct DataplaneClaims {
     pub proxy_type: String,
     /// Required value of the Dataplane's label `kuma.io/workload`.
     pub workload: String,
-    /// The machine that the token was issued to, if that machine is part of a fleet. The token's id includes this value, so a renewed token
-    /// keeps its id.
+    /// The machine that the token was issued to, if the token is for one machine of a group (a "fleet"). The token's id is derived from
+    /// this value, so a renewed token keeps its id.
     #[serde(skip)]
     pub machine: Option<String>,
 }

@@ -136,8 +136,8 @@ impl VerifyingKey {
                 let (_, info) = SubjectPublicKeyInfo::from_der(&der).map_err(|error| form("public", error.to_string()))?;
                 Self::from_pkcs1(&info.subject_public_key.data)
             }
-            // Read only the public half of a private key. Checking that both halves match takes a hundred times as long, and this runs for every
-            // proxy that connects.
+            // Extract the public key without validating the private key. The validation takes a hundred times as long, and this code runs
+            // for every proxy that connects.
             None => Self::of_private(bytes),
             Some((label, der)) if label == PRIVATE_PKCS1 => Self::of_private(&der),
             _ => SigningKey::parse(bytes).map(|key| key.public),

@@ -112,7 +112,7 @@ mod tests {
 
     const NOW: i64 = 1_800_000_000;
 
-    /// Creates a provider's key. Returns its public half as a key set, and the signing key.
+    /// Creates a key pair for a test OIDC provider. Returns the public key as a JSON Web Key Set, and the private signing key.
     fn provider(id: &str) -> (Value, EncodingKey) {
         let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let point = pair.public_key_raw();
@@ -154,7 +154,7 @@ mod tests {
         assert_eq!(with("aud", json!("x")), Err(Error::Audience("ursa".into())));
         assert!(matches!(with("exp", json!(NOW)), Err(Error::Expired(_))));
         assert!(matches!(with("exp", Value::Null), Err(Error::Malformed(_))));
-        // This token is signed with a symmetric key that everybody can read.
+        // This token is signed with a symmetric key. Anybody who knows that key could forge such a token.
         let shared = Header {
             kid: Some("b".into()),
             ..Header::new(Algorithm::HS256)

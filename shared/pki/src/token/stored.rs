@@ -9,7 +9,8 @@ pub const ZONE_KEY_PREFIX: &str = "zone-token-signing-key";
 /// Longest id of a token in a list of revocations. The ids of Ursa and Kuma are UUIDs of 36 characters.
 const MAX_ID_BYTES: usize = 256;
 
-/// The secrets that belong to one kind of token. They are Secrets of the mesh for data planes, and GlobalSecrets otherwise.
+/// A family of secrets: the signing keys and the revocation list for one kind of token. For dataplane tokens they are Secrets of the mesh.
+/// For other tokens they are GlobalSecrets.
 ///
 /// A key's secret is named `<prefix>-<number>`, where the number is the key id, or just `<prefix>` for id 0. The key with the highest id signs new tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,7 +58,7 @@ pub enum NoKey {
     Unusable { name: String, source: KeyError },
 }
 
-/// Keys and revocations, read from the secrets of a family.
+/// The verification keys and the revoked token ids for one kind of token, as read from its secrets.
 #[derive(Clone, Debug, Default)]
 pub struct KeysAndRevocations {
     /// Keys that tokens may be signed with.
@@ -96,8 +97,9 @@ impl Family {
         }
     }
 
-    /// Returns the family of the GlobalSecret `name`, if it has one. This includes the revocations of dataplane tokens: Kuma reads them from
-    /// GlobalSecrets, although its documentation says otherwise.
+    /// Returns the token family (keys and revocation list of one token kind) to which the GlobalSecret `name` belongs, if any. The
+    /// revocation lists of dataplane tokens are included, because Kuma reads them from GlobalSecrets, although its documentation says
+    /// otherwise.
     pub fn of_global(name: &str) -> Option<Self> {
         [Self::user(), Self::zone()]
             .into_iter()
@@ -108,33 +110,34 @@ impl Family {
             })
     }
 
-    /// The family that a Secret of `mesh` called `name` belongs to, if it belongs to one.
+    /// Returns the token family (keys and revocation list of one token kind) to which the Secret `name` in `mesh` belongs, if any.
     pub fn of_mesh(mesh: &str, name: &str) -> Option<Self> {
         let family = Self::dataplane(mesh);
         family.purpose(name).is_some().then_some(family)
     }
 
-    /// The kind of token that this family is for.
+    /// Returns the kind of token that these secrets sign and revoke.
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Prefix of the names of keys.
+    /// Returns the name prefix of the secrets that hold signing keys.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    /// Name of the key with that number.
+    /// Returns the name of the secret that holds the signing key with the number `serial`.
     pub fn key_name(&self, serial: u64) -> String {
         format!("{}-{serial}", self.prefix)
     }
 
-    /// Name of the list of revocations.
+    /// Returns the name of the secret that lists the revoked tokens.
     pub fn revocations(&self) -> &str {
         &self.revocations
     }
 
-    /// The purpose of a secret of that name; `None` if it does not belong to this family.
+    /// Returns whether the secret called `name` holds a signing key or the revocation list, or is misnamed. Returns `None` if the name is
+    /// unrelated to this kind of token.
     pub fn purpose<'a>(&self, name: &'a str) -> Option<Purpose<'a>> {
         if name == self.revocations {
             return Some(Purpose::Revocations);
@@ -147,7 +150,8 @@ impl Family {
         let digits = !id.is_empty() && id.bytes().all(|b| b.is_ascii_digit());
         match id.parse() {
             Ok(serial) if digits => Some(Purpose::Key { serial, id }),
-            // The suffix is not a number. For example, the key of mesh `a-b` may have been stored in mesh `a` by mistake.
+            // The suffix is not a number. This happens, for example, if the signing key for mesh `a-b` is stored in mesh `a`: its name then
+            // seems to have the suffix `b`.
             _ => Some(Purpose::Misnamed),
         }
     }
@@ -164,7 +168,8 @@ impl Family {
         }
     }
 
-    /// Reads keys and revocations. Secrets that do not belong to the family are skipped; lists of revocations are merged.
+    /// Reads the keys and the revoked token ids from `secrets`. Skips the secrets that are unrelated to this kind of token. If there are
+    /// several revocation lists, they are merged.
     pub fn read<'a, B: AsRef<[u8]>>(&self, secrets: impl IntoIterator<Item = (&'a str, B)>) -> KeysAndRevocations {
         let mut known = KeysAndRevocations::default();
         for (name, content) in secrets {
@@ -173,7 +178,8 @@ impl Family {
                     Ok(key) => known.keys.insert(id, key),
                     Err(error) => known.unreadable.push((name.to_owned(), error)),
                 },
-                // One invalid byte must not make all revoked tokens valid again.
+                // Decode lossily. Otherwise one invalid UTF-8 byte would discard the whole list, and all revoked tokens would be valid
+                // again.
                 Some(Purpose::Revocations) => known
                     .revoked
                     .extend(&Revocations::parse(&String::from_utf8_lossy(content.as_ref()))),
@@ -352,7 +358,7 @@ mod tests {
             for (name, content) in list() {
                 let accepted = family.check(name, content).is_ok();
                 if accepted && family.purpose(name) == Some(Purpose::Revocations) {
-                    // Every id of an accepted list takes effect.
+                    // If the revocation list passes validation, every token id in it must be revoked.
                     for id in String::from_utf8_lossy(content).split(',').map(str::trim).filter(|id| !id.is_empty()) {
                         prop_assert!(known.revoked.contains(id));
                     }

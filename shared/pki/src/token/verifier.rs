@@ -15,7 +15,7 @@ use super::{Claims, Error, KeysAndRevocations, Validated, validate};
 /// Maximum number of cached tokens per verifier: two each for 10,000 proxies. A full cache is cleared.
 const MAX_CACHED: usize = 20_000;
 
-/// Keys and revocations, and the tokens that were accepted with them.
+/// Verifies tokens against a fixed set of keys and revocations, and caches the tokens that it accepts.
 pub struct Verifier<C> {
     version: Version,
     known: KeysAndRevocations,
@@ -50,7 +50,7 @@ impl<C: Claims + Clone> Verifier<C> {
 /// The version of a group of secrets in the store. It changes whenever one of these secrets changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// The id of the store's history.
+    /// Identifies the store's sequence of revisions (its "history"). Revision numbers can be compared only within one history.
     pub history: u128,
     /// For each secret, the revision of its last change. A new or changed secret always gets a new revision.
     pub revisions: Vec<u64>,
@@ -60,8 +60,8 @@ pub struct Version {
 pub struct Verifiers<C>(Mutex<HashMap<String, Arc<Verifier<C>>>>);
 
 impl<C> Verifiers<C> {
-    /// Returns the verifier of the group `name`. Calls `read` unless this version is cached. A group without secrets is not cached, so `name` may be
-    /// untrusted input.
+    /// Returns the verifier for the group of secrets called `name`. If no verifier is cached for `version`, calls `read` to load the
+    /// secrets. Nothing is cached for a group without secrets, so an untrusted `name` cannot fill the cache.
     pub fn of(&self, name: &str, version: Version, read: impl FnOnce() -> KeysAndRevocations) -> Arc<Verifier<C>> {
         let mut all = self.0.lock();
         if let Some(verifier) = all.get(name).filter(|kept| kept.version == version) {

@@ -13,7 +13,7 @@ const LEAST: u64 = 1 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Events {
-    /// Older events are dropped. With `0s`, events are dropped only by size. Default 7days.
+    /// Events older than this are dropped. With `0s`, events are dropped only when they exceed the size limit. Default 7days.
     #[serde(with = "humantime_serde")]
     pub max_age: Duration,
     /// Maximum total size of the events in bytes; the oldest are dropped first. On disk they take a few times as much. At least 1 MiB, or 0: no

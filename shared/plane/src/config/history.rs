@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use ursa_runtime::config::Problems;
 use ursa_state::{MAX_REVISIONS, Retention};
 
-/// How much history can be read and rolled back to. The leader's configuration applies, so set the same values on all nodes.
+/// How many old revisions the store keeps for reads and rollbacks. Only the Raft leader's configuration applies, so set the same values on
+/// all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct History {
@@ -14,7 +15,8 @@ pub struct History {
     ///
     /// With policies of 0.5 KiB, the default takes about 10 MiB in memory and in each snapshot, plus 30 MiB for the newest 10,000 revisions.
     pub max_revisions: u64,
-    /// Older revisions are dropped, but never the newest 1,000. The value must be at least a minute. Default 30days.
+    /// Revisions older than this are dropped, except that the newest 1,000 are always kept. The value must be at least a minute. Default
+    /// 30days.
     #[serde(with = "humantime_serde")]
     pub max_age: Duration,
 }

@@ -1,6 +1,6 @@
 //! Checks the heartbeat and the election timeouts of a cluster, puts them into the store's configuration, and compares them between two nodes.
 //!
-//! The store uses values that pass [`check`] unchanged.
+//! If the values pass [`check`], the store uses them unchanged.
 
 use std::time::Duration;
 
@@ -9,13 +9,16 @@ use ursa_store::StoreConfig;
 
 use super::Cluster;
 
-/// Allowed range of the heartbeat interval. A busy machine cannot keep a shorter interval. With a longer one, every loss of a leader causes an outage.
+/// Allowed range of the Raft heartbeat interval. A busy machine cannot send heartbeats more often than the minimum. Above the maximum,
+/// replacing a lost leader takes so long that it causes an outage.
 const HEARTBEAT: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(2));
-/// Minimum election timeout, in heartbeats. One heartbeat may be lost and one late without an election.
+/// Minimum election timeout, as a number of heartbeat intervals. With three, no election starts if one heartbeat is lost and the next one
+/// is late.
 const HEARTBEATS: u32 = 3;
 /// Maximum election timeout. A fail-over takes up to twice as long, and clients wait for it.
 const LONGEST: Duration = Duration::from_secs(10);
-/// The minimum timeout of reads and writes, in election timeouts. It is a little longer than a fail-over, which takes two timeouts, a vote and one log entry.
+/// The minimum timeout of reads and writes, as a multiple of the election timeout. It must outlast a fail-over, which takes two election
+/// timeouts, a vote and the commit of one log entry.
 const REQUEST_TIMEOUT_IN_ELECTIONS: u32 = 4;
 
 /// A node's heartbeat interval and election timeouts, as it reports them to the other nodes.

@@ -1,5 +1,5 @@
-//! Forwards a zone's events to the global control plane, so that one control plane shows the problems of all zones. A zone sends the warnings that
-//! the global cannot detect itself. The global records them on every node.
+//! Forwards a zone's events to the global control plane, so that the problems of all zones are visible in one place. A zone sends only the
+//! warnings that the global control plane cannot detect itself. Every node of the global control plane records them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -29,8 +29,8 @@ use crate::group::NodeOf;
 /// Timeout for forwarding events to another node. If it expires, that node does not get the events.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs in a zone, and forwards its new events to the global control plane until cancelled. Events from before this start are skipped, because the previous
-/// process sent them.
+/// Runs in a zone, and forwards the zone's new events to the global control plane until cancelled. Events that were recorded before this
+/// process started are skipped, because the previous process already sent them.
 pub(crate) fn run(
     events: Arc<dyn ursa_backend::Events>,
     mut global: EventsToGlobal,
@@ -88,7 +88,7 @@ fn name_at_global(view: &View, zone: &ZoneName, subject: &Subject) -> String {
     hashed(mesh, made_as, &extra)
 }
 
-/// At a global: records the events that zones send. The receiving node forwards them to the other nodes.
+/// Records the events that zones send to the global control plane. The node that receives them forwards them to the other nodes.
 #[derive(Clone)]
 pub(crate) struct FromZones {
     pub(crate) recorder: Recorder,
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(name(Kind::MeshIdentity, "identity-fx89fx8cww447z7x"), "identity");
         assert_eq!(name(Kind::MeshIdentity, "own"), hashed("default", "own", &["east"]));
         assert_eq!(name(Kind::MeshService, "pay-x"), hashed("default", "pay", &["west"]));
-        // The name is also hashed for a Dataplane that is not stored, because its proxy was rejected.
+        // The Dataplane of a rejected proxy is not stored, but its name must still get the hash suffix.
         assert_eq!(name(Kind::Dataplane, "frontend-1"), "frontend-1-4794zvx24vxdvzb9");
         assert_eq!(name(Kind::Zone, "west"), "west");
     }

@@ -1,7 +1,8 @@
 //! Records the events of this control plane in the node's own database, and reads them for `GET /events`.
 //!
-//! Other parts of the process report events, and never wait for them to be recorded. The submodules derive further events from stored and observed resources,
-//! and from the state of the other nodes. So every node of a global control plane has the same events.
+//! Other parts of the process report events, and never wait for them to be recorded. The submodules derive further events from stored
+//! resources, from the reported state of zones and proxies, and from the state of the other nodes. Every node of a global control plane has
+//! these inputs, so all nodes have the same events.
 
 use std::{fmt, sync::Arc};
 

@@ -1,5 +1,5 @@
-//! Reports events of resources, from the committed changes: created, changed, removed; the steps of rollouts, CA rotations and drains; and a MeshIdentity
-//! that cannot issue certificates.
+//! Derives events from the committed changes of the store. It reports created, changed and removed resources, and the steps of rollouts, CA
+//! rotations and drains. It also reports a MeshIdentity that cannot issue certificates.
 //!
 //! Every change is reported once, also across restarts, unless its revision was compacted meanwhile. Events contain the names of resources, but not their
 //! content. Many changes of one kind in one revision become one event.
@@ -25,7 +25,7 @@ use ursa_store::{Store, local::events::EventLog};
 
 /// If one revision has at least this many changes of one kind, they are reported as a single event.
 const MANY: usize = 20;
-/// The number of resource names that a combined event lists.
+/// When many changes are reported as a single event, the event lists this many resource names.
 const NAMED: usize = 5;
 /// Prefix of the labels that control planes write for each other.
 const OURS: &str = "ursa.io/";
@@ -42,7 +42,8 @@ pub(super) fn watch(store: Store, log: EventLog, recorder: Recorder, cancel: Can
         loop {
             let view = views.borrow_and_update().clone();
             if view.revision() > told {
-                // Compacted revisions are no longer available here.
+                // Start no earlier than the oldest revision that the store still has. Older revisions were compacted, so their changes
+                // cannot be reported.
                 let from = told.max(view.floor());
                 let changes = view.changes_since(from).into_iter().flatten();
                 for changes in changes.filter(|changes| changes.at >= since) {
@@ -120,7 +121,7 @@ fn labels(resource: &Resource) -> Labels {
     theirs.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// The event of a MeshIdentity whose status says why it cannot issue certificates.
+/// Returns an event if the change gives a MeshIdentity a new reason, in its status, why it cannot issue certificates.
 fn not_issued(change: &Change) -> Option<Report> {
     let why = |resource: &Resource| {
         let status: MeshIdentityStatus = resource.status().ok()?;
@@ -135,7 +136,7 @@ fn not_issued(change: &Change) -> Option<Report> {
     Some(Report::new(Reason::CertificateNotIssued, Subject::from(&change.key), now).in_zone(zone(change)))
 }
 
-/// The event of a Rollout whose status has a new message.
+/// Returns an event if the change gives a Rollout a new status message.
 fn rollout_step(change: &Change) -> Option<Report> {
     let status = |resource: &Resource| Some((resource.create_revision, resource.status::<RolloutStatus>().ok()?));
     let (created, now) = status(change.after.as_ref().filter(|after| after.kind() == Kind::Rollout)?)?;
@@ -153,7 +154,7 @@ fn rollout_step(change: &Change) -> Option<Report> {
     Some(Report::new(reason, Subject::from(&change.key), now.message))
 }
 
-/// The event of a CaRotation that has changed.
+/// Returns an event if the change is a step of a CaRotation.
 fn rotation_step(change: &Change) -> Option<Report> {
     let rotation: CaRotation = change
         .after
@@ -168,7 +169,7 @@ fn rotation_step(change: &Change) -> Option<Report> {
     ))
 }
 
-/// The event of a zone's drain that has changed.
+/// Returns an event if the change is a step of a zone's drain.
 fn drain_step(change: &Change) -> Option<Report> {
     let Drain { zone, record, .. } = Drain::of(change.after.as_ref()?)?;
     let reason = match record.phase {

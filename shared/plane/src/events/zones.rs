@@ -1,7 +1,8 @@
-//! Reports events of zones and their proxies, of a zone's connection to the global, and of deletions that zone sync holds back.
+//! Reports events about zones and their proxies, about a zone's connection to the global control plane, and about deletions that zone sync
+//! delays.
 //!
-//! Events of zones and proxies are found by comparing successive views of the observed tier, so they do not delay the changes themselves. The state at the
-//! start of the process causes no events.
+//! Events about zones and proxies are found by comparing successive snapshots of their reported state (`ObservedView`). So reporting does
+//! not delay the updates of that state. The state at the start of the process causes no events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +27,7 @@ use ursa_state::{
 };
 use ursa_sync::{ClientStatus, Deletions, Denied, ZoneAuth, deletions::GLOBAL, receiver::Wait};
 
-/// Interval at which views are compared.
+/// Interval at which the state of zones and proxies is compared with the previous state, to find events.
 const PERIOD: Duration = Duration::from_secs(1);
 /// Interval at which connected proxies are checked for expired certificates.
 const CERTIFICATES: Duration = Duration::from_secs(60);
@@ -37,7 +38,7 @@ const NEW: Duration = Duration::from_secs(60);
 const KUMA_ZONE: &str = "its control plane is connected. It is Kuma's, whose proxies offer TLS 1.2 where Ursa's ask for 1.3: for calls from there, a \
     MeshTLS has to say tlsVersion: {min: TLS12, max: TLS13}";
 
-/// At a global: reports zones and proxies that connect or disconnect, until cancelled.
+/// Runs on the global control plane, and reports zones and proxies that connect or disconnect, until cancelled.
 pub(crate) fn watch(mut shown: watch::Receiver<ObservedView>, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticker = heartbeat::every(PERIOD, &cancel);
@@ -55,7 +56,8 @@ pub(crate) fn watch(mut shown: watch::Receiver<ObservedView>, recorder: Recorder
     })
 }
 
-/// Derives events from the differences between two views. It reads the clock, but has no side effects.
+/// Derives events from the differences between two snapshots of the state of zones and proxies. It reads the clock, but has no side
+/// effects.
 fn compare(before: &ObservedView, now: &ObservedView) -> Vec<Report> {
     let mut found = Vec::new();
     // Compare only the subscriptions. Most changes affect only response counters, which cause no event.
@@ -167,7 +169,7 @@ fn ended(view: &ObservedView, now: Timestamp) -> BTreeMap<ResourceKey, String> {
     proxies.collect()
 }
 
-/// In a zone: reports the state of its connection to the global, until cancelled.
+/// Runs in a zone, and reports the state of the zone's connection to the global control plane, until cancelled.
 pub(crate) fn watch_global(
     mut status: watch::Receiver<ClientStatus>,
     zone: String,
@@ -211,7 +213,7 @@ pub(crate) fn watch_global(
     })
 }
 
-/// Reports pending deletions, once for each peer and kind, until cancelled.
+/// Reports the deletions that zone sync is delaying, until cancelled. Each delay is reported once for each peer and resource kind.
 pub(crate) fn watch_deletions(deletions: Deletions, recorder: Recorder, cancel: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let mut ticker = heartbeat::every(PERIOD, &cancel);

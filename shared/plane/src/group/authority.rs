@@ -1,12 +1,14 @@
-//! Decides which node may write a zone's observed state: the node with the zone's newest stream. Each node announces its streams to the others as claims. A
-//! node assumes that it may write until it receives a newer claim.
+//! Decides which node of the global control plane may write the state that a zone reports: the node that has the zone's newest sync stream.
+//! Each node announces its streams to the other nodes; such an announcement is a "claim". A node assumes that it may write until it
+//! receives a newer claim.
 
 use tokio::sync::watch;
 use ursa_model::ZoneName;
 use ursa_state::Authority;
 use ursa_sync::{Claims, claims::Claim};
 
-/// An [`Authority`] that decides by the nodes' claims on zone streams.
+/// An [`Authority`] that lets this node write a zone's reported state while it has that zone's newest sync stream. Nodes announce their
+/// streams to each other as claims.
 pub(crate) struct ByClaims {
     claims: Claims,
     own: watch::Receiver<std::sync::Arc<[Claim]>>,
@@ -19,8 +21,9 @@ impl ByClaims {
 }
 
 impl Authority for ByClaims {
-    /// Returns the epoch of this node's claim on a zone, or `None` if another node has a newer claim. The claim on the zone-to-global
-    /// stream counts. Until that stream opens, the claim on the zone's other stream counts instead.
+    /// Returns the epoch of this node's claim on a zone. A claim announces that a node has a sync stream with the zone. Returns `None` if
+    /// this node has no claim, or if another node has a newer one. Claims on the zone-to-global stream are compared. Until that stream
+    /// opens, claims on the global-to-zone stream are compared instead.
     fn claimed(&self, zone: &str) -> Option<u64> {
         let mine = self
             .own

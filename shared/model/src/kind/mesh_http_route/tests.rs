@@ -1,4 +1,4 @@
-//! Tests valid and invalid MeshHTTPRoutes, and numbers written as texts.
+//! Tests valid and invalid MeshHTTPRoutes, and numbers that are written as strings.
 
 use serde_json::{Value, json};
 

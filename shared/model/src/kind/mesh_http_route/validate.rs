@@ -25,11 +25,11 @@ use crate::{
     validate::Violations,
 };
 
-/// Maximum number of items of `to`, and of rules of an item.
+/// Maximum number of items in a route's `to` list. The same limit applies to the rules of each item.
 const MAX_ITEMS: usize = 1024;
-/// Maximum number of matches of a rule, and of its backends.
+/// Maximum number of matches in one rule. The same limit applies to the rule's backends.
 const MAX_BRANCHES: usize = 256;
-/// Maximum number of headers or query parameters of a match, and of filters of a rule.
+/// Maximum number of headers, or of query parameters, in one match. The same limit applies to the filters of one rule.
 const MAX_PARTS: usize = 64;
 /// Maximum number of headers in one list of a header modifier. This is Kuma's limit.
 const MAX_MODIFIED: usize = 16;
@@ -46,7 +46,7 @@ const BACKEND_KINDS: [TargetKind; 3] = [
     TargetKind::MeshMultiZoneService,
 ];
 
-/// The violation for a gateway-only field in a route to a service.
+/// The validation message for a field that only a gateway's route may set.
 const ONLY_AT_GATEWAYS: &str = "must not be defined unless targetRef is of kind MeshGateway";
 
 /// Validates the target of an item in a route's `to`. Returns whether the target is a gateway.
@@ -222,7 +222,8 @@ impl HeaderModifier {
 }
 
 impl PathRewrite {
-    /// Validates a rewrite. `prefixes` says whether all matches of the rule are prefixes, so that a prefix can be replaced.
+    /// Validates a path rewrite. `prefixes` is true if all matches of the rule are path prefixes. Only then may the rewrite replace the
+    /// matched prefix.
     fn validate(&self, at: &str, prefixes: bool, out: &mut Violations) {
         if self.replace_prefix_match.is_some() && !prefixes {
             out.add(
@@ -386,7 +387,8 @@ impl Spec for MeshHTTPRoute {
         }
     }
 
-    /// Requires `rules` and `default`, as Kuma's schema does. A stored route may lack them, but then it has no effect.
+    /// Requires `rules` and `default` in a route that a user writes, as Kuma's schema does. A stored route may lack these fields, but such
+    /// a route has no effect.
     fn validate_written(&self, written: &Value, out: &mut Violations) {
         for (i, to) in items(written, "to").iter().enumerate() {
             if to.get("rules").is_none() {

@@ -1,4 +1,5 @@
-//! One entry of a permission's lists: callers, and optionally the requests that they make. Source: Kuma's design record 081.
+//! One entry in an allow or deny list of a MeshTrafficPermission. It matches callers, and optionally their requests. Source: Kuma's design
+//! record 081.
 
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +91,8 @@ impl Access {
         Some(RequestPath { kind, value })
     }
 
-    /// The requests in words, such as `GET /metrics` or `/api/*`. Empty if the entry applies to all requests.
+    /// Describes the matched requests for display, such as `GET /metrics` or `/api/*`. The text is empty if the entry applies to all
+    /// requests.
     pub fn requests(&self) -> String {
         let path = self.request_path().map(|RequestPath { kind, value }| match kind {
             RequestPathType::Exact => value,
@@ -151,7 +153,7 @@ impl RequestPath {
         }
     }
 
-    /// Whether a normalized path without a query matches.
+    /// Whether `path` meets this condition. `path` must be normalized and must have no query.
     pub fn covers(&self, path: &str) -> bool {
         match self.kind {
             RequestPathType::Exact => path == self.value,
