@@ -17,9 +17,10 @@ use crate::Early;
 const MAX_TOKEN: u64 = 64 * 1024;
 const MESH: &str = "default";
 
-// The variables do not begin with `URSA_`: a control plane reads such variables as its own settings, and refuses unknown ones.
+// The environment variables of `ursactl` do not begin with `URSA_`. A control plane reads all `URSA_` variables as its own settings, and
+// rejects unknown ones.
 
-/// Heading of the flags that all commands have.
+/// The heading in `--help` for the flags that all commands share.
 pub(crate) const HEADING: &str = "Control plane";
 
 /// Flags that choose the control plane and the credentials.
@@ -53,8 +54,9 @@ pub struct InMesh {
     pub access: Access,
 }
 
-/// Sets `own` to `early`, the value of a flag that was given before the subcommand. `early` overrides a value from the environment
-/// `variable`, but not a flag that was given after the subcommand.
+/// Merges a flag that the user can give before or after the subcommand. `early` is the value from before it. `own` is the value from after
+/// it, or from the environment variable `variable`. The order of precedence is: after the subcommand, before it, environment. The result is
+/// stored in `own`.
 pub(crate) fn fill<T: AsRef<OsStr>>(own: &mut Option<T>, early: Option<T>, variable: &str) {
     let of_environment = std::env::var_os(variable);
     let is_flag = own.as_ref().is_some_and(|own| Some(own.as_ref()) != of_environment.as_deref());
@@ -64,7 +66,7 @@ pub(crate) fn fill<T: AsRef<OsStr>>(own: &mut Option<T>, early: Option<T>, varia
 }
 
 impl Access {
-    /// Applies the flags that were given before the command.
+    /// Applies the flags that the user gave before the subcommand.
     pub(crate) fn take_early(&mut self, early: Early) {
         fill(&mut self.context, early.context, "URSACTL_CONTEXT");
         fill(&mut self.address, early.address, "URSACTL_ADDRESS");
@@ -86,7 +88,7 @@ impl Access {
             (None, None) => {
                 let contexts = Contexts::read(self.config.as_deref())?;
                 let mut all = contexts.all();
-                // A single context is used even if it is not the current one.
+                // If no context is selected but exactly one exists, use that one.
                 let only = all.next().filter(|_| all.next().is_none());
                 contexts.current().or(only).cloned().ok_or_else(|| {
                     Error::usage(

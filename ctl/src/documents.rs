@@ -226,7 +226,8 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
     let mut found = Vec::new();
     for (start, part) in parts {
         let value = parse(&part).map_err(|_| {
-            // Parse again with the skipped lines as padding, so that the error has the right line number.
+            // Parse the document again, preceded by one empty line for each earlier line of the file, so that the error has the file's line
+            // number.
             let reason = parse(&("\n".repeat(start) + &part)).err().unwrap_or_default();
             Error::usage(format!("{origin}: {reason}"))
         })?;

@@ -16,7 +16,8 @@ use crate::resource::{items, text};
 use crate::table::Cell;
 use crate::terminal::Colour;
 
-/// The fields of an overview or a service that determine its health. [`judge`] adds `health` and `proxies` to a service.
+/// The parts of a proxy overview, a zone overview or a service that determine its health. For a service, [`judge`] fills in the fields
+/// `health` and `proxies`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct Overview {

@@ -55,7 +55,8 @@ impl Target {
         let found = client.list(&given, SAME_NAME).map_err(|error| error.about(&title))?;
         match found.as_slice() {
             [] => {
-                // Users often type the workload instead of the proxy: `web` for `web-1`.
+                // Suggest resources with similar names. Users often type a workload's name, such as `web`, instead of the proxy's name,
+                // such as `web-1`.
                 let near = client.list(&format!("{}?name={}", self.kind.list(&self.mesh), part(&name)), NEAR);
                 let near: Vec<String> = near.iter().flatten().map(|one| text(one, "/name").to_owned()).collect();
                 let hint = match near.as_slice() {
@@ -161,7 +162,7 @@ impl Kinds {
     /// Finds the type that a word on the command line refers to.
     pub(crate) fn find(&self, word: &str) -> Result<&Kind> {
         let wanted = plain(word);
-        // Accept the common names of types.
+        // Translate common aliases, such as `proxy` and `svc`, into type names.
         let wanted = match wanted.as_str() {
             "proxy" | "proxies" => "dataplane".to_owned(),
             "svc" => "service".to_owned(),

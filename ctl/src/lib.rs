@@ -163,7 +163,7 @@ pub struct Version {
 }
 
 impl Command {
-    /// Applies the flags given before the command, unless the same flags follow the command.
+    /// Applies the flags that the user gave before the subcommand. If the same flag also follows the subcommand, that later value wins.
     fn with(mut self, early: Early) -> Self {
         let place: Option<&mut InMesh> = match &mut self {
             Self::Get(get::Get { place, .. })

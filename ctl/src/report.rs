@@ -4,7 +4,7 @@ use ursa_diagnosis::{Finding, Verdict};
 use crate::terminal::{Colour, Paint, line};
 use crate::text::wrap;
 
-/// Width of the column with the verdicts, and of the gap behind it.
+/// Width of the verdict column, including the gap after it.
 const INDENT: usize = 9;
 /// Minimum width for wrapping, even on a narrower terminal.
 const LEAST: usize = 40;

@@ -8,7 +8,7 @@ pub(crate) const DISPLAY_NAME: &str = "kuma.io/display-name";
 /// Label with the Kubernetes namespace of a resource.
 pub(crate) const NAMESPACE: &str = "k8s.kuma.io/namespace";
 
-/// Fields that a control plane adds to a resource. It ignores them in a write.
+/// Fields that the control plane adds to a resource. The control plane ignores these fields when a client writes them.
 const ADDED: [&str; 5] = ["creationTime", "modificationTime", "kri", "snis", "status"];
 /// Prefix of the labels that a control plane computes.
 const OWN_LABELS: &str = "kuma.io/";
@@ -36,8 +36,8 @@ pub(crate) fn label<'a>(resource: &'a Value, name: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// Returns the resource without the fields that the control plane adds. A `kuma.io/` label is kept only if the resource `beside` has that
-/// label too.
+/// Returns the resource as a user would write it, without the fields that the control plane adds. Labels that begin with `kuma.io/` are
+/// removed too, unless the resource passed as `beside` also has them.
 pub(crate) fn written(resource: &Value, beside: Option<&Value>) -> Value {
     let mut resource = resource.clone();
     let Some(map) = resource.as_object_mut() else { return resource };

@@ -62,8 +62,8 @@ pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     head
 }
 
-/// Whether tables show this type's display name, which is the resource's name in its own zone. Policies are shown by stored name: the
-/// display name of one policy could be the stored name of another, and `delete` would then delete the wrong policy.
+/// Whether tables show the display name (the resource's name in its own zone) for this type, instead of the stored name. Policies are shown
+/// by stored name. One policy's display name could equal another's stored name, and a user could then delete the wrong policy.
 fn has_display_name(kind: &Kind) -> bool {
     matches!(kind.name.as_str(), "Dataplane" | "MeshService" | "Workload")
 }

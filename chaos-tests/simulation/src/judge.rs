@@ -11,10 +11,10 @@ use crate::trace::Trace;
 /// Number of findings that are kept. Those after the first few rarely add information.
 const KEEP: usize = 20;
 
-/// A broken rule.
+/// A violation of a correctness rule that an oracle found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The oracle that reported it.
+    /// Name of the oracle that reported the violation.
     pub oracle: String,
     pub what: String,
 }
@@ -36,7 +36,7 @@ impl Judge {
         }
     }
 
-    /// Reports a broken rule.
+    /// Records that `oracle` found a violation of its rule. `what` describes the violation.
     pub fn report(&self, oracle: &'static str, what: impl Into<String>) {
         let what = what.into();
         note!(self.trace, "FAILED {oracle}: {what}");
@@ -50,7 +50,7 @@ impl Judge {
         self.failed.cancel();
     }
 
-    /// Returns a token that the first finding cancels.
+    /// Returns a token that is cancelled when an oracle reports the first violation.
     pub fn failed(&self) -> CancellationToken {
         self.failed.clone()
     }

@@ -51,7 +51,7 @@ pub async fn pause(time: Duration) {
     Deadline::after(time).passed().await;
 }
 
-/// Short form for the many delays in faults.
+/// Shorthand for `Duration::from_millis`.
 pub(crate) fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }

@@ -31,7 +31,8 @@ use crate::pause;
 use crate::process_pause::ProcessPause;
 use crate::trace::Trace;
 
-/// A connection is closed if nothing arrives from the peer for this long, and its calls fail. This simulates the store's HTTP/2 keep-alive.
+/// The keep-alive timeout. If nothing arrives from a peer for this long, the connection is closed and its pending calls fail, as with the
+/// store's HTTP/2 keep-alive.
 const KEEPALIVE: Duration = Duration::from_millis(2500);
 
 /// One process of a node, from its start to its end.
@@ -70,7 +71,7 @@ pub struct Network {
     state: Arc<Mutex<State>>,
 }
 
-/// Keeps a link fault active until it is dropped.
+/// A guard for a link fault. Dropping the guard ends the fault.
 #[derive(Debug)]
 #[must_use = "it is taken away at once"]
 pub struct ActiveLinkFault {
@@ -151,7 +152,7 @@ impl Network {
         self.state.lock().ports.remove(&node);
     }
 
-    /// Applies a fault to these directions until the returned value is dropped.
+    /// Applies a fault to the one-way links in `ways` (pairs of sender and receiver), until the returned guard is dropped.
     pub fn disturb(&self, ways: &[(u64, u64)], fault: LinkFault) -> ActiveLinkFault {
         ActiveLinkFault {
             number: self.state.lock().links.put(ways, fault),
@@ -199,7 +200,7 @@ impl Network {
         state.calls
     }
 
-    /// Delivers a call. The answer, if there is one, is sent to `answer`.
+    /// Delivers a call to the receiving node. Its response, if there is one, is sent to the channel `answer`.
     fn arrive(&self, call: Call, answer: Option<oneshot::Sender<Result<Bytes, TransportError>>>) {
         let port = {
             let mut state = self.state.lock();
@@ -247,7 +248,7 @@ impl Network {
         });
     }
 
-    /// Records an answer that leaves the node.
+    /// Writes the response to a call into the trace, and passes it to the oracle that checks votes.
     fn heard(&self, call: &Call, answered: &Result<Bytes, TransportError>) {
         match answered {
             Ok(bytes) => {

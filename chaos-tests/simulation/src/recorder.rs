@@ -42,13 +42,14 @@ pub struct RunCounters {
     pub acknowledged: u64,
     pub reads: u64,
     pub unknown: u64,
-    /// Number of committed writes that were based on the leader's local state, without a read barrier. `overtaken` counts such writes that
-    /// failed because the node lost leadership.
+    /// Number of committed writes that a client computed from the leader's local state, without a read barrier. The next field,
+    /// `overtaken`, counts the writes of this kind that failed because the leader lost leadership.
     pub early: u64,
     pub overtaken: u64,
     /// Writes that were sent as soon as a node became the leader.
     pub first: u64,
-    /// Number of writes that were based on a deposed leader's stale state, and were sent when that node became the leader again.
+    /// Number of writes that a client computed from a leader's local state, held back while that node lost leadership, and sent when the
+    /// node was the leader again.
     pub returned: u64,
     /// Number of acknowledged writes with a precondition. `rejected` counts the writes whose precondition failed.
     pub conditional: u64,
@@ -57,7 +58,7 @@ pub struct RunCounters {
     pub members: Changes,
     /// What the injected faults did.
     pub effects: Effects,
-    /// Nodes that showed the same state at the end.
+    /// Number of nodes that had the same state at the end of the run.
     pub agreed: u64,
 }
 
@@ -132,7 +133,7 @@ impl Recorder {
         }
     }
 
-    /// Records that an operation had no effect. It stays in the history as a read without a response.
+    /// Records that an operation had no effect. The operation becomes a read without a response, which the linearizability check ignores.
     pub(crate) fn forget(&self, key: &str, nth: usize) {
         if let Some(operation) = self.0.lock().histories.get_mut(key).and_then(|history| history.get_mut(nth)) {
             operation.action = Action::Read(None);
@@ -168,7 +169,7 @@ impl Recorder {
         self.0.lock().first += 1;
     }
 
-    /// Counts a write that was based on a deposed leader's stale state.
+    /// Counts a write that was computed from a leader's local state, and sent only after that node had lost and regained leadership.
     pub(crate) fn came_back(&self) {
         self.0.lock().returned += 1;
     }

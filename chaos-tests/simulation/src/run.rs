@@ -30,7 +30,7 @@ use crate::{entropy, faults, ms, note, pause};
 pub(crate) const MAX_NODE_ID: u64 = 9;
 /// Time within which all nodes must have recovered after the last fault.
 const RECOVERY: Duration = Duration::from_secs(30);
-/// A run counts as stuck if it takes this much simulated time in addition to the fault phase. A normal run needs far less.
+/// Simulated time that a run may take beyond its fault phase before it counts as stuck. A normal run needs far less.
 const LONGEST: Duration = Duration::from_secs(600);
 /// Maximum pause of a client between two operations in a run without faults, in milliseconds. It gives a few thousand operations per client
 /// in an hour.
@@ -40,12 +40,12 @@ pub const ENDS: &str = "ends";
 /// Stack size of the thread of a run.
 const STACK: usize = 8 << 20;
 
-/// Options that do not follow from the seed.
+/// Options of a simulation run that are not derived from the seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Simulated time during which faults are injected.
     pub faults_for: Duration,
-    /// Lines of the trace to keep.
+    /// Number of the most recent trace lines to keep.
     pub keep: usize,
     /// Whether to inject no faults during `faults_for`. No election may happen in such a run.
     pub quiet: bool,
@@ -61,7 +61,7 @@ impl Default for Options {
     }
 }
 
-/// Result of a seed.
+/// Result of the simulation run for one seed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
@@ -150,7 +150,7 @@ pub fn seed(seed: u64, options: Options) -> Report {
     }
 }
 
-/// Draws the parameters of a run.
+/// Chooses the random parameters of a run.
 fn draw(rng: &mut StdRng, tls: Arc<BTreeMap<u64, NodeTls>>) -> (Settings, Link, ClientBehaviour, u64) {
     let nodes = *[3, 3, 3, 5].choose(rng).unwrap_or(&3);
     let pick = |rng: &mut StdRng, from: &[u64]| *from.choose(rng).unwrap_or(&1);
@@ -319,7 +319,7 @@ async fn run_phases(
     agreed
 }
 
-/// Runs a client until all clients are stopped.
+/// Spawns a client's `work` as a task, which runs until `busy` is cancelled.
 fn until_cancelled(busy: &Tasks, work: impl Future<Output = ()> + Send + 'static) {
     busy.spawn("client", OnExit::Ignore, |cancel| async move {
         tokio::select! {
@@ -346,12 +346,12 @@ async fn leave_alone(world: &World, how_long: Duration) {
     }
 }
 
-/// The condition that all nodes must meet.
+/// The condition that `all_are_well` waits for on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HealthCheck {
     /// Each node answers a linearizable read. Clients still write.
     Work,
-    /// In addition, all nodes show the same revision. Nobody writes any more.
+    /// Each node responds to a linearizable read, and all nodes return the same revision. Used after the clients have stopped writing.
     Same,
 }
 
@@ -380,7 +380,7 @@ async fn all_are_well(world: &World, agreement: &Agreement, look: HealthCheck) -
     0
 }
 
-/// The revision that each node shows to a linearizable read, if all of them answer.
+/// Makes a linearizable read at each node, and returns the revisions. Returns `None` unless all nodes respond.
 async fn read_all(world: &World, agreement: &Agreement, ids: &[u64]) -> Option<Vec<Revision>> {
     let mut revisions = Vec::new();
     for id in ids {

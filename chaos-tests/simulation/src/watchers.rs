@@ -19,7 +19,7 @@ use crate::oracles::agreement::Agreement;
 use crate::pause;
 use crate::world::{Running, World};
 
-/// A consumer at one node.
+/// A client that consumes the stream of changes of one node.
 pub struct Watcher {
     node: u64,
     world: World,
@@ -41,7 +41,7 @@ impl Mirror {
     /// Applies the changes in a view. `told` is called for each new revision.
     ///
     /// # Errors
-    /// The rule that was broken.
+    /// Returns a description of the rule that the stream of changes violated.
     pub fn follow(&mut self, view: &View, mut told: impl FnMut(&RevisionChanges)) -> Result<(), String> {
         if view.revision() < self.at {
             return Err(format!("the view went back from revision {} to {}", self.at, view.revision()));
@@ -58,7 +58,8 @@ impl Mirror {
                     return Err(format!("told to begin at {}, the floor is {}", compacted.oldest, view.floor()));
                 }
                 self.resources = view.iter().map(|resource| (resource.key.clone(), resource.clone())).collect();
-                // Report the retained changes too, because the oracle may not have received them from any other consumer of this node.
+                // Also pass the changes that were not compacted to `told`. The agreement oracle may not have received them from any other
+                // watcher of this node.
                 for changes in view.changes_since(view.floor()).into_iter().flatten() {
                     told(changes);
                 }
@@ -106,7 +107,7 @@ impl Watcher {
         }
     }
 
-    /// Follows the node over all restarts.
+    /// Consumes the node's changes, and continues after each restart of the node.
     pub async fn work(mut self) {
         let Some(mut processes) = self.world.processes(self.node) else {
             return;
@@ -117,7 +118,7 @@ impl Watcher {
         }
     }
 
-    /// Follows one process until it ends.
+    /// Consumes the changes of one process of the node, until that process ends.
     async fn run_processes(&mut self, running: Running) {
         // Wait for recovery first. Until then, the node may have an older state than its previous process had.
         let far = Deadline::after(Duration::from_secs(3600));

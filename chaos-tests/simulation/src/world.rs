@@ -59,7 +59,7 @@ struct StartOptions {
     token: Option<String>,
 }
 
-/// What is expected of a node.
+/// The membership state of a node. It determines which behaviour the simulation expects from the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NodeState {
     Member,
@@ -73,7 +73,7 @@ enum NodeState {
     Gone,
 }
 
-/// Called for each new node.
+/// A callback that is called with the ID of each new node.
 type Follow = Arc<dyn Fn(&World, u64) + Send + Sync>;
 
 /// The nodes, network and oracles of a run. Clones share them.
@@ -90,7 +90,7 @@ pub struct World {
     pub tasks: Tasks,
     seed: u64,
     nodes: Arc<Mutex<BTreeMap<u64, Node>>>,
-    /// Number of requests under way that may change the leader.
+    /// Number of pending requests that may cause a change of leader.
     handing_over: Arc<AtomicU32>,
     /// Held during a membership change, so that only one runs at a time.
     changing: Arc<tokio::sync::Mutex<()>>,
@@ -173,12 +173,12 @@ impl World {
         }
     }
 
-    /// Nodes that must work at the end of the run.
+    /// IDs of the nodes that must be healthy at the end of the run: all except those that are `Wiped` or `Gone`.
     pub fn ids(&self) -> Vec<u64> {
         self.ids_where(|state| !matches!(state, NodeState::Wiped | NodeState::Gone))
     }
 
-    /// All nodes that are started, including those that must be refused.
+    /// IDs of all nodes that the simulation still starts. This includes nodes that lost their data folder, which the group must reject.
     pub fn all_ids(&self) -> Vec<u64> {
         self.ids_where(|state| state != NodeState::Gone)
     }
@@ -311,7 +311,7 @@ impl World {
         self.ids().into_iter().filter_map(|id| self.running(id)).collect()
     }
 
-    /// The stores of this node over all restarts, starting with the current one.
+    /// Returns a stream that yields the node's current store, and then its new store after each restart.
     pub fn processes(&self, id: u64) -> Option<impl Stream<Item = Running> + Unpin + Send + use<>> {
         let processes = self.nodes.lock().get(&id)?.running.subscribe();
         Some(WatchStream::new(processes).filter_map(|running| running))

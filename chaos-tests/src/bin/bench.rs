@@ -232,7 +232,7 @@ impl From<Parts> for Part {
     }
 }
 
-/// The allocator of the measured programs. This program uses it too, because `bench member` is one of the measured systems.
+/// The allocator that Ursa's programs use. The benchmark program uses it too, because its subcommand `bench member` is itself measured.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -26,7 +26,8 @@ use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
 use ursa_test_kit::{network, patience};
 
 const API: u16 = 5682;
-/// Duration of one check. The proxy falsifies responses often enough that every oracle sees a false one within this time.
+/// Duration of one short run of `chaos check`. It is long enough for every oracle to see at least one response that the test's proxy has
+/// falsified.
 const SHORT: Duration = Duration::from_secs(4);
 
 /// A global control plane of three nodes.
@@ -84,7 +85,7 @@ impl Installation {
         self.options(&[0, 1, 2].map(|node| self.address(node)), duration)
     }
 
-    /// Everything that is stored.
+    /// Returns all resources that the control plane stores.
     async fn stored(&self) -> BTreeMap<String, Value> {
         let api = self.api(0);
         let copy = wait_through("a copy of what is stored", patience::deadline(), POLL, async || {
@@ -130,7 +131,7 @@ async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_b
     let page = std::fs::read_to_string(it.dir.path().join("out/report.html")).unwrap();
     assert!(page.contains("0 failed") && page.contains("<td class=passed>"), "{page}");
 
-    // The leader dies in the middle, and comes back.
+    // Kill the leader in the middle of the check, and restart it.
     let options = it.all(Duration::from_secs(8));
     let dies = async {
         let working = async || -> anyhow::Result<Poll<()>> {
@@ -166,7 +167,8 @@ async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_b
     );
     assert_eq!(it.stored().await, before);
 
-    // The check leaves an existing mesh alone, does nothing without `--yes`, and fails with a limit that cannot be met.
+    // Test three cases: `chaos check` does not touch a mesh that already exists, it does nothing without `--yes`, and it fails if it is
+    // given a limit that cannot be met.
     it.api(0)
         .put("/meshes/chaos-check-test", &json!({"type": "Mesh", "name": "chaos-check-test"}))
         .await
@@ -195,7 +197,7 @@ async fn an_installation_passes_also_while_its_leader_dies_and_nothing_is_left_b
     assert_eq!(it.stored().await, before);
 }
 
-/// The kind of false answer that a node gives.
+/// The way in which the test's proxy falsifies the responses of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lie {
     None,
@@ -207,13 +209,13 @@ enum Lie {
     Gap,
     /// A list at a given revision has different content than on the other nodes.
     OtherView,
-    /// The node claims to lead too.
+    /// The node claims to be the leader, although another node is.
     TwoLeaders,
     /// A zone is behind, but is reported as up to date.
     ZoneBehind,
 }
 
-/// A proxy in front of a node that falsifies its answers.
+/// An HTTP proxy that forwards requests to one node and falsifies the node's responses.
 struct Liar {
     api: Api,
     lie: Mutex<Lie>,

@@ -14,7 +14,8 @@ use ursa_harness::mesh::topology::port;
 use ursa_test_kit::wait::{self, Wait};
 use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Server, SteadyCalls};
 
-/// Options that make each drain step as short as possible. The latency gate is off, so that a busy machine cannot affect the result.
+/// Options that make each step of a zone drain as short as possible. `--ignore slow` turns off the latency check, so that a busy machine
+/// cannot affect the result.
 const QUICKLY: [&str; 4] = ["--bake", "5s", "--ignore", "slow"];
 /// The address of the gateway in each zone.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(127, 0, 4, 1);
@@ -45,7 +46,8 @@ async fn start_instance(clouds: &mut Clouds, zone: &str, service: &str, number: 
 }
 
 impl Mesh {
-    /// Starts everything, and calls steadily. Skips the test if a program is missing.
+    /// Starts the control planes, proxies and applications, and callers that send calls at a constant rate. Skips the test if a program is
+    /// missing.
     async fn start(nodes: usize) -> Option<Self> {
         let data = tempfile::tempdir().unwrap();
         let mut clouds = crate::clouds::clouds(&data, nodes)?;

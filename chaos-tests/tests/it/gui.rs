@@ -20,7 +20,7 @@ mod map;
 /// Text that would load an image and rename the page if it were treated as markup.
 const MARKUP: &str = "<img src=x onerror=document.title='markup'>";
 
-/// Pages of the menu, with a text that each shows.
+/// The GUI pages in the menu: the path of each page, and a text that it must show.
 const PAGES: [(&str, &str); 11] = [
     ("", "svc-1 in"),
     ("traffic", "In the last hour:"),
@@ -35,7 +35,7 @@ const PAGES: [(&str, &str); 11] = [
     ("apply", "Apply"),
 ];
 
-/// Isolates the test, and returns the folder of the built programs and the browser's driver.
+/// Moves the test into its own network namespace. Returns the folder of the built programs and the path of the browser's driver.
 fn programs() -> Option<(&'static Path, PathBuf)> {
     network::isolate();
     let bin = crate::programs(&["global-cp", "zone-cp", "ursactl"])?;
@@ -65,7 +65,8 @@ struct Plane {
     address: String,
 }
 
-/// Starts `program` with these settings besides its own, and `ursactl gui` for it.
+/// Starts the control plane `program`, and `ursactl gui` for it. `more` holds additional settings for the control plane's configuration
+/// file.
 async fn start(fleet: &Fleet, dir: &Path, bin: &Path, program: &str, more: Value) -> anyhow::Result<Plane> {
     let [api, diagnostics] = [(); 2].map(|()| network::next_address());
     let (home, config) = (dir.join(program), dir.join(format!("{program}.yaml")));
@@ -130,7 +131,7 @@ async fn scenario(fleet: &Fleet, dir: &Path, bin: &Path, driver: PathBuf) -> any
         .success()?;
     tab.shows("by-somebody-else").await?;
 
-    // A concurrent write by another user is kept.
+    // Check that the GUI does not overwrite a concurrent write by another user.
     tab.click("//a[.='by-somebody-else']").await?;
     tab.shows("Delete").await?;
     tab.click("//button[.='Change']").await?;
@@ -253,8 +254,8 @@ async fn large_mesh(dir: &Path, bin: &Path, driver: &Path) -> anyhow::Result<()>
     map::stays_bounded(&tab, base, &pictures).await?;
     roll_out(&tab, base, &pictures).await?;
 
-    // Check keyboard navigation: the user can skip the menu and the alarms with one key each, and can reach the table of edges despite 300
-    // services.
+    // Check keyboard navigation. The user can skip the menu and the alarms with one key each. The table of calls between services must be
+    // reachable even with 300 services.
     tab.visit(&format!("{base}#/traffic")).await?;
     tab.run("location.reload()").await?;
     tab.shows("svc-1 in").await?;

@@ -36,7 +36,7 @@ impl Machine {
         Self { name, running: Vec::new() }
     }
 
-    /// Creates a machine with this address, connected to the switch on the first machine.
+    /// Creates a machine with this address, and connects it to the network bridge on the machine `switch`.
     fn at(name: &str, address: Ipv4Addr, switch: &Self) -> Self {
         let machine = Self::new(name);
         let (port, own) = (format!("to-{name}"), &machine.name);
@@ -124,7 +124,7 @@ async fn applications_on_two_machines_call_each_other_by_name() {
     let at = |name: &str| dir.path().join(name);
     let program = |name: &str| Path::new(env!("CARGO_BIN_EXE_echo-workload")).with_file_name(name);
 
-    // Copy the programs here, because that user may also be unable to read the build folder.
+    // Copy the programs into the temporary folder, because the sidecars' user may be unable to read the build folder.
     let reachable = |from: &Path, name: &str| {
         std::fs::copy(from, at(name)).unwrap();
         at(name)

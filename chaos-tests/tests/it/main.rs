@@ -21,7 +21,7 @@ mod scenarios;
 mod traffic;
 mod zone_nodes;
 
-/// Isolates the test, and returns the first of the ten loopback addresses of its mesh.
+/// Moves the test into its own network namespace. Returns the first of ten loopback addresses that the test's mesh can use.
 fn address() -> std::net::Ipv4Addr {
     ursa_test_kit::network::isolate();
     [127, 192, 221, 10].into()

@@ -16,7 +16,8 @@ fn answering(cell: &Cell) -> std::collections::BTreeSet<String> {
 async fn a_labelled_service_fails_over_under_its_own_name_without_a_failed_call() {
     let Some(mut mesh) = Mesh::start().await else { return };
     mesh.clouds.sidecar_labels = vec![("ursa.io/multi-zone", "true"), ("ursa.io/slow-start", "1s")];
-    // Create the service in the callers' own zone first, because their outbounds resolve to the oldest service of this name.
+    // Create the service in the callers' zone (east) first. If several services have the same name, a caller's outbound resolves to the
+    // oldest one.
     mesh.add_instance_in("east", "web", None).await;
     mesh.wait_for_services(&["web"]).await;
     mesh.add_service("web", 2).await;

@@ -58,7 +58,7 @@ use ursa_zone_envoy::Encoder;
 use ursa_zone_world::world::World;
 use ursa_zone_xds::{server::Server as Xds, snapshot::XdsType};
 
-/// A timeout shorter than any timer of the programs. It expires as soon as only timers are left.
+/// A timeout that is shorter than any timer in the control planes. With tokio's paused clock, it expires as soon as all tasks are idle.
 const NO_TIME: Duration = Duration::from_millis(1);
 const ZONE: &str = "east";
 const CALLER: &str = "spiffe://default.east.mesh.local/workload/frontend";
@@ -282,7 +282,7 @@ async fn sync_down(memory: Memory, channel: Channel) {
         }
         match responses.as_mut().unwrap().message().await {
             Ok(Some(response)) => actions.extend(receiver.handle(receiver::Event::Response(response), &memory.picture())),
-            // The test is over.
+            // The stream has closed, which means that the test is over.
             Ok(None) | Err(_) => return,
         }
     }

@@ -20,7 +20,7 @@ use crate::outages::verdicts::{items, until_right};
 
 const HTTP: Column = COLUMNS[0];
 
-/// One instance of `web`, by its number.
+/// One instance of the workload `web`. The field is the instance's number.
 #[derive(Clone, Copy)]
 struct Web(u8);
 
@@ -51,7 +51,7 @@ impl Web {
         first + u16::from(self.0)
     }
 
-    /// Makes the new connections of zone east go through this instance.
+    /// Redirects new connections to virtual IPs on the host of zone east to this instance's sidecar.
     async fn take_calls(self, mesh: &Mesh) {
         mesh.clouds.east.run(async move { redirect_virtual_ips(self.port(15_100)) }).await;
     }
@@ -241,8 +241,8 @@ async fn what_a_workload_has_called_works_without_the_zone_and_is_remembered() {
     first.expect_services(&mesh, &[]).await;
     let has_all = async || first.number(&mesh, "total_listeners_active").await == 2 + 3 * 4;
     wait::until("the label gives web-1 all services", has_all).await;
-    // Check that nothing is draining. If a listener or filter chain had changed, Envoy would close its connections only after the
-    // drain time.
+    // Check that no listener or filter chain is draining. A successful call alone would not prove that they are unchanged, because Envoy
+    // keeps their old connections open until the drain time ends.
     for gauge in ["total_listeners_draining", "total_filter_chains_draining"] {
         assert_eq!(first.number(&mesh, gauge).await, 0, "{gauge}");
     }
@@ -250,7 +250,7 @@ async fn what_a_workload_has_called_works_without_the_zone_and_is_remembered() {
     assert_eq!(first.number(&mesh, "tcp.self_on_demand.downstream_cx_total").await, 1);
 }
 
-/// Opens and closes a connection to each of 3,000 virtual IPs without a service.
+/// Opens and closes a connection to each of 3,000 consecutive virtual IPs that belong to no service.
 async fn scan(mesh: &Mesh, first: [u8; 4]) {
     let addresses = (0..3000).map(move |step| SocketAddr::from((Ipv4Addr::from_bits(u32::from_be_bytes(first) + step), 80)));
     let scanning = async move {

@@ -21,7 +21,7 @@ use ursa_test_kit::{network, patience};
 
 const MESH: &str = "default";
 const START: Duration = Duration::from_secs(120);
-/// Time limit for a graceful shutdown: the drain time below, plus Envoy's exit.
+/// Time limit for the graceful shutdown of a proxy. It covers the configured drain time and Envoy's exit.
 const GRACE: Duration = Duration::from_secs(80);
 const RATE: u32 = 200;
 
@@ -266,7 +266,7 @@ impl World {
         })
     }
 
-    /// Starts two loads: one reuses its connections, and the other opens a new connection for each call.
+    /// Starts two load generators. One reuses its connections, and the other opens a new connection for each call.
     fn traffic(&self, port: u16) -> [Load; 2] {
         [self.load(port, Mode::KeptAlive), self.load(port, Mode::NewConnection)]
     }

@@ -30,7 +30,7 @@ async fn a_change_reaches_its_waves_and_a_bad_one_is_taken_back() {
     }
 }
 
-/// A route that tells the service its version, in a header.
+/// Builds a route policy that sets a request header to `value`. The header shows which version of the policy a call used.
 fn version(value: &str) -> Value {
     let (_, mut route) = policies::good(1, 0);
     route["spec"]["to"][0]["rules"][0]["default"]["filters"][0]["requestHeaderModifier"]["set"][0]["value"] = json!(value);
@@ -71,14 +71,16 @@ async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
             "{plan}"
         );
     }
-    // The caller's name hashes to 41, so it is in a wave of 99 % but not in a wave of 1 %.
+    // The hash of the caller's name puts it at position 41 of 100. So a rollout wave of 99 % includes the caller, and a wave of 1 % does
+    // not.
     let request =
         json!({"name": "r", "waves": "east,west 1%; east 99%; west", "bake": "1h", "put": [version("new")], "plan": plan["hash"]});
     api.post(&format!("{ROLLOUTS}?wait=55s"), &request).await?.success()?;
     let steer = async |action: &str| anyhow::Ok(api.post(&format!("{ROLLOUTS}/r/{action}"), &Value::Null).await?.success()?);
     zones_have(mesh, ["old", "old", "old"]).await?;
     steer("_promote").await?;
-    // West must still send the old version, although it has had both versions of the policy for a while.
+    // Calls in zone west must still use the old policy. The zone has received the new version too, but the rollout has not reached its
+    // caller yet.
     zones_have(mesh, ["new", "old", "old"]).await?;
     steer("_promote").await?;
     zones_have(mesh, ["new", "new", "old"]).await?;
@@ -88,8 +90,8 @@ async fn waves(mesh: &Mesh) -> anyhow::Result<()> {
 
 async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
     let (api, _loads) = (mesh.global(), mesh.load(patience::scaled(SOON)));
-    // Test both kinds of rollout gate. Denied calls fail a gate that checks calls, and a configuration that Envoy rejects fails a gate that
-    // checks proxies.
+    // Test both kinds of check that can stop a rollout. The first bad policy denies calls, which the checks on calls detect. The second
+    // produces a configuration that Envoy rejects, which the checks on proxies detect.
     for (number, reason) in [
         (2, "in west were refused"),
         (7, "Envoy refused the configuration of svc-0-0 in west"),
@@ -104,7 +106,7 @@ async fn taken_back(mesh: &Mesh) -> anyhow::Result<()> {
         );
     }
     mesh.is_well(0).await?;
-    // A busy machine must not affect the outcome of this rollout.
+    // Turn off the checks for latency and call volume, so that a busy machine cannot make this rollout fail.
     let request = json!({"name": "r", "waves": "rest", "bake": "5s", "minCalls": 1, "ignore": ["slow", "volume"], "put": [version("new")]});
     api.post(ROLLOUTS, &request).await?.success()?;
     let status = settled(api, "r", patience::scaled(SOON)).await?;

@@ -128,7 +128,8 @@ async fn another_node_takes_over_with_all_data() {
     for node in NODES {
         let (id, out) = (node.to_string(), dir.join(format!("pki-{node}")).display().to_string());
         let mut arguments = vec!["node", "--ca", &ca, "--id", &id, "--out", &out];
-        // Each certificate covers all nodes' addresses, because a client may call any node and gets the active node's certificate.
+        // Each certificate covers the addresses of all nodes. A standby node forwards connections to the active node, so a client can get
+        // the active node's certificate at any address.
         let addresses = NODES.map(|node| ip(node).to_string());
         addresses.iter().for_each(|address| arguments.extend(["--address", address]));
         pki(&global_cp, &arguments);

@@ -43,7 +43,8 @@ pub struct Answer {
     pub text: String,
     /// The revision of the returned state, or of the change that the request made.
     pub revision: u64,
-    /// The id of the store history that `revision` belongs to. Revisions of different histories cannot be compared.
+    /// The ID of the store's history, the sequence of revisions that `revision` belongs to. Revisions with different history IDs cannot be
+    /// compared.
     pub history: String,
     /// The resource's `ETag`, for a conditional write.
     pub tag: String,
@@ -200,7 +201,7 @@ impl Client {
             };
             self.open = None;
             if attempt >= self.attempts {
-                // Prefer a node's error message to a connection error from another node.
+                // If any node responded with an error, return that error. It is more useful than a connection error from another node.
                 return Err(told.unwrap_or(error));
             }
             attempt += 1;

@@ -17,11 +17,11 @@ pub enum Exit {
     Unreachable = 5,
     /// The user is not logged in, or lacks the permission.
     Denied = 6,
-    /// `diff` found differences, which it has shown.
+    /// `ursactl diff` found and printed differences.
     Differs = 7,
     /// `auth can-i` answered no.
     No = 8,
-    /// The reader closed the output, as `head` does. This is not a failure.
+    /// The program that reads the output closed the pipe, as `head` does. This is not a failure.
     Closed = 0,
 }
 

@@ -93,7 +93,7 @@ pub(crate) enum IngressRoute<'a> {
     Relay(&'a str),
 }
 
-/// The configuration of the ingress, which is also the egress.
+/// Generates the configuration file of the zone ingress. The same proxy also serves as the zone egress.
 pub(crate) fn zone_ingress(name: &str, address: IpAddr, route: IngressRoute<'_>) -> File {
     let advertised = match route {
         IngressRoute::OwnAddress => String::new(),
@@ -174,7 +174,7 @@ pub(crate) fn workload(workload: &Workload, address: IpAddr, hostname: &str, con
     ]
 }
 
-/// The marker file that makes the sidecar's unit redirect DNS queries to the sidecar while it runs.
+/// Builds a marker file. If this file exists, the sidecar's systemd unit redirects the machine's DNS queries to the running sidecar.
 pub(crate) fn names(workload: &Workload) -> File {
     let text = "# While this sidecar runs, DNS queries of this machine are redirected to it, as long as this file is here.\n";
     File::new(format!("{WORKLOADS}/{}/names", workload.name), text, Reader::Proxies)

@@ -39,13 +39,14 @@ pub(crate) fn learn(record: &mut Record, ca: &str) {
     add(&mut record.entrance, &hosts);
     match record.plane() {
         Some(Plane::Zone) => add(&mut record.global, &hosts),
-        // The proxies on a zone's own machine use localhost, so only a service host needs these addresses.
+        // Only a machine without a zone control plane needs these addresses for its proxies. On the zone's own machine, the proxies connect
+        // to localhost.
         _ => add(&mut record.control_planes, &hosts),
     }
 }
 
-/// Adds hosts to a list of URLs, with the scheme and port of the first URL. Existing entries are never removed, because an entry
-/// may be a DNS name for all nodes.
+/// Adds hosts to a list of URLs, with the scheme and port of the first URL. Existing URLs are never removed, because one of them may be a
+/// DNS name that stands for all nodes.
 fn add(urls: &mut Vec<String>, hosts: &[String]) {
     let Some((scheme, port)) = urls.first().and_then(|first| {
         let (scheme, rest) = first.split_once("://")?;
@@ -90,7 +91,8 @@ pub(crate) fn update(record: &mut Record) -> Result<()> {
     login(record)
 }
 
-/// Replaces the old addresses in a file, and returns whether it did. A list that was edited by hand is left alone.
+/// Replaces the address list `old` with `new` in a configuration file, and returns whether the file changed. If the file no longer contains
+/// `old`, a user has edited it, and it is not touched.
 fn replace(path: &str, reader: Reader, old: &[String], new: &[String]) -> Result<bool> {
     if old == new || !Path::new(path).exists() {
         return Ok(false);

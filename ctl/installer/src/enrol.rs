@@ -25,7 +25,7 @@ pub(crate) struct Admission {
     pub valid_until: String,
 }
 
-/// A client for the control plane that issued a token, verified with the token's CA.
+/// A client for the control plane that issued an enrolment token. It verifies the server's certificate with the CA in that token.
 pub(crate) struct Issuer {
     client: Client,
     /// `host:port` of the node that answered.
@@ -70,7 +70,7 @@ impl Issuer {
 
 fn refusal(why: &Error) -> InstallError {
     match why.exit() {
-        // The token may have been redeemed, and only the response lost.
+        // The control plane may have accepted the token although its response was lost. The same machine may retry in that case.
         Exit::Unreachable => InstallError::failed(format!(
             "the token could not be redeemed: {why}\nRun the same command again: the token may still work"
         )),

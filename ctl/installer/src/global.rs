@@ -1,4 +1,4 @@
-//! Installs a global control plane on this machine: as a single node, or as a further node of an existing control plane.
+//! Installs a global control plane on this machine: as a single node, or as an additional node of an existing control plane.
 use std::net::IpAddr;
 
 use crate::configuration::{self};

@@ -116,7 +116,7 @@ fn become_zone(arguments: &Install, problems: Check, mut record: Record, entranc
     if let Some((token, mut issuer)) = entrance {
         let admission = enter(&mut record, &token, &mut issuer)?;
         let ca = admission.ca.clone();
-        // The credentials are kept even if a later step fails.
+        // Write the credentials with a separate journal, so that they are not rolled back if a later step fails.
         let mut kept = Journal::default();
         kept.write(&File::new(global_file("global-ca.crt"), admission.ca, Reader::ControlPlane))?;
         kept.write(&File::new(global_file("zone.token"), admission.token, Reader::ControlPlane))?;
@@ -127,7 +127,7 @@ fn become_zone(arguments: &Install, problems: Check, mut record: Record, entranc
     finish(arguments, problems, record, address)
 }
 
-/// Joins an existing control plane as a further node, with a token from `invite-node`.
+/// Joins an existing control plane as an additional node, with a token from `ursactl vm invite-node`.
 fn further_node(arguments: &Install, problems: Check, mut record: Record, mut token: Token) -> Result<()> {
     let share = token
         .share
@@ -199,7 +199,7 @@ fn finish(arguments: &Install, problems: Check, mut record: Record, address: IpA
     Ok(())
 }
 
-/// Redeems the token. The installation id is saved first, so that this machine can retry.
+/// Redeems the enrolment token. The installation ID is saved first, because a retry can redeem the token again only with the same ID.
 fn enter(record: &mut Record, token: &Token, issuer: &mut Issuer) -> Result<Admission> {
     if record.installation.is_empty() {
         record.installation = format!("{:032x}", rand::random::<u128>());

@@ -1,4 +1,4 @@
-//! Logs root's `ursactl` in to the control plane on this machine.
+//! Saves a context in the root user's `ursactl` configuration, so that root can use the control plane on this machine.
 use std::path::PathBuf;
 
 use ursa_ctl_client::contexts::{Context, Contexts};
@@ -32,16 +32,18 @@ fn name(record: &Record, plane: Plane) -> &str {
     }
 }
 
-/// Adds or updates the context. If another context is current, it stays current.
+/// Adds or updates root's `ursactl` context for the control plane on this machine. If root has selected another context, that selection is
+/// kept.
 pub(crate) fn login(record: &Record) -> Result<()> {
     let Some(plane) = record.plane() else { return Ok(()) };
     let failed = |why: Error| InstallError::failed(format!("ursactl is not logged in here: {why}"));
     let context = Context {
         name: name(record, plane).to_owned(),
         addresses: match plane {
-            // A standby node forwards requests to the active one.
+            // For a zone, localhost is enough: if this node is on standby, it forwards requests to the active node.
             Plane::Zone => vec!["localhost:5682".to_owned()],
-            // `zone enroll` puts these addresses into its tokens, so that zones find every node.
+            // List all nodes, because `ursactl zone enroll` copies the context's addresses into enrolment tokens, and zones must find every
+            // node.
             Plane::Global => record.hosts().iter().map(|host| format!("{host}:5682")).collect(),
         },
         ca: std::fs::read_to_string(plane.ca())

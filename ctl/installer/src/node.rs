@@ -180,7 +180,7 @@ pub(crate) fn invite(arguments: &InviteNode) -> Result<()> {
     Ok(())
 }
 
-/// Restarts this machine's control plane as a group of one node. Proxies keep running.
+/// Turns this machine's standalone control plane into node 1 of a Raft group, and restarts it. Proxies keep running.
 fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &CaMaterial) -> Result<()> {
     let address: IpAddr = record
         .address
@@ -215,8 +215,8 @@ fn become_first(record: &mut Record, plane: Plane, ca: &ClusterCa, material: &Ca
     record.write()
 }
 
-/// Writes the token's credentials and updates the record. Reissues the node certificate for all names of this machine, and in a zone
-/// also for the addresses of the other nodes.
+/// Writes the credentials from a node token to disk, and updates the installation record. Also issues a new node certificate, which covers
+/// this machine's `names` and, in a zone, the addresses of the other nodes.
 pub(crate) fn take(record: &mut Record, token: Token, share: NodeCredentials, plane: Plane, names: &[String]) -> Result<()> {
     let material = CaMaterial {
         cert_pem: token.ca.clone(),
@@ -285,7 +285,7 @@ pub(crate) fn can_leave() -> bool {
     others.is_empty() || others.iter().filter(|works| **works).count() > others.len() / 2
 }
 
-/// Whether the group has other nodes and a quorum.
+/// Whether this node's Raft group has other nodes and a quorum.
 pub(crate) fn is_among_others() -> bool {
     !others().is_empty()
 }

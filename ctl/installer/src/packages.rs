@@ -27,7 +27,8 @@ pub(crate) const INSTALLED_PACKAGE: &str = "/var/lib/ursa/package";
 const FRONTEND: &str = "/var/lib/dpkg/lock-frontend";
 /// Environment variable that tells dpkg that its caller holds the frontend lock.
 const LOCKED: &str = "DPKG_FRONTEND_LOCKED=true";
-/// A lock that apt holds even while it only downloads. A second apt fails instead of waiting for this lock.
+/// Path of the lock on apt's download cache. apt holds it while it downloads packages. If the lock is taken, another apt command fails
+/// instead of waiting.
 const ARCHIVES: &str = "/var/cache/apt/archives/lock";
 /// Maximum wait for a lock. Updates of a new machine take minutes.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -46,7 +47,7 @@ fn take(path: &str) -> Result<Option<fs::File>> {
         let file = fs::File::options().create(true).truncate(false).write(true).open(path)?;
         match fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => Ok(Some(file)),
-            // The error code for a held lock depends on the system: fcntl(2).
+            // Depending on the system, either error code means that another program holds the lock. See fcntl(2).
             Err(Errno::AGAIN | Errno::ACCESS) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -136,7 +137,8 @@ impl Packages {
         let path = package.to_string_lossy();
         match self {
             Self::Deb => loop {
-                // Wait for both locks and release them, because apt takes them itself. Retry if another program takes them first.
+                // Wait until both locks are free, but do not keep them, because apt takes them itself. If another program takes them before
+                // apt does, the loop tries again.
                 drop((await_lock(FRONTEND)?, await_lock(ARCHIVES)?));
                 let wait = format!("DPkg::Lock::Timeout={}", LOCK_TIMEOUT.as_secs());
                 let installed = system::run("apt-get", &["-o", &wait, "install", "-qy", "--no-install-recommends", &path]);
@@ -183,8 +185,8 @@ pub(crate) fn keep(package: &Path) -> Result<()> {
     copy(package, Path::new(INSTALLED_PACKAGE))
 }
 
-/// Runs `work` with the package installed. A missing package is first installed from the bundle. In that case it is removed again
-/// if `work` fails with a usage error or a failed check.
+/// Runs `work`, and first installs the package `ursa` from the bundle if it is missing. A package that was installed here is removed again
+/// if `work` fails with a usage error or a failed precondition check.
 pub(crate) fn with_package(bundle: Option<&Path>, work: impl FnOnce() -> Result<()>) -> Result<()> {
     if Packages::of_machine().is_some() {
         return work();

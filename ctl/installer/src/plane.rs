@@ -55,8 +55,8 @@ impl Plane {
         }
     }
 
-    /// Returns the path of a credential. A node that joined with a token has it at `given`. If that file does not exist, returns the path
-    /// of `made` in the data folder, where the control plane generates the credential on the first node.
+    /// Returns the path of a credential: `given` if that file exists, and otherwise the path `made` inside the data folder. A node that
+    /// joined with a token has the file `given`. On the first node, the control plane generates the file `made`.
     fn existing_path(self, given: String, made: &str) -> String {
         if Path::new(&given).exists() {
             given
@@ -70,7 +70,7 @@ impl Plane {
         self.existing_path(self.given("ca.crt"), "tls/ca.crt")
     }
 
-    /// Path of the CA's key, which signs the certificates of further nodes.
+    /// Path of the CA's private key, which signs the certificates of nodes that join later.
     pub(crate) fn ca_key(self) -> String {
         self.existing_path(self.given("ca.key"), "tls/ca.key")
     }
@@ -150,7 +150,7 @@ impl LocalClient {
     /// Issues an enrolment token for a workload's machine. `addresses` are the URLs at which that machine reaches the zone.
     pub(crate) fn invite(&mut self, mesh: &str, workload: &str, addresses: &[String], valid_for: &str, machines: u32) -> Result<Value> {
         let mut invited = json!({"kind": "workload", "name": workload, "mesh": mesh, "addresses": addresses, "validFor": valid_for});
-        // Omit the field if it has the default value, because an older control plane refuses it.
+        // Omit `machines` if it has the default value 1, because older control planes reject a request with this field.
         if machines != 1 {
             invited["machines"] = machines.into();
         }

@@ -39,7 +39,8 @@ impl Workload {
         9910 + self.slot
     }
 
-    /// The sidecar's inbound and outbound ports. The first sidecar has the usual ones, 15006 and 15001.
+    /// The ports to which inbound and outbound traffic is redirected for this sidecar. The machine's first sidecar has the default ports,
+    /// 15006 and 15001.
     pub(crate) fn redirect_ports(&self) -> (u16, u16) {
         let step = 1000 * self.slot;
         (15006 + step, 15001 + step)
@@ -51,7 +52,7 @@ impl Workload {
     }
 }
 
-/// Maximum number of sidecars per machine. More would need ports in the ephemeral range.
+/// Maximum number of sidecars per machine. With more sidecars, their port numbers would reach the kernel's ephemeral port range.
 pub(crate) const MAX_WORKLOADS: u16 = 16;
 
 /// This machine's role and settings in the mesh.

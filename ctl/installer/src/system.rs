@@ -97,7 +97,8 @@ pub(crate) fn ask(port: u16, path: &str) -> Option<(u16, String)> {
     Some((status, body.to_owned()))
 }
 
-/// Whether a program has started and works. A gateway in a drained zone counts as ready, so that it can be upgraded there.
+/// Whether the program with this readiness port reports that it is ready. A zone drain is ignored, so that a gateway in a drained zone can
+/// still be upgraded.
 pub(crate) fn is_ready(port: u16) -> bool {
     ask(port, "/ready?ignore-zone-drain").is_some_and(|(status, _)| status == 200)
 }

@@ -26,9 +26,9 @@ pub(crate) const VARIABLE: &str = "URSA_ENROLMENT_TOKEN";
 pub(crate) enum Kind {
     Zone,
     Workload,
-    /// A further node of a zone.
+    /// An additional node of a zone control plane.
     Node,
-    /// A further node of a global control plane.
+    /// An additional node of a global control plane.
     #[serde(rename = "global-node")]
     GlobalNode,
 }
@@ -105,7 +105,7 @@ fn from_input() -> Result<String> {
         .map_err(|error| InstallError::usage(format!("cannot read the token from standard input: {error}")))
 }
 
-/// Encodes content as a token.
+/// Encodes JSON content as an enrolment token.
 pub(crate) fn encode(content: &Value) -> String {
     format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(content.to_string()))
 }

@@ -105,7 +105,8 @@ fn leave(plane: Plane, id: u64) -> Result<()> {
     }
     match LocalClient::of(plane).and_then(|mut local| local.remove_node(id)) {
         Ok(()) => Ok(()),
-        // The leader rejected the removal. The leader knows better than this node which nodes are reachable.
+        // The group still has a quorum, so its leader must have rejected the removal. Stop here, because the leader knows best which nodes
+        // are reachable.
         Err(why) if node::is_among_others() => refused(&format!(": {why}")),
         // Continue anyway: the last node has no group to leave, and a broken node cannot ask to be removed.
         Err(why) => {

@@ -23,7 +23,8 @@ const PREVIOUS: &str = "/var/lib/ursa/previous";
 pub(crate) const UNFINISHED: &str = "/var/lib/ursa/upgrade";
 /// Where a bundle is unpacked.
 const UNPACKED: &str = "/var/lib/ursa/bundle";
-/// The file with the store's format level, by which an older program detects data that it cannot read.
+/// Name of the file that records the version of the store's data format. An older program reads this file to detect data that it cannot
+/// read.
 const LEVEL: &str = "level";
 const ONLINE: Duration = Duration::from_secs(60);
 
@@ -96,12 +97,12 @@ fn prepare(present: &Path, record: &Record) -> Result<()> {
         copy(present, Path::new(UNFINISHED))?;
         if let Some(plane) = record.plane() {
             system::run("systemctl", &["stop", plane.unit()])?;
-            // Do not copy the data of a group member, because the other nodes have it. Restoring an older copy would lose writes
-            // that this node has acknowledged.
+            // Do not back up the data if this node is one of several, because the other nodes have the data too. Restoring an older backup
+            // would lose writes that this node has acknowledged.
             if record.node > 0 {
                 return Ok(());
             }
-            // Rename only the complete copy, so that a rollback never restores a partial one.
+            // Copy the data under a temporary name and rename it when it is complete, so that a rollback never restores a partial copy.
             let part = Path::new(UNFINISHED).join("part");
             copy(Path::new(plane.data()), &part)?;
             fs::rename(&part, kept_data(UNFINISHED, plane)).map_err(|error| InstallError::because("cannot keep the data", &error))?;
@@ -234,7 +235,7 @@ pub(crate) fn rollback() -> Result<()> {
             "the previous version cannot read the current data. To use it, reinstall: `ursactl vm uninstall`, and install.sh of its bundle",
         ));
     }
-    // Keep the current data: it is newer than the copy, and the previous version can read it.
+    // Replace only the package, and do not restore the data backup. The current data is newer, and the previous version can read it.
     let version = kind.version_of(&package)?;
     let changed = kind.replace(&package, &lock).and_then(|()| start_all(&record));
     if let Err(why) = changed {

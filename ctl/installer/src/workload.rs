@@ -16,7 +16,7 @@ use crate::stop::{InstallError, MachineState, Result};
 use crate::system::{self, PROGRAMS, answers, wait_for};
 use crate::units::{INGRESS, TIMER, ready};
 
-/// Free disk space that a sidecar needs, in MiB. Its log is in memory.
+/// Free disk space that a sidecar needs, in MiB. It is small, because the sidecar's log is kept in memory.
 const NEEDED_MEBIBYTES: u64 = 16;
 /// Maximum time for a service to respond after its traffic is redirected.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -257,7 +257,8 @@ fn start(
     let unit = workload.unit();
     journal.start(&unit, &paths)?;
     journal.start(TIMER, &[])?;
-    // Nothing is redirected yet, so a slow sidecar is treated as failed and removed.
+    // If the sidecar does not become ready in time, fail and roll the installation back. This is safe, because no traffic is redirected
+    // yet.
     ready(&unit, workload.readiness_port()).map_err(|why| InstallError::failed(why.to_string()))?;
     redirect_to(&with(record, workload))?;
     let expected = workload.ports.iter().filter(|port| !silent.contains(port));
@@ -276,7 +277,8 @@ fn listens(address: IpAddr, port: u16) -> bool {
     answers(address, port) || answers([127, 0, 0, 1].into(), port)
 }
 
-/// Redirects the machine's traffic to these sidecars, also after a reboot. The first sidecar's unit handles DNS.
+/// Redirects the machine's traffic to these sidecars, in a way that survives a reboot. DNS queries go to the sidecar with the lowest
+/// `slot`.
 pub(crate) fn redirect_to(workloads: &[Workload]) -> Result<()> {
     redirect(workloads, &["--persist"])?;
     let resolver = first(workloads).map(|first| first.slot);

@@ -67,7 +67,8 @@ struct Step {
     before: Option<Value>,
     /// The resource as the control plane would store it, according to a dry run. `None` if no dry run has returned it.
     after: Option<Value>,
-    /// The active rollout that changes or deletes the stored resource. Zones that the rollout has reached no longer use `before`.
+    /// Name of the active rollout that changes or deletes the stored resource, if there is one. Zones that this rollout has reached no
+    /// longer use the stored version (`before`).
     rollout: Option<String>,
 }
 
@@ -90,7 +91,8 @@ impl Step {
         self.present().is_some_and(|present| present == self.wanted())
     }
 
-    /// Whether the document must be sent to the control plane. During a rollout, even a document that equals the stored resource is sent.
+    /// Whether the document must be sent to the control plane. This is the case if it differs from the stored resource, or if a rollout is
+    /// changing that resource.
     fn needs_write(&self) -> bool {
         !self.is_same() || self.rollout.is_some()
     }
@@ -109,8 +111,8 @@ struct Steps {
     preview: Option<Result<Value>>,
 }
 
-/// Compares the files with the stored resources. With `is_dry`, the preview also covers new resources and their warnings. With
-/// `force`, the previewed write may abort rollouts.
+/// Compares the files with the stored resources, using a dry run at the control plane. With `is_dry`, that dry run also includes new
+/// resources, to get their warnings. With `force`, an active rollout does not make it fail.
 fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool, force: bool) -> Result<Steps> {
     if files.files.is_empty() {
         return Err(Error::usage("name the files: -f FILE, a folder, or - for standard input"));
@@ -166,7 +168,8 @@ fn preview(client: &mut Client, mut asked: Vec<&mut Step>, force: bool) -> Resul
     let path = format!("/changesets?dryRun=true{}", and_force(force));
     let answer = match client.call(Method::POST, &path, Some(&json!(documents))) {
         Ok(answer) => answer.body,
-        // No dry run is available, for example to a read-only user. The files are then compared as written, without normalization.
+        // The control plane has no dry runs, or this user may not request one, such as a read-only user. Compare the files as written,
+        // without the control plane's normalization.
         Err(error) if matches!(error.exit(), Exit::NotFound | Exit::Denied) => return Ok(None),
         Err(error) if error.exit() == Exit::Failed => return Ok(Some(Err(error))),
         Err(error) => return Err(error),
@@ -260,8 +263,8 @@ impl Apply {
         }
     }
 
-    /// Writes the resources atomically, in one changeset. Returns `None` without writing if a changeset is not needed, as for a single
-    /// resource, or if the control plane does not support changesets.
+    /// Writes the resources atomically, in one changeset. Returns `None` without writing in two cases: no changeset is needed (for example,
+    /// for a single resource), or the control plane does not support changesets.
     fn together(&self, client: &mut Client, changes: &Changes<'_>) -> Result<Option<Answer>> {
         let only_puts = changes.delete.is_empty();
         let path = match &self.plan {
@@ -294,7 +297,7 @@ impl Changes<'_> {
         put.or(self.delete.first().map(Pruned::mesh))
     }
 
-    /// The resources in the form of a rollout request.
+    /// Builds the body of a rollout request for these changes.
     fn request(&self) -> Value {
         let mut request = json!({"put": Value::from_iter(self.put.iter().map(|document| document.value.clone()))});
         if !self.delete.is_empty() {
@@ -365,7 +368,8 @@ impl Step {
         if self.rollout.is_none() {
             return Ok(("unchanged", shown));
         }
-        // Check that the rollout has ended: a control plane of an earlier release accepts this write but continues the rollout.
+        // This write should have aborted the rollout that was changing the resource. Check that it did, because older control planes accept
+        // the write but continue the rollout.
         let Document { kind, mesh, name, .. } = &self.document;
         match rollout::changing(&rollout::active(client, mesh)?, &kind.name, name) {
             Some(rollout) => Err(Error::failed(format!(
@@ -455,8 +459,8 @@ impl Diff {
     }
 }
 
-/// Builds the history query for the type or resource in `words`. If `words` is empty, the query filters by mesh only if the user
-/// named a mesh.
+/// Builds the query parameters that limit the change history to the resource type or resource named in `words`. If `words` is empty, the
+/// only filter is the mesh, and only if the user named one (`is_named`).
 pub(crate) fn selection(client: &mut Client, words: &[String], mesh: &str, is_named: bool) -> Result<String> {
     if words.is_empty() {
         return Ok(if is_named { format!("&mesh={}", part(mesh)) } else { String::new() });

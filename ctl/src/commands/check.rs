@@ -92,7 +92,8 @@ const PATHS: [&str; 15] = [
 struct Facts {
     /// Responses by path. A path is missing if the control plane does not serve it or the user may not read it.
     answers: BTreeMap<&'static str, Value>,
-    /// The control plane's own checks. Kuma and earlier releases have none.
+    /// The results of the health checks that the control plane runs itself. `None` for Kuma and for earlier Ursa releases, which have no
+    /// such checks.
     health: Option<Report>,
     cluster: Option<ClusterView>,
     applied: Option<Applied>,
@@ -143,7 +144,7 @@ impl Facts {
         })
     }
 
-    /// Builds the facts from the responses, and deserializes those of Ursa's own routes.
+    /// Builds `Facts` from the API responses. Responses of routes that only Ursa has are also deserialized into their types.
     fn of(answers: BTreeMap<&'static str, Value>) -> Result<Self> {
         let lists = answers.iter().filter(|(path, _)| path.starts_with("/events?"));
         let events = lists.map(|(path, list)| Ok((*path, typed(&list["items"])?)));
@@ -170,7 +171,8 @@ impl Facts {
         self.get(path).map_or(&[], |answer| crate::resource::items(answer, "/items"))
     }
 
-    /// Returns the findings of the control plane's own check `name`. Runs `fallback` instead if the control plane has no checks of its own.
+    /// Returns the findings of the health check `name`, which the control plane runs itself. If the control plane runs no health checks,
+    /// calls `fallback` instead.
     fn of_control_plane(&self, name: &str, fallback: fn(&Self) -> Vec<Finding>) -> Vec<Finding> {
         let Some(report) = &self.health else { return fallback(self) };
         let own = report.checks.iter().filter(|check| check.check == name);

@@ -46,7 +46,8 @@ impl Delete {
         let (mut client, mesh) = self.place.open()?;
         let kinds = Kinds::read(&mut client)?;
         let targets = if self.words.is_empty() {
-            // Delete in reverse order of creation, so that dependencies go last.
+            // Delete the resources in the reverse of the order in which `apply` creates them, so that a resource is deleted before those it
+            // depends on.
             let documents = self.files.in_order(&kinds, &mesh)?;
             let target = |document: crate::documents::Document| Target {
                 kind: document.kind,

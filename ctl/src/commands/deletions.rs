@@ -1,5 +1,5 @@
-//! `ursactl zone deletions`: shows resources that were missing when a zone reconnected. Their deletion is pending, and an administrator confirms or
-//! cancels it.
+//! `ursactl zone deletions`: shows the resources that a zone no longer had when it reconnected. Their deletion is pending, and an
+//! administrator can confirm or cancel it.
 use clap::Args;
 use ursa_api::deletions::{DeletionList, DeletionsView};
 use ursa_client::Change;

@@ -123,7 +123,8 @@ impl Steps {
     }
 
     fn start(&self, client: &mut Client, action: &str, request: &Value) -> Result<()> {
-        // With `--now` there are no further steps to follow, so this request itself waits until the zones have the change.
+        // With `--now`, the drain has a single step and no progress to follow. So make this request wait until the zones have received the
+        // change.
         let wait = if self.now { "?wait=5s" } else { "" };
         let answer = self.post(client, &format!("{action}{wait}"), request)?;
         let zone = &self.zone;

@@ -83,7 +83,7 @@ impl Events {
         print(&table(&events, !self.is_about_one()).render(width(), Paint::stdout()))
     }
 
-    /// Whether the user asked about a single named subject.
+    /// Whether the user asked for the events of a single resource, node or user.
     fn is_about_one(&self) -> bool {
         self.words.len() > 1 || self.words.iter().any(|word| word.contains('/'))
     }
@@ -119,7 +119,8 @@ impl Events {
     }
 }
 
-/// Returns the `GET /events` subject if `words` name a node or a user. Nodes and users have events, but are not resources.
+/// If `words` name a node or a user, returns the matching subject filter for `GET /events`. Nodes and users have events, although they are
+/// not resources.
 fn no_resource(words: &[String]) -> Option<String> {
     let (kind, name) = match words {
         [word] => word

@@ -176,7 +176,8 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
         let mesh = if shown.all_meshes { "" } else { target.mesh.as_str() };
         match target.kind.name.as_str() {
             _ if !is_table || revision.is_some() => {}
-            // Add lost proxies only if there is no label selector, because their labels are no longer known.
+            // Also list the proxies that have recently disappeared, unless there is a label selector. Their labels are no longer known, so
+            // a selector cannot match them.
             "Dataplane" if target.name.is_none() && query.is_empty() => found.extend(lost_proxies(client, &target.kind.list(mesh))),
             kind => health::judge(client, kind, mesh, &mut found)?,
         }
@@ -213,8 +214,8 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
     }
 }
 
-/// Returns a table row for each proxy that was lost in the last day. `list` is the path of the Dataplane list. Only Ursa's
-/// control planes report lost proxies.
+/// Returns a table row for each proxy that the control plane reports as lost in the last day (route `_lost`). `list` is the API path of the
+/// Dataplane list. Kuma has no such route, so the result is empty there.
 fn lost_proxies(client: &mut Client, list: &str) -> Vec<Value> {
     let lost = client.get(&format!("{list}/_lost")).unwrap_or_default();
     let row = |lost: LostProxy| {

@@ -149,8 +149,8 @@ impl Rollback {
             note("Nothing was changed.");
             return Ok(());
         }
-        // Send the exact revision and history id that the preview used. If the user gave a time, it could resolve to a different revision
-        // by now.
+        // Roll back to exactly the revision that the preview showed. If the user gave a time instead of a revision, that time could resolve
+        // to a different revision by now.
         body["to"] = json!(plan.to);
         body["history"] = json!(plan.history);
         body["dryRun"] = json!(false);

@@ -91,7 +91,7 @@ impl Inspect {
         }
         let paint = Paint::stdout();
         let mut out = format!("{}\n", paint.paint(Colour::Bold, &safe(title)));
-        // The global control plane knows that there is a certificate, but only the zone knows its SPIFFE ID.
+        // The global control plane knows whether the proxy has a certificate, but only the zone knows the proxy's SPIFFE ID.
         let overview = client.get(&format!("{path}/_overview"))?;
         let certified = !text(&overview, "/dataplaneInsight/mTLS/issuedBackend").is_empty();
         let identity = match text(&layout, "/spiffeId") {
@@ -256,7 +256,8 @@ fn callers(rules: &Value) -> Table {
 /// Returns the reason why an on-demand proxy has loaded the service that `port` belongs to. Returns `None` if the proxy has not loaded that
 /// service.
 fn cause(loaded: &Loaded, port: &str) -> Option<&'static str> {
-    // A port's KRI is its service's KRI, which ends in an underscore, followed by the section name.
+    // A prefix match finds the service, because the KRI (Kuma resource identifier) of a port is the KRI of its service followed by the
+    // port's section name.
     let service = loaded.items.iter().find(|service| port.starts_with(&service.kri))?;
     Some(service.cause.text())
 }

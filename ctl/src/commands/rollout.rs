@@ -51,7 +51,7 @@ pub(crate) struct InWaves {
 }
 
 impl InWaves {
-    /// Returns the query string for a write without a rollout.
+    /// Returns the query string for a direct write, which does not use a rollout: `?force=true` with `--force`, and otherwise empty.
     pub(crate) fn query(&self) -> &'static str {
         if self.force { "?force=true" } else { "" }
     }

@@ -1,7 +1,7 @@
 //! `ursactl get --watch`: lists resources, then shows each one that changes, until Ctrl-C.
 //!
-//! The control plane streams the changes. Tables of proxies and zones also show connection state, so the command watches their insights too and
-//! fetches the overview after each change. A resource is printed again only if it differs.
+//! The control plane streams the changes. Tables of proxies and zones also show the connection state. For these types, the command also
+//! watches the insight resources, and fetches the overview after each change. A resource is printed again only if its output has changed.
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
@@ -106,7 +106,7 @@ pub(crate) fn watch(client: &mut Client, targets: Vec<Target>, shown: &ListOptio
                 WatchEvent::Listed(all.into_iter().map(|resource| (key(&resource), resource)).collect())
             }
             WatchEvent::Put(key, _) | WatchEvent::Deleted(key) if has_overview => {
-                // Only the list route filters by label, so query the list for this one name.
+                // Fetch this one resource through the list route, because only that route can filter by label.
                 let path = format!("{}/_overview?name={}{labels}", kind.list(&key.0), part(&key.1));
                 let found = client.list(&path, usize::MAX)?;
                 match found.into_iter().find(|resource| text(resource, "/name") == key.1) {

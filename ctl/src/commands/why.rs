@@ -72,7 +72,7 @@ fn text(answer: &Answer) -> Result<String> {
     }
     let has = |verdict| answer.steps.iter().any(|step| step.verdict == verdict);
     let (is_sure, has_warnings) = (!has(Verdict::Unknown), has(Verdict::Warning));
-    // The first failed step says what to fix. The alarm says what caused the failure.
+    // Build the summary from the first failed step, which says what to fix, and from the alarm step, which says what caused the failure.
     let failed = answer.steps.iter().filter(|step| step.verdict == Verdict::Failed).enumerate();
     let failed = failed.filter(|(index, step)| *index == 0 || step.step == Step::Alarm);
     let last = failed.map(|(_, step)| step.message.as_str()).collect::<Vec<_>>().join(". ");
@@ -93,8 +93,8 @@ fn text(answer: &Answer) -> Result<String> {
     Ok(out)
 }
 
-/// Returns a short verdict for each service that a proxy calls, or `None` if the control plane gives no verdicts. It does not
-/// request Envoy statistics, so it never waits for a proxy.
+/// Returns a short text for each of `services` that says whether `caller` can call it. Returns `None` if the control plane cannot answer.
+/// The requests do not ask for Envoy statistics, so they never wait for a proxy.
 pub(crate) fn verdicts(client: &mut Client, mesh: &str, caller: &str, services: &[&str]) -> Option<Vec<String>> {
     let mut verdict = |service: &&str| {
         let answer: Answer = client.read_as(&(path(mesh, caller, service) + "?statistics=false")).ok()?;

@@ -11,7 +11,8 @@ const SYSTEM: [&str; 2] = ["ursa-system", "kuma-system"];
 /// Converts a Kubernetes object into the equivalent REST API resource.
 ///
 /// # Errors
-/// Fails if the object is not in the group `kuma.io`, or if its namespace restricts its scope.
+/// Fails if the object is not in the API group `kuma.io`. Also fails if the object is in a namespace other than the control plane's,
+/// because it would then apply to that namespace only.
 pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Map<String, Value>> {
     if object.remove("apiVersion").is_none_or(|version| version != "kuma.io/v1alpha1") {
         let told = document::for_kubernetes("`type`, `mesh`, `name`", "`spec` stays as it is");
@@ -30,7 +31,7 @@ pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Map<String, 
         )));
     }
     let known = kind.as_str().and_then(|kind| kind.parse::<Kind>().ok());
-    // In the REST API, the older kinds have their fields at the top level, not under `spec`.
+    // In the REST API, the older, Protobuf-based resource kinds have their fields at the top level, not under `spec`.
     if known.is_some_and(|kind| kind.descriptor().encoding != Encoding::Json)
         && let Some(Value::Object(spec)) = object.remove("spec")
     {

@@ -365,7 +365,8 @@ fn without_a_leader_the_words_of_the_node_that_answers_are_shown() {
     );
 }
 
-/// A standby node of a zone forwards connections to the active node.
+/// Checks that the client accepts a certificate that was issued for another of its addresses. This is needed because a zone's standby node
+/// forwards connections to the active node.
 #[test]
 fn a_certificate_may_have_the_name_of_another_node() {
     let bed = Bed::new();

@@ -17,14 +17,14 @@ pub struct Api {
     pub revision: u64,
     /// Whether the mock accepts several resources in one changeset.
     pub has_changesets: bool,
-    /// The rollouts of the mesh `default`, or `None` if the mock does not know that type. As in earlier releases, a rollout never
-    /// blocks a write.
+    /// The rollouts of the mesh `default`, or `None` to simulate a control plane without rollouts. The mock never rejects a write because
+    /// of a rollout, like earlier Ursa releases.
     pub rollouts: Option<Vec<Value>>,
     /// Whether a write with `force=true` ends the rollouts.
     pub aborts: bool,
-    /// Prepared responses for the first requests, whatever they ask for.
+    /// Prepared responses. The mock returns them, in order, for the first requests that it receives, regardless of method and path.
     pub first: Vec<(StatusCode, Value)>,
-    /// The stream that each watch connection gets, in order.
+    /// Prepared event streams for watch requests: the first connection gets the first stream, and so on.
     pub streams: Vec<&'static str>,
     /// Method, path and request id of all requests.
     pub seen: Vec<(String, String, String)>,
@@ -144,7 +144,7 @@ pub async fn answer(State(api): State<Shared>, method: Method, uri: Uri, headers
         ("POST", "/changesets") if api.has_changesets => {
             let asked: Value = serde_json::from_slice(&body).unwrap();
             if asked["delete"].is_array() {
-                // Report every resource as deleted, because all of them are in the deleted mesh.
+                // Simulate the deletion of a mesh that contains all resources: report every stored resource as deleted.
                 let gone = api
                     .resources
                     .values()

@@ -4,8 +4,8 @@ use serde_json::json;
 
 use crate::{TIMEOUTS, bed::Bed};
 
-/// Returns a mock control plane and a file with the resources that it stores. A running rollout changes `b`, and a finished rollout has
-/// changed `c`.
+/// Returns a mock control plane, and the path of a file that holds the same resources as the mock. A running rollout is changing the
+/// resource `b`, and a finished rollout lists the resource `c`.
 fn rolling_out() -> (Bed, String) {
     let bed = Bed::new();
     let file = bed.file("all.yaml", TIMEOUTS);

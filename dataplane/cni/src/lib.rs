@@ -15,21 +15,21 @@ use std::time::Duration;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use serde_json::{Value, json};
 
-/// Annotation of a Pod: the flags of `dataplane transparent-proxy install`, as a JSON list.
+/// The Pod annotation that requests traffic redirection. Its value is a JSON list of flags for `dataplane transparent-proxy install`.
 pub const ANNOTATION: &str = "ursa.io/redirect";
 const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 /// Maximum input size. Kubernetes limits the annotations of a Pod to 256 KiB.
 const MAX_INPUT: u64 = 4 * 1024 * 1024;
 /// Maximum size of the agent's response.
 const MAX_ANSWER: u64 = 64 * 1024;
-/// Default of `waitSeconds`: how long the plugin waits if the agent is not running. Waiting is faster than failing, because the kubelet retries only
-/// after 10 s.
+/// Default of the setting `waitSeconds`: how long the plugin waits for an agent that is not running. The Pod starts sooner this way than if
+/// the plugin failed, because the kubelet retries only after 10 s.
 const WAIT_SECONDS: u64 = 60;
 const ATTEMPTS_A_SECOND: u32 = 10;
 /// Timeout for the agent's response. One Pod takes a fraction of a second, but many Pods may start at once.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
-/// Error codes of the specification.
+/// Error codes from the CNI specification.
 #[derive(Clone, Copy)]
 enum Code {
     InvalidVariable = 4,
@@ -74,11 +74,12 @@ impl Call {
 
     fn add(&self, config: &Value) -> Result<(), (Code, String)> {
         let runtime = &config["runtimeConfig"];
-        // containerd writes `Servers`, and the conventions of CNI say `servers`.
+        // Accept both spellings: containerd writes `Servers`, but the CNI conventions specify `servers`.
         let nameservers = runtime["dns"].get("Servers").or(runtime["dns"].get("servers"));
         let nameservers = nameservers.and_then(Value::as_array).filter(|servers| !servers.is_empty());
         let flags = runtime["io.kubernetes.cri.pod-annotations"][ANNOTATION].as_str();
-        // If the runtime passes no annotations or no nameservers, the sidecar asks the agent itself.
+        // Do nothing if the Pod has no redirect annotation, or if the runtime passes no annotations or no nameservers. A sidecar that still
+        // needs redirection gets it later from the agent, which polls the sidecars.
         let (Some(flags), Some(nameservers)) = (flags, nameservers) else {
             return Ok(());
         };
@@ -117,7 +118,7 @@ fn ask_until_answered(socket: &str, request: &Value, netns: &File, seconds: u64)
     let mut retries = seconds.saturating_mul(ATTEMPTS_A_SECOND.into());
     loop {
         match ask(socket, request, netns) {
-            // Do not retry after a timeout, which has already used up the waiting time.
+            // Retry all errors except a response timeout (`WouldBlock`), because the plugin has then already waited long enough.
             Err(error) if retries > 0 && error.kind() != ErrorKind::WouldBlock => retries -= 1,
             answer => return answer,
         }

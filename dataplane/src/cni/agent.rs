@@ -28,12 +28,13 @@ use super::Request;
 use super::chain::{NetworkConfigs, PLUGIN};
 use super::pod;
 
-/// How often the agent looks for sidecars that wait for redirection, and checks that the cluster's network plugin has not overwritten the
-/// CNI configuration. Neither check delays a normal Pod start. Polling is needed because a waiting sidecar causes no event on the node.
+/// Interval of the agent's two periodic checks: whether a sidecar is waiting for its traffic to be redirected, and whether the cluster's
+/// network plugin has overwritten the CNI configuration. Neither check delays a normal Pod start. The agent must poll, because a waiting
+/// sidecar causes no event on the Kubernetes node.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of Pods that are redirected at the same time. Each redirection starts a few processes.
 const AT_ONCE: usize = 4;
-/// Timeout for the plugin's request, which it sends as soon as it connects.
+/// Timeout for reading a request from the CNI plugin. The plugin sends its request as soon as it connects.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
@@ -90,7 +91,7 @@ impl AgentArgs {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(Error::Runtime)?;
         let status = runtime.block_on(self.serve());
-        // A Pod that never finishes its request must not delay the shutdown.
+        // Do not wait for blocking tasks: a CNI plugin that never finishes sending its request must not delay the shutdown.
         runtime.shutdown_background();
         status
     }
@@ -210,11 +211,12 @@ impl Agent {
             Ok((netns, request)) => self.redirect(netns, request, "plugin").await,
             Err(why) => Err(why),
         };
-        // Ignore a failed write. If the plugin has given up, the runtime deletes the Pod's sandbox.
+        // Ignore a failed write of the response. It means that the plugin has given up, and the container runtime then deletes the Pod's
+        // sandbox.
         let _ = stream.write_all(json!({"error": done.err()}).to_string().as_bytes());
     }
 
-    /// Asks each Pod's sidecar whether it is waiting for redirection.
+    /// Periodically asks each Pod's sidecar whether it is waiting for redirection. This repairs Pods that started without the CNI plugin.
     async fn repair(self: Arc<Self>, folder: PathBuf, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(CHECK_EVERY, &cancel);
         while ticker.tick().await {
@@ -238,7 +240,8 @@ impl Agent {
     }
 
     async fn repair_one(&self, path: PathBuf) {
-        // Skip a file that is missing or is not a namespace. The runtime creates the file before it mounts the namespace, and removes both when the Pod ends.
+        // Skip a file that is missing or is not a namespace. Both cases are normal: the container runtime creates the file before it mounts
+        // the namespace on it, and removes the file when the Pod ends.
         let netns = File::open(&path).ok().filter(is_namespace);
         let Some(netns) = netns else { return };
         match spawn_blocking(|| (pod::enter(&netns, |inside| inside.ask_sidecar()), netns)).await {
@@ -251,7 +254,7 @@ impl Agent {
     /// Redirects a Pod, and logs the result.
     async fn redirect(&self, netns: File, request: Request, asked_by: &str) -> Result<(), String> {
         let _turn = self.turns.acquire().await;
-        // A Pod's name and namespace have at most 253 and 63 characters.
+        // Limit the length of `name.namespace` for the log. A Pod's name has at most 253 characters, and its namespace at most 63.
         let pod: String = request.pod.chars().take(317).collect();
         let done = spawn_blocking(move || pod::enter(&netns, |inside| inside.redirect(&request))).await;
         match done.unwrap_or_else(|error| Err(error.to_string())) {

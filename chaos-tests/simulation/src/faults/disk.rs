@@ -19,7 +19,7 @@ pub async fn sync_fails(world: World, mut rng: StdRng) {
     world.disk_is_bad(id, true);
     disk.fail_sync_in(rng.random_range(0..20));
     pause(ms(rng.random_range(500..3000))).await;
-    // Whatever happened, the node is restarted on the same disk.
+    // Restart the node on the same disk, whether or not a sync has failed by now.
     let how = if rng.random() { End::Kill } else { End::PowerLoss };
     world.end(id, how, ms(rng.random_range(10..500)));
     world.disk_is_bad(id, false);
@@ -59,7 +59,7 @@ pub async fn slow(world: World, mut rng: StdRng) {
     world.disk_is_bad(id, false);
 }
 
-/// Makes a snapshot now.
+/// Makes a random node take a snapshot now.
 pub async fn snapshot(world: World, mut rng: StdRng) {
     let id = any_node(&world, &mut rng);
     if let Some(running) = world.running(id) {
@@ -94,7 +94,8 @@ pub async fn snapshot_damaged(world: World, mut rng: StdRng) {
     note!(world.trace, "n{id}: its newest snapshot is damaged: {damaged:?}");
 }
 
-/// Returns the node's id and the name and length of its newest snapshot, if the node runs and can recover without that snapshot.
+/// Returns the node's ID, and the file name and size of its newest snapshot. Returns `None` unless the node is running and could recover
+/// without that snapshot.
 fn dispensable(world: &World, id: u64) -> Option<(u64, String, usize)> {
     let running = world.running(id).filter(|_| world.is_disk_well(id))?;
     let purged = running.store.status().purged;
@@ -105,8 +106,8 @@ fn dispensable(world: &World, id: u64) -> Option<(u64, String, usize)> {
         .filter(|(name, content)| name.ends_with(".snap") && !content.is_empty());
     let (newest, content) = whole.next()?;
     let spare = match whole.next() {
-        // The log normally reaches back to the previous snapshot. It may be shorter if the node received its newest snapshot from the
-        // leader, and has no second copy of that snapshot.
+        // The log normally reaches back to the previous snapshot. But if the node ever received a snapshot from the leader, the log may
+        // start later, so check how far it was purged.
         Some((before, _)) => !world.network.was_restored(id) || purged <= index(&before),
         // Nothing was purged, so the log is complete.
         None => purged.is_none(),

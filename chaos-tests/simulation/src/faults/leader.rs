@@ -13,7 +13,7 @@ use crate::{ms, pause};
 /// Number of attempts to transfer leadership back to the old leader.
 const TRIES: usize = 3;
 
-/// The leader hands over and continues as a follower.
+/// Transfers leadership away from the leader, which continues as a follower.
 pub async fn hand_over(world: World, _: StdRng) {
     let leader = leader_of(&world).and_then(|id| world.running(id));
     if let Some(running) = leader {

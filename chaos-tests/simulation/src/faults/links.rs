@@ -15,7 +15,7 @@ fn how_long(rng: &mut StdRng) -> Duration {
     ms(rng.random_range(50..longest))
 }
 
-/// Cuts these directions for a while.
+/// Drops all messages on the one-way links in `ways` for `time`. Each link is a pair of sender and receiver.
 async fn cut(world: &World, ways: Vec<(u64, u64)>, time: Duration) {
     let _cut = world.network.disturb(&ways, LinkFault::cut());
     pause(time).await;
@@ -85,7 +85,7 @@ pub async fn one_link(world: World, mut rng: StdRng) {
     cut(&world, vec![(a, b), (b, a)], how_long(&mut rng)).await;
 }
 
-/// Cuts a random set of directions.
+/// Cuts a random set of one-way links between the nodes.
 pub async fn some_directions(world: World, mut rng: StdRng) {
     let ways = all_ways(&world).into_iter().filter(|_| rng.random()).collect();
     cut(&world, ways, how_long(&mut rng)).await;

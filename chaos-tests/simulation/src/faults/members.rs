@@ -14,17 +14,17 @@ use super::any_node;
 use crate::world::{World, address};
 use crate::{ms, note, pause};
 
-/// Deadline of one request.
+/// Timeout of one request for a membership change.
 const REQUEST: Duration = Duration::from_millis(2500);
-/// Requests sent for one change.
+/// Maximum number of attempts to request one membership change.
 const REQUESTS: usize = 4;
 /// Pause between two requests.
 const BETWEEN: Duration = Duration::from_millis(300);
-/// Time in which a new node must have caught up.
+/// Time limit for a new node to catch up with the Raft group.
 const ARRIVAL: Duration = Duration::from_secs(8);
 const HOUR_MS: u64 = 3_600_000;
 
-/// Outcome of a change.
+/// Outcome of a membership change.
 #[derive(Debug)]
 pub(super) enum Outcome {
     Done(MemberDone),
@@ -33,7 +33,7 @@ pub(super) enum Outcome {
     Unknown,
 }
 
-/// Sends a change to random nodes until one of them reports the outcome.
+/// Requests a membership change at random nodes until one of them reports the outcome, or until `REQUESTS` attempts are used up.
 pub(super) async fn change(world: &World, rng: &mut StdRng, wanted: &MemberChange) -> Outcome {
     let mut doubt = false;
     for _ in 0..REQUESTS {
@@ -45,7 +45,8 @@ pub(super) async fn change(world: &World, rng: &mut StdRng, wanted: &MemberChang
                     note!(world.trace, "done: {done:?}");
                     return Outcome::Done(done);
                 }
-                // A refusal is final only if no earlier request for the same change may still be running.
+                // Treat a rejection as final only if no earlier attempt has an unknown outcome. Such an attempt could still make the
+                // change.
                 Some(Err(MemberError::Refused(objection))) if !doubt && objection != Objection::UnderWay => {
                     note!(world.trace, "refused: {objection}");
                     return Outcome::Refused;
@@ -105,7 +106,7 @@ pub async fn joins(world: World, mut rng: StdRng) {
 pub async fn leaves(world: World, mut rng: StdRng) {
     let Some(_turn) = world.turn() else { return };
     let ids = world.ids();
-    // Remove no node while another is joining, because the joining node needs the members that it was configured with.
+    // Do not remove a node while another node is joining. The joining node needs all members that are listed in its configuration.
     let all_in = ids.iter().all(|id| world.is_settled(*id));
     let fewest = if rng.random_range(0..6_u8) == 0 { 3 } else { 4 };
     if ids.len() < fewest || !all_in || !world.wiped_ids().is_empty() {

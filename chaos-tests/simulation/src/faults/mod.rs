@@ -19,10 +19,10 @@ use ursa_runtime::tasks::OnExit;
 use crate::world::World;
 use crate::{ms, note, pause};
 
-/// One fault. It is traced by its name and is over when the future completes.
+/// A function that injects one fault. The fault is over when the returned future completes.
 type Fault = fn(World, StdRng) -> BoxFuture<'static, ()>;
 
-/// All faults with their weights.
+/// All faults, each with its name and its weight for the random choice.
 const FAULTS: [(&str, u32, Fault); 29] = [
     ("kill", 6, |world, rng| Box::pin(crash::kill(world, rng))),
     ("power-loss", 6, |world, rng| Box::pin(crash::power_loss(world, rng))),

@@ -7,8 +7,8 @@ use super::{any_node, leader_of};
 use crate::world::World;
 use crate::{ms, note, pause};
 
-/// Time after a pause during which queued messages may still cause an election, in milliseconds. They may be votes or a leadership transfer
-/// from before the pause.
+/// For this many milliseconds after a paused process continues, an election is still expected. Votes or a leadership transfer that were
+/// queued before the pause can cause it.
 const OLD_NEWS: u64 = 1000;
 
 /// Pauses one process, often the leader.

@@ -56,7 +56,7 @@ pub async fn wiped(world: World, mut rng: StdRng) {
     world.elections_are_asked_for(true);
     if let Outcome::Done(_) = change(&world, &mut rng, &replace).await {
         world.count(|changes| changes.replaced += 1);
-        // The operator learns that the node was refused and stops restarting it.
+        // Simulate an operator who sees that the group rejects the wiped node, and stops restarting it.
         world.gone(node);
     }
     pause(ms(1000)).await;

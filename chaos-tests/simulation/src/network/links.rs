@@ -56,7 +56,7 @@ impl Links {
         }
     }
 
-    /// Adds a fault to all of these directions. Returns the number by which it is removed.
+    /// Adds a fault to the one-way links in `ways`. Returns the fault's number, which `take_away` needs to remove it.
     pub(super) fn put(&mut self, ways: &[(u64, u64)], fault: LinkFault) -> u64 {
         self.last += 1;
         for way in ways {

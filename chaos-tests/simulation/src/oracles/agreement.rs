@@ -10,7 +10,7 @@ use ursa_state::{Change, HistoryId, Revision, RevisionChanges, View};
 use super::conditions::Step;
 use crate::judge::Judge;
 
-/// What is known of one revision.
+/// The changes of one store revision, as the nodes reported them.
 #[derive(Clone, Debug)]
 pub struct Entry {
     /// Id of the operation that made the revision.
@@ -72,7 +72,8 @@ impl Agreement {
         }
         let hash = state_hash(view);
         let mut seen = self.seen.lock();
-        // Ignore the default history ID, because the first writes may be committed before the history gets its ID.
+        // Ignore the default history ID, which means "not set yet". The first writes may be committed before the store has generated its
+        // history ID.
         let named = Some(view.history_id()).filter(|history| *history != HistoryId::default());
         let history = named.map(|named| *seen.history.get_or_insert(named));
         if let Some(history) = history.filter(|history| Some(*history) != named) {

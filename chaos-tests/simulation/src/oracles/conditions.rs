@@ -30,7 +30,7 @@ pub struct Step {
     pub after: StoredVersion,
 }
 
-/// Judges all writes of a run. Revisions up to `kept_from` may have been compacted.
+/// Checks the precondition of every write in a run against the stored versions. Revisions up to `kept_from` may have been compacted.
 pub fn judge(
     conditions: &BTreeMap<String, Condition>,
     writes: &BTreeMap<String, WriteOutcome>,
@@ -79,7 +79,7 @@ fn fits(expect: Expect, stored: StoredVersion) -> bool {
     }
 }
 
-/// The agreed order of revisions, per key.
+/// For each key, its changes in the order of their revisions.
 struct Order<'a> {
     steps: BTreeMap<&'a ResourceKey, BTreeMap<Revision, &'a Step>>,
     kept_from: Revision,
@@ -104,8 +104,8 @@ impl<'a> Order<'a> {
         match (before, next) {
             (Some((revision, step)), _) if *revision >= self.kept_from => Some(step.after),
             (None, _) if self.kept_from == 0 => Some(None),
-            // The key's next change records its previous version. That is also the version at `at`, because no change after `at` was
-            // compacted.
+            // Use the `before` version of the key's next change. No change after `at` was compacted, so the key already had that version at
+            // `at`.
             (_, Some((_, step))) if at >= self.kept_from => Some(step.before),
             _ => None,
         }
@@ -151,8 +151,8 @@ mod tests {
         })
     }
 
-    /// Returns the changes of one key in a real state: created at revision 1, updated at 2, deleted at 3, and created again at 4. The
-    /// operations have the IDs `w1` to `w4`.
+    /// Applies four writes to one key of a real `State`, and returns the resulting changes. The key is created at revision 1, updated at 2,
+    /// deleted at 3, and created again at 4. The writes have the IDs `w1` to `w4`.
     fn revisions(judge: &Judge) -> BTreeMap<Revision, Entry> {
         let (mut state, agreement) = (State::default(), Agreement::new(judge.clone()));
         let ops = [put(1), put(2), Op::delete(key()), put(4)];

@@ -18,7 +18,7 @@ pub enum Action {
     Read(Value),
 }
 
-/// One operation on one key. Times are numbered over the whole run, so no two are equal.
+/// One read or write of one key. Its call and return times come from one counter for the whole run, so no two times are equal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
     pub action: Action,
@@ -27,7 +27,8 @@ pub struct Operation {
     pub returned: Option<u64>,
 }
 
-/// Steps after which a history counts as undecided. This is far more than any history has needed.
+/// Maximum number of steps in the search for a linear order. After that, the verdict is `Undecided`. No history has come close to this
+/// limit.
 const MAX_STEPS: u64 = 1_000_000;
 
 /// Result of a check.
@@ -78,7 +79,8 @@ fn smallest_prefix(history: &[Operation]) -> Vec<Operation> {
     shown.split_off(shown.len().saturating_sub(8))
 }
 
-/// Drops operations without influence: reads without an answer, and unanswered writes whose value was never read.
+/// Removes the operations that cannot affect the verdict: reads without a response, and writes without a response whose value was never
+/// read.
 fn prune(history: Vec<Operation>) -> Vec<Operation> {
     let read: HashSet<Value> = history
         .iter()
@@ -95,7 +97,7 @@ fn prune(history: Vec<Operation>) -> Vec<Operation> {
     history.into_iter().filter(matters).collect()
 }
 
-/// Checks the history of one register. It does not exist at the start.
+/// Checks whether the history of one register is linearizable. The register does not exist at the start of the history.
 pub fn check(history: Vec<Operation>) -> Verdict {
     let mut history = prune(history);
     history.sort_by_key(|op| op.called);
@@ -270,7 +272,7 @@ mod tests {
             vec![write(1, 1, 2), write(2, 3, 20), read(2, 4, 5), read(1, 6, 7)],
             // A deleted value that reappears.
             vec![write(1, 1, 2), delete(3, 4), read(1, 5, 6)],
-            // Two readers that see two orders.
+            // Readers see two concurrent writes in different orders.
             vec![write(1, 1, 10), write(2, 2, 11), read(1, 12, 13), read(2, 14, 15), read(1, 16, 17)],
             // A write with an unknown outcome took effect, was overwritten, and then reappeared.
             vec![write(1, 1, 0), read(1, 2, 3), write(2, 4, 5), read(1, 6, 7)],
@@ -283,7 +285,7 @@ mod tests {
         }
     }
 
-    /// A long history from a real register, and the same history with one answer changed.
+    /// Checks that a long history of a correct register is linearizable, and that it is not after one response is falsified.
     #[test]
     fn long_histories_are_decided_and_one_wrong_answer_is_found() {
         use rand::rngs::StdRng;
@@ -292,7 +294,8 @@ mod tests {
             let mut rng = StdRng::seed_from_u64(seed);
             let (mut value, mut history) = (None, Vec::new());
             for n in 1..=600_u64 {
-                // Each operation takes effect at time 100 n, with its call and return around that.
+                // Operation `n` takes effect at time `100 * n`. It is called a random time before that, and returns a random time after
+                // that.
                 let called = (100 * n).saturating_sub(rng.random_range(1..400)) * 1000 + n;
                 let returned = (100 * n + rng.random_range(1..400)) * 1000 + n;
                 let action = match rng.random_range(0..10_u8) {
@@ -313,7 +316,7 @@ mod tests {
             assert_eq!(check(history.clone()), Verdict::Linearizable, "seed {seed}");
             let nth = history.iter().rposition(|op| matches!(op.action, Action::Read(_))).unwrap();
             history[nth].action = Action::Read(Some(1_000_000));
-            // The search may give up, which is reported as well.
+            // Accept `Undecided` too: the oracle also reports a search that gave up as a failure.
             assert_ne!(check(history), Verdict::Linearizable, "seed {seed}");
         }
     }

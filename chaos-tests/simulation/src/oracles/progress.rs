@@ -20,7 +20,8 @@ use crate::{ms, pause};
 const PERIOD: Duration = Duration::from_millis(25);
 /// Longest allowed time without a leader, with the default timings.
 pub const LEADERLESS: Duration = Duration::from_secs(2);
-/// How long a group must have been connected before an election in it counts as an error. By then all members have heard the leader.
+/// Once a majority of nodes has been connected for this long, all of them have heard from the leader. An election among them then counts as
+/// an error.
 const SETTLED: Duration = Duration::from_secs(1);
 
 /// State of one running node.
@@ -29,7 +30,7 @@ pub struct Sample {
     /// Number of the node's process.
     pub process: u32,
     pub term: u64,
-    /// Whether the node leads and a majority answers it.
+    /// Whether the node is the leader and a majority responds to it.
     pub leads: bool,
     pub admitted: bool,
     /// Whether the node's disk fails, is slow or refuses writes, or did so until recently.
@@ -50,19 +51,21 @@ pub struct Observation {
     pub scale: u32,
 }
 
-/// The rules, applied to a sequence of observations. No I/O, no clock.
+/// Checks a sequence of observations for two failures: too long without a leader, and an election without a cause. It does no I/O and reads
+/// no clock.
 #[derive(Debug)]
 pub struct Rules {
     /// The connected majorities, each with the time at which it became connected. A majority is a list of node ids with process numbers.
     groups: BTreeMap<Vec<(u64, u32)>, Instant>,
     led: Instant,
-    /// The connected majority that included the leader in the last observation. `None` unless that leader had the newest term.
+    /// The connected majority of nodes to which the leader belonged in the last observation. It is `None` if any node had a higher term
+    /// than the leader.
     leader_group: Option<Vec<(u64, u32)>>,
     /// Process number and term of each node when it was last seen.
     terms: BTreeMap<u64, (u32, u64)>,
     /// The start time of each current disk fault, by node id and process number.
     ill: BTreeMap<(u64, u32), Instant>,
-    /// The last observed leader, its term, and since when a majority has answered it.
+    /// The last observed leader: its node ID, its term, and the time since which a majority has responded to it.
     leading: Option<(u64, u64, Instant)>,
     /// The largest factor by which any node has lengthened its timeouts since the group last had a leader.
     scale: u32,
@@ -87,8 +90,8 @@ impl Rules {
         self.terms.values().map(|(_, term)| *term).max()
     }
 
-    /// Records each node's term. Returns the node whose term rose highest, with that term. Restarted nodes are ignored, because their term
-    /// may have risen before the restart.
+    /// Records each node's Raft term. Among the nodes whose term has increased, returns the ID and term of the one with the highest term.
+    /// Restarted nodes are ignored, because their term may have increased before the restart.
     fn rose(&mut self, observation: &Observation) -> Option<(u64, u64)> {
         let mut furthest: Option<(u64, u64)> = None;
         for (id, sample) in &observation.nodes {
@@ -171,7 +174,8 @@ impl Rules {
     }
 }
 
-/// Returns the connected majorities: sets of nodes that can all reach each other, and are a majority of the voters that each of them knows.
+/// Returns the connected majorities. In such a set of nodes, all can reach each other, and each node regards the set as a majority of the
+/// voters.
 fn groups(observation: &Observation) -> Vec<Vec<(u64, u32)>> {
     let linked = |a: u64, b: u64| a == b || observation.links.contains(&(a.min(b), a.max(b)));
     let votes = |id: &u64, sample: &Sample| sample.admitted && !sample.ill && sample.voters.iter().flatten().any(|voter| voter == id);
@@ -279,8 +283,8 @@ mod tests {
         late.nodes.get_mut(&3).unwrap().term = 2;
         let before = || std::iter::once(ill(shot(None, 1, &[(1, 2)])));
         assert_eq!(judge(before().chain(calm().map(ill)).chain([late.clone()])), Vec::<String>::new());
-        // Here the disk fault either began under the current leader or has ended meanwhile. So the vote cannot be left over from an earlier
-        // election, and is an error.
+        // In these two cases, the disk fault began after the current leader was elected, or is already over. So the higher term cannot come
+        // from a delayed vote of an earlier election, and the oracle must report it.
         assert_eq!(judge(calm().chain(calm().map(ill)).chain([late.clone()])).len(), 1);
         assert_eq!(judge(before().chain(calm()).chain([late])).len(), 1);
     }
@@ -326,7 +330,7 @@ mod tests {
         // Two connected nodes of three are a majority. Without links there is no majority.
         assert_eq!(judge(std::iter::repeat_n(shot(None, 1, &[(2, 3)]), 60)).len(), 1);
         assert_eq!(judge(std::iter::repeat_n(shot(None, 1, &[]), 60)), Vec::<String>::new());
-        // The timer restarts whenever there is a leader.
+        // The time without a leader is counted from zero again after each observation that has a leader.
         let led = none(15).chain([shot(Some(1), 1, &ALL)]).chain(none(15));
         assert_eq!(judge(led), Vec::<String>::new());
     }

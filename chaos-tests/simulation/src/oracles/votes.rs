@@ -48,13 +48,13 @@ struct Headed {
     vote: Vote,
 }
 
-/// Reads a version byte and JSON.
+/// Parses a message that consists of a version byte followed by JSON.
 fn parse<T: for<'a> Deserialize<'a>>(payload: &[u8]) -> Option<T> {
     let (_, json) = payload.split_first()?;
     serde_json::Deserializer::from_slice(json).into_iter().next()?.ok()
 }
 
-/// Reads a version byte, the length of the JSON in four bytes, and the JSON.
+/// Parses the JSON header of a message that starts with a version byte, the header's length in four bytes, and the header.
 fn parse_head<T: for<'a> Deserialize<'a>>(payload: &[u8]) -> Option<T> {
     serde_json::Deserializer::from_slice(payload.get(5..)?).into_iter().next()?.ok()
 }
@@ -85,7 +85,7 @@ impl Votes {
         }
     }
 
-    /// Checks an answer that `node` sends.
+    /// Checks a response that `node` sends.
     pub fn answered(&self, node: u64, method: &str, message: &[u8]) {
         if method != "Vote" {
             return;

@@ -22,7 +22,7 @@ pub enum WriteOutcome {
     Nothing,
 }
 
-/// Judges all writes of a run. Revisions up to `kept_from` may have been compacted.
+/// Checks the response to every write in a run against the committed revisions. Revisions up to `kept_from` may have been compacted.
 pub fn judge(writes: &BTreeMap<String, WriteOutcome>, revisions: &BTreeMap<Revision, Entry>, kept_from: Revision, judge: &Judge) {
     let mut by_actor: BTreeMap<&str, Vec<Revision>> = BTreeMap::new();
     for (revision, entry) in revisions {

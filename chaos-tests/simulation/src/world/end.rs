@@ -34,7 +34,7 @@ impl End {
     }
 }
 
-/// All files without trailing zeros, because preallocated space is no content.
+/// Returns the content of all files on the disk. Trailing zeros are removed, because they are only preallocated space.
 fn content(disk: &SimDisk) -> BTreeMap<(&'static str, String), Vec<u8>> {
     let mut all = BTreeMap::new();
     for folder in FOLDERS {

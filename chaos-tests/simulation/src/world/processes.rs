@@ -17,7 +17,7 @@ use crate::note;
 use crate::pause;
 use crate::process_pause::ProcessPause;
 
-/// Pause before a refused node is started again.
+/// Delay before restarting a node that the Raft group has rejected.
 const AGAIN: Duration = Duration::from_millis(1500);
 /// Interval of the checks that a node without its data folder stays out of the Raft group.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

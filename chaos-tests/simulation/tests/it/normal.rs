@@ -1,4 +1,4 @@
-//! Seeded defects are compiled only into builds that ask for them.
+//! Tests that the deliberate defects, which check that the simulation finds bugs, are compiled only into builds that enable them.
 use std::process::Command;
 
 use ursa_store::defects;
@@ -39,7 +39,8 @@ fn a_build_says_whether_it_can_be_wrong() {
         .args(["one", "--seed", "1", "--seconds", "1", "--json", "--defect", "vote-forgotten"])
         .output()
         .unwrap();
-    // If seeded defects are not compiled in, the program exits with an error before it runs anything. Otherwise it prints a report.
+    // The program was asked to enable a deliberate defect. If the defects are not compiled in, it exits with an error and prints nothing on
+    // stdout. Otherwise it prints a report.
     assert_eq!(run.stdout.is_empty(), !defects::COMPILED);
     let text = String::from_utf8_lossy(&run.stderr);
     assert_eq!(text.contains("built without defects"), !defects::COMPILED, "{text}");

@@ -39,8 +39,8 @@ fn failure(report: &Report, seconds: u64) -> String {
     )
 }
 
-/// Minimum count of each effect over the two hundred seeds. The usual counts are far higher, so a lower count means that a fault no longer
-/// works.
+/// For each effect of the injected faults, the minimum number of times it must occur in the 200 seeds. The usual counts are far higher, so
+/// a lower count means that the fault injection is broken.
 const FEWEST: [(&str, u64); 18] = [
     ("processes killed", 80),
     ("power losses", 80),
@@ -74,7 +74,7 @@ fn two_hundred_seeds_pass() {
     });
     println!("{done}");
     assert_eq!(runs, 200);
-    // Lower counts would mean that the run has tested hardly anything.
+    // Check that the clients did enough work. With lower counts, the simulation would have tested almost nothing.
     assert!(done.acknowledged > 20_000 && done.unknown > 100, "{done}");
     assert!(done.early > 500 && done.overtaken > 5, "{done}");
     assert!(done.first > 150 && done.returned > 5, "{done}");
@@ -123,7 +123,8 @@ fn the_same_seed_gives_the_same_trace() {
     assert_eq!(hashes.len(), alone.len(), "other seeds give other traces");
 }
 
-/// `make simulate-quiet` runs this for an hour. In seed 7, the round trip between the nodes is 300 ms.
+/// Checks that no election happens in a run without faults. Seed 7 adds a round-trip time of 300 ms between the nodes. `make
+/// simulate-quiet` runs the same check for an hour.
 #[test]
 fn nobody_is_elected_while_nothing_is_disturbed() {
     for seed in ["3", "7"] {

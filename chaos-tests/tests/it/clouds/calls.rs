@@ -24,7 +24,8 @@ pub(super) async fn mesh(data: &tempfile::TempDir) -> Option<Clouds> {
     Some(clouds)
 }
 
-/// Makes calls at the same time, and counts them by the instance that answered. Failed calls count under `failed`.
+/// Makes the calls concurrently, and returns how many of them each backend instance served. Failed calls are counted under the key
+/// `failed`.
 pub(super) async fn shares(caller: &Caller, calls: impl Iterator<Item = Call>) -> BTreeMap<String, usize> {
     let mut shares = BTreeMap::new();
     for outcome in join_all(calls.map(|call| caller.call(call))).await {
@@ -139,7 +140,8 @@ async fn an_ingress_behind_a_load_balancer_stops_without_a_lost_call() {
     }
 
     let mut stopping = clouds.signal("ingress-1", Signal::SIGTERM).unwrap();
-    // Simulate a slow load balancer: it keeps sending new connections to the old ingress after the callers' zone has learned of the drain.
+    // Simulate a slow load balancer. It keeps sending new connections to the old ingress, even after zone east has learned that this
+    // ingress is draining.
     let east = clouds.zone("east").unwrap();
     let heard = until("zone east hears of the drain", async || {
         let addresses = east.get("/meshes/default/meshzoneaddresses").await?.to_string();

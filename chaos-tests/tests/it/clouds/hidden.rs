@@ -196,7 +196,7 @@ async fn two_hidden_zones_call_each_other_through_an_http_proxy_and_neither_can_
     let _backend = clouds.start_backend_in("east", 2).await.unwrap();
     let to_east = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend", "kuma.io/zone": "east"}, "port": 80});
     let networking = json!({"inbound": [{"port": 80, "servicePort": 9000}], "outbound": [{"port": 20_080, "backendRef": to_east}]});
-    // Both zones use this address.
+    // A proxy in zone east has the same IP address as this sidecar in zone west.
     let ip = Ipv4Addr::new(127, 0, 2, 1);
     clouds.start_sidecar("west", ("till", "till"), ip, networking).await.unwrap();
     let till = Caller::start(Protocol::Http1, (Ipv4Addr::LOCALHOST, 20_080).into());

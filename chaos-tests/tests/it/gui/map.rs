@@ -81,7 +81,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     let before = tab.run(POSITIONS).await?;
 
     shop::set_outage(true).await?;
-    // A busy machine can make other calls slow, so only the failing nodes count.
+    // Check only the services that the map marks as failing. On a busy machine, it may also mark other services as slow.
     has(&tab, ".node.bad.root .name", &["pay"]).await?;
     has(&tab, ".node.bad.consequence .name", &["checkout"]).await?;
     tab.shows("ROOT CAUSE").await?;
@@ -95,7 +95,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     }
     tab.check_layout(&pictures, "map-outage").await?;
 
-    // Pressing Enter on the root cause opens its neighbourhood, which shows the whole call chain.
+    // Press Enter on the service that is marked as the root cause. The map must then show the whole call chain of that service.
     tab.run("document.querySelector('.node.bad.root').focus()").await?;
     tab.press(ENTER).await?;
     has(&tab, ".node .name", &["checkout", "pay", "web"]).await?;

@@ -43,15 +43,15 @@ async fn an_application_that_fails_hangs_or_dies_is_named() {
         Expected::new("errors", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
         Expected::new("hangs", "application", ["gave up"; 4]),
         Expected::new("dies", "application", ["status 503", "gRPC status UNAVAILABLE", CLOSED, CLOSED]),
-        // In TCP, a truncated response looks like a complete response.
+        // No alarm is expected for the two TCP protocols, because a truncated TCP response looks like a complete one.
         Expected::new("breaks", "application", ["broke off", "broke off", "", ""]),
         Expected::new("one-errs", "instance", [&errs; 4].map(String::as_str)),
-        // Retries hide this outage from HTTP and gRPC callers. A TCP caller in another zone knows only the ingress, not the
-        // instance behind it.
+        // No alarm is expected for HTTP and gRPC, because retries hide the dead instance. For TCP, the alarm cannot name the instance,
+        // because a caller in another zone sees only the zone ingress.
         Expected::new("one-dies", "application", ["", "", CLOSED, CLOSED]),
         Expected::new("last", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
-        // No alarm is expected for server-first TCP: the server's greeting counts as a response, and it arrives before the connection is
-        // closed.
+        // No alarm is expected for the TCP protocol in which the server speaks first. The server's greeting arrives before the connection
+        // is closed, and counts as a successful response.
         Expected::new("middle", "dependency", ["last in west", "last in west", "last in west", ""]),
     ];
     expect_alarms(&mesh, &expected).await;

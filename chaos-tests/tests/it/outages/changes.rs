@@ -126,8 +126,8 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
     let mut expected = vec![
         Expected::new("denied", "change", ["MeshTrafficPermission denied-all"; 4]),
         Expected::new("limited", "change", ["MeshRateLimit limited-all"; 4]),
-        // No alarm is expected for server-first TCP: the server's greeting counts as a response, so the timeout looks like the close of an
-        // idle connection.
+        // No alarm is expected for the TCP protocol in which the server speaks first. The server's greeting counts as a response, so the
+        // timeout looks like the normal close of an idle connection.
         Expected::new("timed-out", "change", ["MeshTimeout timed-out-all", "400ms", "timed out", ""]),
         Expected::new("cut", "change", ["MeshTimeout cut-all", "450ms", "", ""]),
         Expected::new("rerouted", "change", ["Route rerouted-all"; 4]),
@@ -137,7 +137,7 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
         let (_, revision) = revisions.iter().find(|(service, _)| alarm["service"]["name"] == *service).unwrap();
         assert_eq!(alarm["cause"]["revision"], *revision, "{alarm}");
     }
-    // Callers that are denied at the handshake still count in the RBAC filter's counter.
+    // Check that the RBAC filter's `denied` counter also counts callers that are denied during the handshake.
     let (_, stats) = mesh
         .clouds
         .ursactl(&["inspect", "proxy", &instance("denied", 0), "--type", "stats"])
@@ -159,7 +159,8 @@ async fn each_of_several_bad_changes_is_named_by_its_own_alarm() {
 /// Starts the rollout of a change, and returns the rollout's name. The first wave is 10 % of the proxies.
 async fn roll_out(mesh: &Mesh, service: &str, column: Column) -> String {
     let name = format!("{service}-{}", column.name);
-    // Ignore the latency gate unless the change is a delay. Other tests keep the machine busy, which slows calls down without any change.
+    // Turn off the rollout's latency check, unless the change under test adds a delay. Other tests keep the machine busy, which can slow
+    // calls down for unrelated reasons.
     let ignore: &[&str] = if service == "delayed" { &[] } else { &["slow"] };
     let body = json!({"name": name, "waves": "rest 10%; west; east", "bake": "10s", "minCalls": 5, "ignore": ignore, "put": change(service, Some(column))});
     mesh.global()
@@ -205,8 +206,8 @@ async fn bad_rollouts_are_rolled_back_in_each_protocol_and_harmless_ones_succeed
             let (phase, words) = match (service, column.protocol) {
                 ("healthy", _) => ("Succeeded", String::new()),
                 (OUTSIDE, Protocol::Tcp) => ("TakenBack", "from exporter".to_owned()),
-                // The rollout pauses here: Ursa sees that a timeout closes these connections, but cannot know whether the response was
-                // complete.
+                // The rollout must pause in these cases. Ursa sees that a timeout closes the TCP connections, but it cannot know whether
+                // the response was complete.
                 ("cut", Protocol::Tcp) | ("timed-out", Protocol::TcpServerFirst) => ("Paused", "cannot see".to_owned()),
                 (OUTSIDE, _) | ("delayed", Protocol::Tcp) | ("cut" | "delayed", Protocol::TcpServerFirst) => continue,
                 _ => ("TakenBack", format!("to {service}")),

@@ -31,7 +31,7 @@ async fn restarts_stalls_and_a_stopped_control_plane_are_no_outage() {
     }
     mesh.call(&["cart", "report"], 1, 10).await;
 
-    // A job ends, and the last proxy of its service stops.
+    // Simulate a job that finishes: stop the calls to `report`, and then stop the only proxy of that service.
     for mut job in mesh.cells.extract_if(.., |cell| cell.service == "report").collect::<Vec<_>>() {
         job.stop().await;
     }
@@ -41,7 +41,7 @@ async fn restarts_stalls_and_a_stopped_control_plane_are_no_outage() {
         stop_in_order(&mut mesh, &instance("cart", index)).await;
     }
     mesh.clouds.signal_all(Signal::SIGSTOP).unwrap();
-    // This sleep is the stall under test. It does not wait for a condition.
+    // All processes stay paused for one second. This pause is the event under test, not a wait for a condition.
     tokio::time::sleep(Duration::from_secs(1)).await;
     mesh.clouds.signal_all(Signal::SIGCONT).unwrap();
     mesh.wait_for_good_calls(50).await;

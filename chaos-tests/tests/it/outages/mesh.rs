@@ -11,7 +11,8 @@ use ursa_model::{Kind, Labels, Resource, ResourceKey, share::Share};
 use ursa_test_kit::wait;
 use ursa_test_kit::workloads::{Body, Call, Caller, Failure, Fault, Outcome, Protocol, Server, SteadyCalls};
 
-/// A protocol of the matrix. `name` is the name of its port, and of the workload that calls that port.
+/// One protocol that the outage tests cover: a column of the outage matrix. `name` names both the protocol's port and the workload that
+/// calls this port.
 #[derive(Clone, Copy, Debug)]
 pub struct Column {
     pub name: &'static str,
@@ -35,8 +36,8 @@ const APPLICATION: u16 = 9000;
 const PERIOD: Duration = Duration::from_millis(500);
 
 impl Column {
-    /// Returns the calls that this protocol's callers make. All make a quick call, and HTTP adds a POST. All except server-first
-    /// TCP also make a download or stream that takes 500 ms.
+    /// Returns the calls that the callers of this protocol make. Every protocol has a short call, and HTTP also has a POST. Every protocol
+    /// except `TcpServerFirst` also has a download or stream that takes 500 ms.
     pub fn calls(self) -> Vec<Call> {
         let download = Call::default().download(Body::chunks(2, 1024, Duration::from_millis(250)));
         let calls = match self.protocol {
@@ -128,7 +129,7 @@ pub fn service_ref(name: &str) -> Value {
 }
 
 impl Mesh {
-    /// Starts the control planes and the ingress. Everybody may call everybody. Skips the test if a program is missing.
+    /// Starts the control planes and the zone ingress, with a permission that allows all calls. Skips the test if a program is missing.
     pub async fn start() -> Option<Self> {
         let data = tempfile::tempdir().unwrap();
         let mut clouds = crate::clouds::clouds(&data, 1)?;
@@ -173,7 +174,7 @@ impl Mesh {
         self.add_instance_in("west", service, dependency).await;
     }
 
-    /// Like [`Mesh::add_instance`], in either zone.
+    /// Like [`Mesh::add_instance`], but starts the instance in the given zone.
     pub async fn add_instance_in(&mut self, zone: &str, service: &'static str, dependency: Option<&'static str>) {
         let ip = self.next_address();
         let host = if zone == "west" { &self.clouds.west } else { &self.clouds.east };
@@ -214,8 +215,8 @@ impl Mesh {
         }
     }
 
-    /// Starts a calling workload in zone east for each protocol, named `prefix` plus the column's name. Returns the indexes of
-    /// the new cells, which make no calls yet.
+    /// Starts one calling workload in zone east for each protocol. Its name is `prefix` followed by the protocol's name. Adds a `Cell` for
+    /// each pair of protocol and service, and returns the indexes of these cells. They make no calls yet.
     pub async fn add_callers(&mut self, prefix: &str, services: &[&'static str], instances: usize) -> std::ops::Range<usize> {
         self.wait_for_services(services).await;
         let first = self.cells.len();

@@ -63,7 +63,8 @@ async fn an_expired_certificate_and_a_wrong_clock_are_named() {
     mesh.clouds.proxy_environment = shim.environment("late").unwrap().into();
     mesh.add_callers("late-", &["cart"], 1).await;
 
-    // Start the calls only after the certificate has expired, because open connections and resumed TLS sessions would keep working.
+    // Set the clocks of the `late` proxies back by an hour, and kill the control plane of zone west, so that a certificate there expires.
+    // Start the calls only after the expiry, because open connections and resumed TLS sessions would keep working.
     shim.set("late", Effect::ClockOffset, -3_600_000).unwrap();
     mesh.clouds.signal("west", Signal::SIGKILL).unwrap();
     let end = Timestamp(Timestamp::now().0 + 12_000);

@@ -39,7 +39,7 @@ pub async fn until_right(what: &str, problems: impl AsyncFnMut() -> Vec<String>)
     wait.for_state(problems, Vec::is_empty).await;
 }
 
-/// Returns the alarms of the global control plane. Uncertain ones (notices) are left out.
+/// Returns the alarms of the global control plane that are marked as `certain`. The others are only notices.
 pub async fn alarms(mesh: &Mesh) -> Vec<Value> {
     let answer = mesh.global().get("/traffic/alarms").await.unwrap();
     let certain = items(&answer, "alarms").iter().filter(|alarm| alarm["certain"] == true);
@@ -106,8 +106,9 @@ pub async fn expect_reports(mesh: &Mesh, expected: &[Expected]) {
     .await;
 }
 
-/// Stops all calls, and compares the global control plane's figures with the callers' results. The number of calls and the share
-/// of bad calls must agree within 2 percentage points. `unseen` selects the cells in which Ursa cannot see the failures.
+/// Stops all calls, and compares the global control plane's statistics with the callers' results. The number of calls and the share of
+/// failed calls must agree within 2 percentage points. `unseen` selects the pairs of protocol and service whose failures Ursa cannot
+/// detect.
 pub async fn expect_figures(mesh: &mut Mesh, unseen: impl Fn(&Cell) -> bool) {
     futures::future::join_all(mesh.cells.iter_mut().map(Cell::stop)).await;
     until_right("the figures agree with the callers' results", async || {

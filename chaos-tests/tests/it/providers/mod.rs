@@ -43,7 +43,7 @@ fn run(dir: &Path, command: &str) -> anyhow::Result<Vec<u8>> {
     Ok(output.stdout)
 }
 
-/// Stores a MeshIdentity. Its name sorts before that of the mesh's first identity, so it takes over all proxies.
+/// Stores a MeshIdentity that selects all proxies. It wins over the mesh's existing MeshIdentity, because its name sorts first.
 async fn put_identity(mesh: &Mesh, mut spec: Value) -> anyhow::Result<()> {
     spec["selector"] = json!({"dataplane": {"matchLabels": {}}});
     let identity = json!({"type": "MeshIdentity", "mesh": "default", "name": "company", "spec": spec});
@@ -52,7 +52,7 @@ async fn put_identity(mesh: &Mesh, mut spec: Value) -> anyhow::Result<()> {
         .map(drop)
 }
 
-/// Waits until the call of each zone gets this status.
+/// Waits until the test call in every zone returns this HTTP status.
 async fn calls_get(mesh: &Mesh, status: u16) -> anyhow::Result<()> {
     for call in mesh.calls() {
         let look = async || {

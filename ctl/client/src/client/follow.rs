@@ -77,7 +77,7 @@ impl Client {
                 take(event)
             });
             match ended {
-                // Wait until the control plane has elected a leader.
+                // The control plane was reachable before and is now unavailable, for example during a leader election. Keep retrying.
                 Err(AttemptError::Fatal(error)) if connected && error.exit() == Exit::Unreachable => {}
                 Err(AttemptError::Fatal(error)) => return Err(error),
                 // Give up if no connection has ever succeeded: the address may be wrong.

@@ -11,7 +11,7 @@ pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, t
     let mut message = match (title, detail) {
         ("", "") => format!("{address} answers {status}"),
         ("Failed to retrieve Mesh", _) => "there is no such mesh".to_owned(),
-        // These details add nothing to the title and the fields below.
+        // The detail is empty or generic, so show the title. The invalid fields are appended below.
         (title, "" | "Resource is not valid" | "Not found") => title.to_owned(),
         (_, detail) => detail.to_owned(),
     };
@@ -35,7 +35,8 @@ pub(super) fn explain(status: StatusCode, body: Option<&Value>, address: &str, t
             Exit::Denied
         }
         StatusCode::FORBIDDEN => {
-            // Other 403 responses are not about authentication, for example when a machine's token was already used.
+            // Suggest logging in only for "Access Denied". Other 403 responses have other causes, such as an enrolment token that was
+            // already used.
             if token.is_empty() && title == "Access Denied" {
                 message += "; you are not logged in: `ursactl login` takes a token";
             }

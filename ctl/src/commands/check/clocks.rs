@@ -24,7 +24,8 @@ pub(super) fn differences(facts: &Facts) -> Vec<Finding> {
             ))
         })
     });
-    // Report each clock once. A drifting clock causes several events, whose messages differ only after " is ".
+    // Report each clock once. A drifting clock causes several events. Their messages have the same text before the word " is ", so that
+    // text identifies the clock.
     let mut reported = BTreeMap::new();
     for event in facts.events(EVENTS) {
         let (zone, message) = (&event.subject.name, &event.message);

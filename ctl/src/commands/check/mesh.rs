@@ -22,7 +22,7 @@ pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
         )
     };
     let mut found: Vec<Finding> = unready.map(finding).collect();
-    // A global control plane learns the state of an identity in a zone from that zone's events.
+    // A global control plane does not see the status of a MeshIdentity in the zones, so look for warning events from the zones.
     let told = facts.events("/events?type=Warning&reason=CertificateNotIssued&since=1h");
     found.extend(told.filter(|event| !event.zone.is_empty()).map(|event| {
         let (identity, zone, why) = (&event.subject.name, &event.zone, &event.message);
@@ -52,7 +52,8 @@ pub(super) fn connections(facts: &Facts) -> Vec<Finding> {
     check::connections(&facts.healths("/dataplanes/_overview"))
 }
 
-/// Says that the calls were not checked, because the control plane has no checks of its own.
+/// Returns a finding that tells the user that calls were not checked. It is used for control planes that run no health checks themselves,
+/// such as Kuma.
 pub(super) fn unchecked_calls(facts: &Facts) -> Vec<Finding> {
     let message = "Calls, ingresses and rollouts are not checked: the control plane is Kuma or an earlier release";
     Vec::from_iter(
@@ -96,7 +97,8 @@ pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
     found
 }
 
-/// Parses a version into numbers. Ursa's version follows the Kuma API version: `3.0.0-preview.ursa.0.1.0`.
+/// Parses a version into its numbers. In a version such as `3.0.0-preview.ursa.0.1.0`, only the part after `.ursa.` is used: the part
+/// before it is the Kuma API version.
 fn numbers(version: &str) -> Vec<u64> {
     let own = version.rsplit_once(".ursa.").map_or(version, |(_, own)| own);
     own.split(['.', '-', '+']).map_while(|part| part.parse().ok()).collect()

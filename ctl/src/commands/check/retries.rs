@@ -45,8 +45,8 @@ pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
     facts.items("/meshretries").iter().filter_map(finding).collect()
 }
 
-/// Returns the policy with the retry conditions that a new mesh gets, or `None` if the policy needs no update. Other values are kept. A
-/// section is not changed if the user has customized its conditions or disabled the section.
+/// Returns a copy of the MeshRetry policy with the retry conditions that a new mesh gets by default, or `None` if the policy needs no
+/// update. The `http` or `grpc` section stays unchanged if the user has set its conditions or disabled its retries.
 fn updated(policy: &Value) -> Option<Value> {
     let is_old = |section: &Value| {
         section.is_object() && section["numRetries"] != 0 && section["retryOn"].is_null() && section["retriableRequestHeaders"].is_null()

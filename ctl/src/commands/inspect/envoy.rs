@@ -54,7 +54,8 @@ pub(crate) struct Details {
 }
 
 impl View {
-    /// Returns the view's API route, relative to the proxy's path. Returns `None` for the policies view.
+    /// Returns the API route of the output that `--type` selects, relative to the proxy's path. Returns `None` for policies and rules,
+    /// which are not Envoy data.
     fn question(&self) -> Option<&'static str> {
         match self.view {
             _ if self.log_level.is_some() => Some("logging"),
@@ -68,12 +69,12 @@ impl View {
         }
     }
 
-    /// Whether this view shows data of an Envoy. Only proxies have such views.
+    /// Whether `--type` selects Envoy data, which exists only for proxies.
     pub(super) fn is_of_envoy(&self) -> bool {
         self.question().is_some()
     }
 
-    /// Prints the Envoy view. Returns `false` if none was requested.
+    /// Prints the Envoy data that `--type` selects. Returns `false` if no Envoy data was requested.
     pub(super) fn show(&self, details: &Details, client: &mut Client, path: &str) -> Result<bool> {
         let question = self.question();
         details.check(question)?;
