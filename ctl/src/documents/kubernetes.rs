@@ -11,8 +11,8 @@ const SYSTEM: [&str; 2] = ["ursa-system", "kuma-system"];
 /// Converts a Kubernetes object into the equivalent REST API resource.
 ///
 /// # Errors
-/// Fails if the object is not in the API group `kuma.io`. Also fails if the object is in a namespace other than the control plane's,
-/// because it would then apply to that namespace only.
+/// Fails if the object is not in the API group `kuma.io`. Also fails if the object has a namespace that is not in `SYSTEM`: Kubernetes
+/// limits such an object to its namespace, but the converted resource would apply to the whole mesh.
 pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Map<String, Value>> {
     if object.remove("apiVersion").is_none_or(|version| version != "kuma.io/v1alpha1") {
         let told = document::for_kubernetes("`type`, `mesh`, `name`", "`spec` stays as it is");
