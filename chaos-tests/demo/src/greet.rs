@@ -20,7 +20,7 @@ use crate::{names, shop};
 
 /// Interval of the check whether a process has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A time limit that no user of the demo reaches.
+/// A time limit that is in effect unlimited, for an interactive demo.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The variant of the demo to start.
@@ -37,7 +37,7 @@ pub enum Show {
 /// # Errors
 /// If the demo cannot be started. The error says what to do.
 pub async fn run(mut demo: Demo, options: &Options, show: Show) -> anyhow::Result<()> {
-    // The report's checks are only printed with `CHECK=1`.
+    // Use a report that prints nothing, because the demo shows check results only with `CHECK=1`.
     demo.report = Report::quiet("demo");
     let fleet = demo.fleet.clone();
     let mut stop = Stop::listen()?;

@@ -1,11 +1,11 @@
 //! Runs the commands of the manual against the demo, as a user types them.
 //!
-//! The `sh` blocks of a page run from top to bottom in one shell, which exits at the first command that fails. Their changes are
-//! rolled back before the next page. `ursactl apply --dry-run` must accept each resource in a `yaml` block.
+//! The `sh` blocks of a page run from top to bottom in one shell, which exits at the first command that fails. The changes that a page
+//! makes are rolled back before the next page runs. `ursactl apply --dry-run` must accept each resource in a `yaml` block.
 //!
-//! A line of the form `COMMAND # expect: TEXT` runs in a subshell, and fails unless the command prints the text. If the command is a
-//! `curl`, an earlier write must use `--wait`. That flag waits only for the zones, so on a busy machine a proxy may get the change after
-//! the `curl` has run. Therefore a `curl` is retried until it prints the text. Other commands are not retried.
+//! A line of the form `COMMAND # expect: TEXT` runs in a subshell, and fails unless the command prints the text. If a `curl` command
+//! depends on an earlier write, that write must use `--wait`. But `--wait` waits only until the zones have the change, and on a busy
+//! machine a proxy may get it later. Therefore a `curl` is retried until it prints the text. Other commands are not retried.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -20,7 +20,8 @@ use ursa_harness::mesh::{Demo, Options, conduct, final_checks};
 
 use crate::greet;
 
-/// Pages whose `sh` blocks need machines or clusters. The test beds run those blocks.
+/// Manual pages whose `sh` blocks are not run here, because they need several machines or a Kubernetes cluster. The separate test
+/// environments (test beds) run those blocks.
 const TEST_BED_PAGES: [&str; 6] = [
     "install-global",
     "install-vm-zone",
@@ -37,7 +38,8 @@ const STRICT: &str = "set -e; trap 'echo \"failed: $BASH_COMMAND\"' ERR";
 const EXPECT: &str = " # expect: ";
 /// Maximum number of tries of a `curl` line with [`EXPECT`], 0.1 s apart.
 const CURL_TRIES: u32 = 50;
-/// The shell function `expect COMMAND TEXT TRIES`, which runs a line with [`EXPECT`].
+/// Source of the shell function `expect COMMAND TEXT TRIES`. Each line of the manual that contains [`EXPECT`] becomes a call of this
+/// function.
 const EXPECT_FUNCTION: &str = r#"expect() {
   local output try
   for ((try = 1; ; try++)); do
@@ -129,7 +131,8 @@ fn pages_in(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(pages)
 }
 
-/// Returns the `ursactl` options that select a zone control plane, if the resource can only be created there.
+/// Returns the `ursactl` options that select a zone control plane if `resource` is a Dataplane, which only a zone accepts. Returns an empty
+/// string for other resources.
 fn zone_of(demo: &Demo, resource: &str) -> String {
     let Some(zone) = demo.topology.zones.first().filter(|_| resource.starts_with("type: Dataplane\n")) else {
         return String::new();

@@ -74,7 +74,7 @@ pub fn in_own_network(arguments: &[String]) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Runs the calls by name as the last step of the demo.
+/// Runs the demo of calls by DNS name, as the last step of the main demo.
 ///
 /// # Errors
 /// If the step cannot be started.
@@ -135,7 +135,7 @@ fn run_command(program: &str, arguments: &[&str]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the mesh, and checks its calls by name.
+/// Starts the mesh, and checks that applications can call services by DNS name.
 pub(crate) async fn act(demo: &mut Demo) -> anyhow::Result<()> {
     bring_up::run(demo).await?;
     redirect(demo).await?;
@@ -241,7 +241,8 @@ async fn fail_over(demo: &mut Demo, name: &str) -> anyhow::Result<()> {
 /// Prints the commands that a user can try while the demo runs.
 pub fn print_examples(demo: &Demo) {
     let maps = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-    // If this process is in a user namespace, `nsenter` must enter that namespace too. A user namespace does not map all user IDs.
+    // If this process is in a user namespace, `nsenter` must enter that namespace too. Outside a user namespace, `uid_map` covers all
+    // 4294967295 user IDs.
     let user = if maps.trim().ends_with("4294967295") {
         ""
     } else {

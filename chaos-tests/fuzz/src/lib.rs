@@ -1,7 +1,8 @@
 //! A fuzzer for Ursa's parsers. It mutates valid inputs at random and checks how each parser handles them.
 //!
-//! An input is a finding if the parser panics, ends the process, hangs, or breaks a rule of its check (for example: written output can be parsed
-//! again). An input is also a finding if the parse time grows much faster than the input when one part is repeated ten times as often.
+//! An input is reported as a bug (a finding) if the parser panics, ends the process, hangs, or breaks an invariant. One such invariant is
+//! that written output can be parsed again. The fuzzer also repeats one part of an input ten times as often, and reports a finding if the
+//! parse time grows much faster than the input.
 //!
 //! The fuzzer runs on stable Rust and does not measure coverage. Instead, it keeps mutating inputs that are accepted, or rejected with a new reason.
 //! `proptest`, which the unit tests use, generates values by type and has no such feedback. `bolero` and `cargo-fuzz` need a rebuild of everything
@@ -32,7 +33,7 @@ impl Answer {
     }
 }
 
-/// The result of a [`Check`]. The error is the rule that the parser broke.
+/// The result of a [`Check`]. The error describes the invariant that the parser broke.
 pub type Checked = Result<Answer, String>;
 
 /// Passes an input to a parser, and checks the invariants of the result.

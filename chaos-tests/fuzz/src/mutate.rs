@@ -6,7 +6,8 @@ use serde_json::{Map, Value, json};
 
 /// Maximum length of an input. The parsers' own limits are larger.
 pub const MAX_BYTES: usize = 64 << 10;
-/// Total length of the repeated bytes in the shorter of the two inputs whose parse times are compared.
+/// Length in bytes of the repeated part in the short input. The fuzzer compares the parse times of a short and a long input, to find
+/// superlinear parsers.
 const SHORT: usize = 8 << 10;
 
 /// Boundary values and overflowing numbers.
@@ -179,7 +180,8 @@ impl Repeated {
 
     /// Returns two inputs. The second repeats the part ten times as often as the first.
     pub fn short_and_long(&self) -> (Vec<u8>, Vec<u8>) {
-        // Use an even count, so that either both inputs close their quotes or neither does.
+        // Use an even number of repetitions. If the repeated part contains a quote, the short and the long input then both have balanced
+        // quotes, or both have an open one.
         let times = (SHORT / self.unit.len().max(1)).next_multiple_of(2);
         (self.times(times), self.times(10 * times))
     }

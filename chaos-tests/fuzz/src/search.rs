@@ -18,13 +18,13 @@ use tokio::time::Instant;
 use crate::mutate::{self, Repeated};
 use crate::{Answer, Checked, Parser, trial};
 
-/// Maximum number of inputs of each kind that are kept for further mutation.
+/// Maximum size of each pool of inputs that are kept for further mutation. Accepted and rejected inputs have separate pools.
 const MAX_KEPT: usize = 2_000;
 /// One in this many inputs is also tested for superlinear parse time. That test is much slower than the others.
 const GROWTH_TEST_EVERY: u32 = 500;
 /// Memory limit of a process. No input is longer than 100 KiB, so a parser that needs more memory is a finding.
 const MEMORY: u64 = 1 << 30;
-/// Time limit for shrinking a finding.
+/// Time limit for reducing a failing input to a shorter one that still fails.
 const SHORTENING: Duration = Duration::from_secs(5);
 /// CPU time that a fuzzing process may use beyond its planned duration before it is killed.
 const GRACE: Duration = Duration::from_secs(15);
@@ -46,7 +46,7 @@ pub fn limit(lasts: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The file with the last input.
+/// The file to which each input is written before it runs, so that the input survives a crash of the process.
 struct Last(std::fs::File);
 
 impl Last {
@@ -192,7 +192,8 @@ pub fn all(plan: &Plan) -> anyhow::Result<bool> {
     Ok(failed == 0)
 }
 
-/// Fuzzes one parser in a child process. Returns its output, or its finding as the error.
+/// Fuzzes one parser in a child process. Returns the child's output. If the child finds a failing input, returns an error that describes
+/// it.
 fn search(plan: &Plan, name: &str, lasts: Duration) -> anyhow::Result<String> {
     let file = plan.out.join(format!("{name}.input"));
     let output = Command::new(std::env::current_exe()?)
@@ -256,7 +257,8 @@ mod tests {
 
     #[test]
     fn a_rule_that_is_seldom_broken_is_found_by_what_is_refused_before() {
-        // The check has four stages. Random inputs alone would not reach the last one in 200,000 tries.
+        // This parser fails only for one four-byte prefix, and gives a new rejection reason for each correct byte. Without that feedback,
+        // random inputs would not find the prefix in 200,000 tries.
         let check = |input: &[u8]| match input {
             [b'%', b'{', b'[', b'(', ..] => Err("found".to_owned()),
             [b'%', b'{', b'[', ..] => Ok(Answer::refused("third")),

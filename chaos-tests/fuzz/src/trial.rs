@@ -31,7 +31,7 @@ pub fn examine(parser: &Parser, input: &[u8]) -> Checked {
     checked.unwrap_or_else(|_| Err(format!("it panics: {}", PANIC.lock())))
 }
 
-/// Compares the times for an input and for one like it that is ten times as long.
+/// Checks that the parse time does not grow much faster than the input. `long` is an input like `short`, but ten times as long.
 ///
 /// # Errors
 /// If the time grows too fast, or an input fails its check.

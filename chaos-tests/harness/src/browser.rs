@@ -63,7 +63,7 @@ pub struct Tab {
 }
 
 impl Tab {
-    /// Starts a browser. It is killed when the fleet is dropped.
+    /// Starts a browser as a process of `fleet`. Dropping `fleet` kills the browser.
     pub async fn open(fleet: &Fleet, driver: &Path) -> anyhow::Result<Self> {
         // The driver picks a free port and prints it. A port that we picked could be taken before the driver binds it.
         fleet.start(Spec::new("driver", driver).arg("--port=0"))?;

@@ -30,7 +30,7 @@ const MAX_POLICIES: u8 = 20;
 pub struct Options {
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// The policies to compare, one in each file. They must belong to the mesh `default`.
+    /// The files of the policies to compare, with one policy in each file. The policies must belong to the mesh `default`.
     pub policies: Vec<PathBuf>,
     /// Number of measurements of each mesh.
     pub rounds: usize,
@@ -86,7 +86,7 @@ fn read_policy(file: &Path) -> anyhow::Result<Value> {
 }
 
 impl Measured {
-    /// Runs one round of calls at the highest possible rate.
+    /// Makes calls at the highest possible rate for one `ROUND`, and adds the measurements to `self`.
     async fn add(&mut self, path: &CallPath, api: &Api, callers: usize) -> anyhow::Result<()> {
         let (began, before) = (Instant::now(), path.cpu_s()?);
         let caller = async |api: Api| {
@@ -127,7 +127,8 @@ fn report_results(group: &str, direct: Measured, through: Vec<(&str, Measured)>,
         );
         let figures = json!({"calls_per_s": rate, "ratio": ratio, "envoys_cpu_us": each_us});
         report.about(&format!("{group}: {name}"), figures);
-        // Use the direct calls as the idle baseline: their rounds are equally long, and the Envoys do nothing during them.
+        // Check that the calls really passed through each Envoy: it must have used more than twice its idle CPU time. The idle time comes
+        // from the rounds of direct calls, which are equally long and bypass the Envoys.
         let passed = measured.cpu_s.iter().zip(direct.cpu_s).all(|(busy, idle)| *busy > 2.0 * idle);
         report.check(&format!("{group}, {name}: calls pass all three Envoys"), passed, envoys.join(", "));
     }

@@ -23,7 +23,7 @@ use super::on_own_thread;
 
 mod hidden;
 
-/// Number of writes, changes and calls on an open connection that are timed for each round-trip time.
+/// Number of timed samples for each simulated round-trip time. It applies to writes, to policy changes, and to calls on an open connection.
 const SAMPLES: u32 = 20;
 /// Number of times that the leader is killed for each round-trip time.
 const KILLS: u32 = 3;
@@ -31,7 +31,7 @@ const KILLS: u32 = 3;
 const DOWNLOADS: u32 = 3;
 /// Interval between the small calls that are timed while downloads fill the link.
 const SMALL_CALLS: Duration = Duration::from_millis(100);
-/// Time for the nodes to adapt their timeouts to a new round-trip time. A node keeps a longer timeout for 10 s after it last needed it.
+/// Pause that lets the Raft nodes adapt their timeouts to a new round-trip time. A node waits 10 s before it shortens a timeout.
 const SETTLE: Duration = Duration::from_secs(12);
 /// Rate in Mbit/s and size in bytes of the download that is timed.
 const DOWNLOAD: (u32, usize) = (100, 60_000_000);
@@ -188,7 +188,7 @@ async fn downloads(clouds: &Clouds, link: Link, callers: [&Caller; 2], results: 
     Ok([alone, beside].map(|[_, mesh]| mesh.quantile(0.5)))
 }
 
-/// Changes a policy, so that it has `seconds` as its idle timeout. Returns the time until the acknowledgement.
+/// Sets the idle timeout of a MeshTimeout policy to `seconds`. Returns how long the API took to acknowledge the write.
 async fn write(api: &HostApi, seconds: u32) -> anyhow::Result<Duration> {
     let spec = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{seconds}s")}}]});
     let mut policy = resource("MeshTimeout", "changed", spec);

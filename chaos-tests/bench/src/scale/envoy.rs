@@ -29,7 +29,8 @@ const TYPES: [&str; 5] = [CLUSTER, ENDPOINT, SECRET, LISTENER, ROUTE];
 /// The types that are requested by name.
 const NAMED: [&str; 3] = [ENDPOINT, SECRET, ROUTE];
 
-/// A cache of the references in resources, by type, name and version. Many proxies receive equal resources, so each is decoded once.
+/// Caches the names of the endpoints, secrets and routes that each cluster or listener refers to. Many simulated proxies receive the same
+/// version of a resource, and the cache lets them decode it only once.
 #[derive(Debug, Default)]
 pub struct ReferenceCache(Mutex<HashMap<(&'static str, Box<str>), CachedReferences>>);
 
@@ -65,7 +66,7 @@ impl ReferenceCache {
 struct TypeState {
     /// Versions by resource name. `None` until the first response.
     versions: Option<BTreeMap<Box<str>, Box<str>>>,
-    /// The names that this stream has requested. `None` if it has not requested the type yet.
+    /// The resource names that the current xDS stream has subscribed to. `None` if the stream has not requested this resource type yet.
     asked: Option<BTreeSet<Box<str>>>,
 }
 
@@ -74,7 +75,7 @@ struct TypeState {
 pub struct Envoy {
     known: Arc<ReferenceCache>,
     held: BTreeMap<&'static str, TypeState>,
-    /// What each cluster and listener refers to.
+    /// The endpoints, secrets and routes that each cluster and listener refers to.
     references: BTreeMap<(&'static str, Box<str>), Arc<References>>,
     /// The clusters that the Envoy has requested on demand.
     on_demand: BTreeSet<Box<str>>,
@@ -240,7 +241,7 @@ impl Envoy {
     }
 }
 
-/// Returns the referenced names of this resource type.
+/// Returns the names in `references` that belong to the resource type `kind`.
 fn named<'a>(references: &'a References, kind: &str) -> &'a [String] {
     match kind {
         ENDPOINT => &references.endpoints,

@@ -23,8 +23,8 @@ const SMALL: usize = 40;
 pub const LARGE: usize = 400;
 /// Number of proxies that call the service whose endpoints change.
 const CALLERS: usize = 10;
-/// Repetitions of each change. The repetition with the lowest counts is used, because unrelated work in the control plane can only raise
-/// them.
+/// Number of times that each change is repeated. The benchmark uses the cheapest repetition, because unrelated work in the control plane
+/// can only raise the measured counts.
 const ROUNDS: usize = 2;
 /// Time limit for all proxies to get their configuration, and for a change to settle.
 const LIMIT: Duration = Duration::from_secs(60);
@@ -105,7 +105,7 @@ async fn measure(
         tell_problems(sidecars, zone_cp, report);
         return Ok(None);
     }
-    // Wait until the work caused by the joins has finished.
+    // Wait until the control plane has finished the work that the newly connected proxies caused.
     sidecars.settle(zone_cp, LIMIT).await?;
     let idle = zone_cp.idle(IDLE).await?;
     let (mut endpoints, mut policies) = (Vec::new(), Vec::new());
@@ -119,8 +119,8 @@ async fn measure(
         };
         policies.push(sidecars.effect(zone_cp, idle, LIMIT, policy).await?);
     }
-    // Use the best round. Sometimes the state changes again after an xDS stream is woken, and the stream then builds the whole
-    // configuration instead of only the endpoints.
+    // Use the round with the most endpoint-only builds. In some rounds, the control plane's state changes again just after an xDS stream is
+    // woken. That stream then builds the whole configuration instead of only the endpoints.
     let alone = endpoints.iter().map(|effect| effect.only_endpoints).max().unwrap_or_default();
     let of_policies = policies.iter().map(|effect| effect.only_endpoints).min().unwrap_or_default();
     report.check(
@@ -151,7 +151,8 @@ fn compare(what: &str, concerned: usize, small: &Cost, large: &Cost, report: &mu
         ("proxies that are sent something", small.proxies, large.proxies),
     ];
     for (count, small, large) in counts {
-        // Also require a minimum: a lower count would mean that the change did not arrive, so nothing was measured.
+        // Each count must also reach the number of affected proxies. A lower count means that the change did not arrive, so nothing was
+        // measured.
         let holds = small >= concerned && large >= concerned && large <= small;
         report.check(
             &format!("{what}: {count} do not grow with the zone"),

@@ -6,16 +6,16 @@
 //! - [`proxies`]: a zone control plane with many sidecars; [`zones`]: a global control plane with many zones
 //! - [`watchers`]: a global control plane with many clients that watch a list
 //! - [`growth`]: a quick check that a single change costs no more in a larger zone
-//! - [`start`]: what a real sidecar costs among many services
-//! - [`traffic`]: the cost of counting calls, and how exact and fresh the numbers are
+//! - [`start`]: the memory and start time of a real sidecar in a mesh with many services
+//! - [`traffic`]: the cost of collecting call statistics, and how exact and up to date they are
 //! - [`calls`]: what a call from zone to zone costs, with real Envoys
-//! - [`clouds`]: what distance between nodes and zones costs
+//! - [`clouds`]: the effect of network latency between nodes and zones
 //! - [`rollouts`]: how well rollouts tell bad policies from good ones
 //! - [`cost`]: a mesh of two zones, compared with Kuma
 //! - [`process`]: a control plane as a process, and its REST API; [`federation`]: a global one with zones
 //! - [`sidecar`]: a simulated sidecar, built from [`bootstrap`], [`envoy`] (the xDS state) and [`references`]
 //! - [`sidecars`]: all simulated sidecars of a zone
-//! - [`topology`]: who is in the zone, and who calls whom; [`zone`]: a simulated zone
+//! - [`topology`]: the services and sidecars of the simulated zone, and which services each sidecar calls; [`zone`]: a simulated zone
 //! - [`grpc`]: connections; [`descriptors`]: checks the limit of open files
 //!
 //! The simulated clients use CPU on the same machine. The reports show how much.
@@ -71,11 +71,11 @@ pub enum Part {
     Cost(cost::Options),
     /// The cost of a sidecar among many services ([`start`]).
     Start(start::Options),
-    /// The cost of counting calls ([`traffic`]).
+    /// The cost of collecting call statistics ([`traffic`]).
     Traffic(traffic::Options),
     /// The cost of a cross-zone call ([`calls`]).
     Calls(calls::Options),
-    /// The cost of distance between nodes and zones ([`clouds`]).
+    /// The effect of network latency between nodes and zones ([`clouds`]).
     Clouds(clouds::Options),
     /// How well rollouts detect bad policies ([`rollouts`]).
     Rollouts(rollouts::Options),

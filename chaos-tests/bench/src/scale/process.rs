@@ -188,7 +188,7 @@ impl ControlPlane {
         Ok(all.into_iter().map(|(_, given)| given).collect())
     }
 
-    /// The fleet that holds the control plane's process.
+    /// Returns the `Fleet` (the process manager of the test harness) that runs this control plane.
     #[must_use]
     pub fn fleet(&self) -> &Fleet {
         &self.fleet

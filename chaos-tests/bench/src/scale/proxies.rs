@@ -39,7 +39,8 @@ const REASONS: usize = 5;
 pub struct Options {
     /// The numbers of proxies to measure. Each gets a new control plane.
     pub proxies: Vec<usize>,
-    /// The numbers of services to measure. Each is combined with every entry of `proxies`, and compared with the first number of services.
+    /// The mesh sizes to measure, as numbers of services. Each size runs with every entry of `proxies`. The results are compared with the
+    /// results for the first size.
     pub services: Vec<usize>,
     /// Number of changes of each kind.
     pub rounds: usize,
@@ -153,7 +154,7 @@ impl<'a> Run<'a> {
     /// Connects all sidecars at once. Returns whether all got their configuration.
     async fn join(&mut self) -> anyhow::Result<bool> {
         self.report.step(&format!("{}: all join at once", self.title));
-        // Wait until the work caused by the preparation has finished.
+        // Wait until the control plane has finished the work that preparing the sidecars caused.
         self.sidecars.settle(&self.zone_cp, CHANGE).await?;
         let (empty, clients_before) = (self.zone_cp.usage()?, own()?);
         let began = Instant::now();
@@ -182,7 +183,7 @@ impl<'a> Run<'a> {
         Ok(true)
     }
 
-    /// Reports the times and costs of the joins. Returns whether all proxies joined.
+    /// Reports how long the proxies took to get their configuration, and the CPU time and memory used. Returns whether all proxies got it.
     fn report_joins(&mut self, name: &str, what: &str, times: Times, before: &Usage, own_before: &Usage) -> anyhow::Result<bool> {
         let (used, clients) = (self.zone_cp.usage()?.since(before), own()?.since(own_before));
         let (count, wanted) = (times.count(), u64::try_from(self.size.proxies)?);

@@ -44,10 +44,10 @@ pub struct Shared {
     /// The CA certificate (PEM) that a sidecar sends to the control plane. If `None`, the control plane uses its own CA.
     ca: Option<String>,
     known: Arc<ReferenceCache>,
-    /// Number of times that the control plane has started. It issues new certificates after each start, so a sidecar can tell whether the
-    /// current process has served it.
+    /// Number of times that the control plane has started. A sidecar records this number when it receives a certificate. The control plane
+    /// issues new certificates after each start, so the recorded number shows whether the current process has served the sidecar.
     starts: AtomicU32,
-    /// Why streams ended, and how often.
+    /// The errors that ended xDS streams, each with the number of times that it occurred.
     problems: Mutex<BTreeMap<String, usize>>,
 }
 
@@ -83,7 +83,7 @@ impl Shared {
         self.starts.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Why streams ended since the last call, and how often.
+    /// Returns and clears the errors that ended xDS streams, each with the number of times that it occurred.
     pub fn take_problems(&self) -> BTreeMap<String, usize> {
         std::mem::take(&mut self.problems.lock())
     }
@@ -94,10 +94,10 @@ impl Shared {
     }
 }
 
-/// The settings and results of the call reports that the sidecars of a zone send.
+/// Controls how the sidecars of a zone report their call statistics to the control plane, and collects the results.
 #[derive(Debug, Default)]
 pub struct Reports {
-    /// The first reports are spread over this time.
+    /// The period over which the sidecars spread their first reports, so that they do not all report at once.
     pub spread: Duration,
     /// Set this flag to stop the reports.
     pub is_over: AtomicBool,
@@ -110,10 +110,11 @@ pub struct Reports {
 /// The configuration progress of a sidecar.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// The control plane's start count (1 for its first process) when it issued the sidecar's certificate. 0 if there is no certificate
-    /// yet.
+    /// The number of the control plane process that issued the sidecar's certificate: 1 for the first start, 2 after one restart, and so
+    /// on. 0 if there is no certificate yet.
     certified: u32,
-    /// The control plane's start count when the sidecar received its whole configuration, and the time at which that first happened.
+    /// Set once the sidecar has its whole configuration. It holds the number of the control plane process that sent the configuration (1
+    /// for the first start), and the time at which the configuration became complete.
     pub complete: Option<(u32, Instant)>,
     /// When the sidecar last accepted a response.
     pub accepted: Option<Instant>,
@@ -170,7 +171,7 @@ impl Sidecar {
         *self.progress.lock()
     }
 
-    /// Returns why the streams of this zone's sidecars ended since the last call, and how often.
+    /// Returns and clears the errors that ended the xDS streams of this zone's sidecars, each with the number of times that it occurred.
     #[must_use]
     pub fn take_problems(&self) -> BTreeMap<String, usize> {
         self.shared.take_problems()
@@ -205,8 +206,8 @@ impl Sidecar {
         }
     }
 
-    /// Sends call reports as `dataplane` does, over a separate connection, until the future is dropped. `clusters` holds the
-    /// counts that each report contains.
+    /// Reports call statistics to the control plane as the `dataplane` program does, over a separate connection, until the future is
+    /// dropped. `clusters` holds the counts that each report contains.
     pub async fn report(self: Arc<Self>, clusters: Value, reports: Arc<Reports>) {
         let api = self.shared.bootstraps.fork().with_mode(Mode::KeptAlive);
         let calls = clusters
@@ -257,7 +258,7 @@ impl Sidecar {
         Bootstrap::parse(&answer.context("bootstrap")?.text())
     }
 
-    /// Resolves the names of the called services that the Envoy lacks, and returns their addresses.
+    /// Finds the services in `called` for which the Envoy has no listener yet. Resolves their hostnames, and returns the addresses.
     async fn lacking(&self, envoy: &Envoy) -> anyhow::Result<Vec<String>> {
         let (api, mut addresses) = (self.shared.bootstraps.fork().with_mode(Mode::KeptAlive), Vec::new());
         let is_there = |service: usize| envoy.has(LISTENER, &format!("kri_msvc_{MESH}_{ZONE}__{}_http", service_name(service)));
@@ -282,7 +283,8 @@ impl Sidecar {
         let channel = grpc::connect(&endpoint, shared.address, &shared.trust)
             .await
             .context("connecting")?;
-        // Read the start count only after connecting, so that it belongs to the control plane process that accepted this connection.
+        // Read the number of control plane starts only after connecting, so that the number identifies the process that accepted this
+        // connection.
         let start = shared.starts.load(Ordering::Relaxed);
         let mut client = AggregatedDiscoveryServiceClient::new(channel).max_decoding_message_size(usize::MAX);
         let (requests, outbound) = mpsc::channel(REQUESTS);

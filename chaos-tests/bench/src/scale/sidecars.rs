@@ -41,11 +41,11 @@ pub struct Sidecars {
 pub struct Effect {
     /// For each updated proxy, the time from the change until it accepted the last response.
     pub accepted: Times,
-    /// Responses that were sent.
+    /// Number of xDS responses that the control plane sent.
     pub responses: u64,
     /// Number of proxy configurations that were built.
     pub built: u64,
-    /// Number of those builds that produced only endpoints.
+    /// Number of configuration builds in which the control plane built only the endpoints.
     pub only_endpoints: u64,
     /// CPU seconds of the control plane, without its idle use.
     pub cpu_s: f64,
@@ -103,7 +103,8 @@ impl Sidecars {
         })
     }
 
-    /// Grows the zone to this size. Stores the Dataplanes that never connect, and prepares the missing sidecars.
+    /// Grows the zone to `size`. Creates the additional sidecars, without connecting them. The first call also stores the Dataplanes that
+    /// have no simulated sidecar.
     ///
     /// # Errors
     /// If a call is refused.
@@ -115,7 +116,7 @@ impl Sidecars {
             let name = format!("still-{n}");
             put(api, &path(&name), &dataplane(&self.zone, &name, MOST - 1 - n, service, Some(&[]))).await
         };
-        // Store these Dataplanes only on the first call. They still exist when the zone grows later.
+        // Store the Dataplanes that have no sidecar only on the first call. They still exist when the zone grows later.
         if have == 0 {
             zone_cp.each(still, store).await?;
         }
@@ -175,7 +176,7 @@ impl Sidecars {
         self.shared.starts_again();
     }
 
-    /// Why streams ended since the last call, and how often.
+    /// Returns and clears the errors that ended xDS streams, each with the number of times that it occurred.
     pub fn take_problems(&self) -> BTreeMap<String, usize> {
         self.shared.take_problems()
     }
@@ -185,7 +186,8 @@ impl Sidecars {
     /// # Errors
     /// If the control plane ends.
     pub async fn settle(&self, zone_cp: &ControlPlane, limit: Duration) -> anyhow::Result<()> {
-        // Estimate the idle CPU use of the streams, which has not been measured yet. Anything above the estimate counts as work.
+        // Estimate the control plane's idle CPU use from the number of connected sidecars, because it has not been measured yet. CPU use
+        // above the estimate means that the control plane is still busy.
         let idle = 0.05 + self.connected as f64 / 20_000.0;
         self.effect(zone_cp, idle, limit, async { anyhow::Ok(()) }).await.map(drop)
     }
@@ -247,7 +249,7 @@ fn path(dataplane: &str) -> String {
     format!("/meshes/{MESH}/dataplanes/{dataplane}")
 }
 
-/// Adds an extra instance of service 0.
+/// Adds one endpoint to the service `svc-0`, by storing an extra Dataplane.
 ///
 /// # Errors
 /// If the write is refused.
@@ -256,7 +258,7 @@ pub async fn endpoint_joins(zone_cp: &ControlPlane) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes the extra instance of service 0.
+/// Removes one endpoint from the service `svc-0`, by deleting the extra Dataplane that `endpoint_joins` stored.
 ///
 /// # Errors
 /// If the deletion is refused.

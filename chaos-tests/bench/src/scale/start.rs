@@ -31,13 +31,15 @@ const LIMIT: Duration = Duration::from_secs(300);
 /// Poll interval.
 const STEP: Duration = Duration::from_millis(50);
 const RESOLVER: u16 = 15053;
-/// Number of sidecar starts that are measured after the workload's first instance has made its calls. The best result counts.
+/// Number of sidecars that are started and measured, one after another. They start after the first sidecar of the same workload has made
+/// its calls. The best result is reported.
 const STARTS: usize = 5;
 
 /// Options of the sidecar start benchmark.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The numbers of services to measure, each more than ten. The results are compared with those of the first number.
+    /// The mesh sizes to measure, as numbers of services. Each must be more than ten. The results are compared with the results for the
+    /// first size.
     pub services: Vec<usize>,
     /// The Envoy binary.
     pub envoy: PathBuf,
@@ -60,7 +62,7 @@ struct Mesh<'a> {
     started: usize,
 }
 
-/// Measures with each number of services.
+/// Runs the benchmark once for each mesh size in `options.services`.
 ///
 /// # Errors
 /// If the control plane or a sidecar does not start, or a call fails.

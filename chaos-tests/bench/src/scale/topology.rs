@@ -20,7 +20,7 @@ pub const CALLED_BY_NAME: usize = 10;
 pub const INSTANCES: usize = 10;
 /// The address of the first Dataplane. Nothing listens there.
 const FIRST: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
-/// The redirect port for applications that call by name.
+/// The port to which the transparent proxy redirects outgoing traffic, for applications that call services by DNS name.
 pub const REDIRECTED: u16 = 15001;
 /// Maximum number of Dataplanes. Each needs its own address in 127.1.0.0/16.
 pub const MOST: usize = 65_000;
@@ -32,9 +32,9 @@ pub struct Size {
     pub proxies: usize,
     /// Number of services, including service 0. At least 2.
     pub services: usize,
-    /// Number of sidecars that call service 0. They are the first sidecars.
+    /// Number of sidecars that call service 0, whose endpoints the benchmarks change. The callers are the sidecars with the lowest numbers.
     pub callers: usize,
-    /// Whether every sidecar calls by name, and loads its destinations on demand.
+    /// If set, every sidecar calls services by DNS name, and loads their configuration on demand.
     pub by_name: bool,
 }
 
@@ -87,7 +87,8 @@ impl Size {
         called
     }
 
-    /// Number of services without a sidecar, apart from service 0. Each has one instance that is not connected.
+    /// Returns the number of services that have no simulated sidecar, not counting service 0. Each of them has one stored Dataplane that
+    /// never connects.
     #[must_use]
     pub fn without_proxies(&self) -> usize {
         (self.services - 1).saturating_sub(self.proxies)

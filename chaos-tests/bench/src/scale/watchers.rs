@@ -36,7 +36,8 @@ const SETTLE: Duration = Duration::from_secs(3);
 const AT_ONCE: usize = 64;
 /// Number of connections that send the read requests.
 const READERS: u32 = 16;
-/// The policy that is changed. Its timeout, in seconds, is the number of the change.
+/// Name of the policy that the benchmark changes. Change number N sets the policy's timeout to N seconds, so that clients can identify each
+/// change.
 const CHANGED: &str = "policy-0";
 
 /// Options of the watch benchmark.
@@ -46,9 +47,9 @@ pub struct Options {
     pub watchers: usize,
     /// Policies in the list.
     pub policies: usize,
-    /// Requests per second. They alternate between single resources and pages of 100.
+    /// Read requests per second. The requests alternate between a single resource and a list page of 100 resources.
     pub requests: u32,
-    /// Changes in a second.
+    /// Policy changes per second.
     pub writes: u32,
     /// Duration of the load, in seconds.
     pub seconds: u32,
@@ -152,7 +153,7 @@ async fn load(global_cp: &ControlPlane, options: &Options, shared: &Shared) -> a
             let mut times = Times::default();
             let mut failed = 0_u64;
             for number in (reader..requests * seconds).step_by(connections as usize) {
-                // Measure from the time when the request was due, so that one delayed by its predecessor counts as slow.
+                // Measure the latency from the scheduled send time. A request that is delayed by the previous request then counts as slow.
                 let due = start + Duration::from_secs(1) * number / requests;
                 pause_until(due).await;
                 let path = match number % 2 {

@@ -38,9 +38,10 @@ use ursa_sync::{MAX_DECODED_BYTES, PROGRESS_TYPE_URL};
 use super::grpc;
 use super::process::ControlPlane;
 
-/// Capacity of the request queue. It holds one request for each kind, so that all are sent before the first answer.
+/// Capacity of the request queue. It has room for one request for each resource kind, so that a zone can send all subscriptions before the
+/// first response.
 const REQUESTS: usize = 128;
-/// The connect timeout. This and the following values match those of the zone control plane.
+/// The connect timeout. It matches the value of a real zone control plane, as do the back-off and the window sizes below.
 const CONNECT: Duration = Duration::from_secs(3);
 const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
@@ -113,12 +114,13 @@ pub struct Zone {
     held: Mutex<Option<SyncPosition>>,
 }
 
-/// The zone's sync position, built from progress markers. Each marker has only the digests that changed.
+/// The position from which the zone can resume its sync. It is accumulated from the progress markers that the global control plane sends,
+/// because each marker carries only the digests that changed.
 #[derive(Debug, Default)]
 struct SyncPosition {
-    /// The revision, as `<history>:<revision>`.
+    /// The last revision that the zone has received, in the format `<history>:<revision>`.
     revision: String,
-    /// The digest of each kind.
+    /// The digest of the synced resources, for each resource kind.
     digests: BTreeMap<String, u128>,
 }
 
@@ -238,7 +240,7 @@ impl Zone {
             if response.type_url == PROGRESS_TYPE_URL {
                 self.note(&response)?;
             } else if response.type_url.starts_with("ursa.io/") {
-                // This is an announcement, which needs no acknowledgement.
+                // Other `ursa.io/` types are announcements from the global control plane. They need no ACK.
                 continue;
             }
             let accepted = DeltaDiscoveryRequest {

@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const SETTLE: Duration = Duration::from_secs(3);
 /// Duration of the idle measurement. It may miss the periodic write of the zones' health check times, which happens every five minutes.
 const IDLE: Duration = Duration::from_secs(60);
-/// The report's name for the figures of the initial sync.
+/// The label under which the report lists the measurements of the initial sync.
 const FIRST_SETS: &str = "first sets";
 
 /// Options of the benchmark with many zones.

@@ -80,7 +80,7 @@ impl Client {
         })
     }
 
-    /// Stores `value` under the key of this number.
+    /// Stores `value` under key number `key`.
     ///
     /// # Errors
     /// If the write was rejected, or its outcome is unknown.
@@ -97,7 +97,7 @@ impl Client {
         }
     }
 
-    /// Reads the key of this number, which must exist, linearizably.
+    /// Reads the value of key number `key` with a linearizable read. The key must exist.
     ///
     /// # Errors
     /// If the read fails, or the key does not exist.

@@ -65,9 +65,9 @@ pub struct Paths {
     pub etcd: Option<PathBuf>,
     /// strace, if it is installed.
     pub strace: Option<PathBuf>,
-    /// Folder of the run's data. It must be on the disk to measure.
+    /// Folder for the data of the benchmark run. It must be on the disk that you want to measure.
     pub data: PathBuf,
-    /// Second byte of all addresses, so that two runs do not use the same ones.
+    /// Second byte of every member's IP address. Two benchmark runs with different values do not conflict.
     pub network: u8,
 }
 
@@ -254,7 +254,8 @@ impl Cluster {
             .ready_at((member.ip, port::DIAGNOSTICS).into(), "/ready"))
     }
 
-    /// Builds the process specification that runs this executable as `bench member`.
+    /// Builds the process specification of a member that runs only the store, without a REST API. The process is this executable, started
+    /// as `bench member`.
     fn store(&self, member: &Member) -> anyhow::Result<Spec> {
         let control = SocketAddr::from((member.ip, port::DIAGNOSTICS));
         let config = member::Config {
@@ -304,7 +305,7 @@ impl Cluster {
             .ready_at((member.ip, ETCD_METRICS).into(), "/health"))
     }
 
-    /// Creates the mesh for the secrets.
+    /// Creates the mesh into which the benchmark writes its secrets.
     async fn prepare(&mut self) -> anyhow::Result<()> {
         let first = self.members.first().context("no members")?.clone();
         if matches!(self.system, System::Etcd | System::Inside) {

@@ -27,7 +27,7 @@ const CLIENTS: usize = 16;
 const CALL_TIMEOUT: Duration = Duration::from_millis(100);
 /// Pause between two calls of one client.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Number of accepted writes that a round needs before the kill, and again after it.
+/// Number of writes that must be accepted before the leader is killed. The same number must be accepted after the kill.
 const ENOUGH: usize = 50;
 /// Time limit for the group to accept writes again.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(60);
@@ -100,7 +100,7 @@ async fn kill(cluster: &Cluster) -> anyhow::Result<Duration> {
     Ok(gap)
 }
 
-/// Returns the longest gap between two accepted writes that ends after the kill.
+/// Returns the longest gap between two consecutive accepted writes. Only the time after the kill counts.
 fn longest_gap(mut accepted: Vec<Instant>, killed: Instant) -> Duration {
     accepted.sort_unstable();
     let pairs = accepted.windows(2).filter_map(|pair| match pair {

@@ -18,9 +18,9 @@ use super::cluster::{Cluster, Member, Paths, System};
 use super::load::{ratio, text};
 use super::restart::GRACE;
 
-/// Size of each stored value, in bytes. The maximum size of a secret is a third larger.
+/// Size of each stored value, in bytes. It is below the maximum size of a secret, which is a third larger.
 const LARGE: usize = 1 << 20;
-/// Maximum bytes of memory for each stored byte.
+/// The memory limit that the benchmark checks: bytes of memory for each byte of stored data.
 const MEMORY: f64 = 3.0;
 /// Number of writers, which is enough to keep the leader busy.
 const CLIENTS: usize = 8;
@@ -58,7 +58,8 @@ pub async fn run(places: &Paths, report: &mut Report) -> anyhow::Result<()> {
     let told = refusals.into_iter().next().unwrap_or_default();
     report.check("the answer names the limit and the way out", told.contains("store.max_bytes"), told);
     memory(&cluster, "the largest member needs", stored, report)?;
-    // Delete `CLIENTS + 1` values to get below the limit, because each concurrent writer may have exceeded it by one value.
+    // Delete `CLIENTS + 1` values to bring the store below its size limit. Each concurrent writer may have added one value beyond the
+    // limit.
     let mut gone = Vec::new();
     for key in 0..=CLIENTS as u64 {
         gone.push(api.delete(&path(key)).await?.status);

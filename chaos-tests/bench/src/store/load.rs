@@ -15,9 +15,9 @@ use super::client::{Client, Endpoint};
 
 /// Length of a value, in bytes.
 pub const VALUE: usize = 512;
-/// Number of keys of one client, which writes them in turn.
+/// Number of keys that each client owns. The client writes its keys in turn.
 pub const KEYS: u64 = 16;
-/// Duration of the load before counting begins.
+/// Duration of the warm-up, in which clients make calls that are not measured.
 pub(super) const WARM_UP: Duration = Duration::from_millis(300);
 
 /// The kind of call that the clients make.
@@ -29,7 +29,7 @@ pub enum Work {
     Get,
 }
 
-/// The result of a load.
+/// The latencies and failures that one load run measured.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Outcome {
     /// Latencies of the accepted calls.
@@ -38,7 +38,7 @@ pub struct Outcome {
     pub failed: u64,
     /// The first failure.
     pub failure: Option<String>,
-    /// Duration of the counted period.
+    /// Duration of the measured period, without the warm-up.
     pub took: Duration,
 }
 
@@ -49,7 +49,7 @@ impl Outcome {
         ratio(self.times.count() as f64, self.took.as_secs_f64())
     }
 
-    /// Adds another part of the same measurement.
+    /// Adds the results of another time slice of the same measurement.
     pub fn add(&mut self, other: &Self) {
         self.times.add(&other.times);
         self.failed += other.failed;
@@ -100,7 +100,8 @@ pub async fn connect(endpoints: &[Endpoint], count: usize) -> anyhow::Result<Vec
     Ok(clients)
 }
 
-/// Runs the load. Calls `counted` when the warm-up ends, and returns its result together with the outcome.
+/// Runs the load for `time`, after a warm-up. Calls the callback `counted` once, when the warm-up ends. Returns the measurements and the
+/// value that `counted` returned.
 ///
 /// # Errors
 /// If a client panicked, or `counted` failed.
@@ -146,7 +147,8 @@ async fn one(mut client: Client, number: u64, work: Work, begin: Instant, end: I
         };
         let now = Instant::now();
         match done {
-            // Count calls by their end time. The rate is then correct, whatever was in flight at the start and end of the period.
+            // Count a call if it ends within the measured period. Calls that are in flight at the start or end of the period then do not
+            // distort the rate.
             Ok(()) if now >= begin && now < end => outcome.times.record(now - start),
             Ok(()) => {}
             Err(error) => {

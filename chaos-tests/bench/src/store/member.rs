@@ -58,11 +58,11 @@ pub struct Load {
     pub clients: usize,
     /// The kind of call.
     pub work: Work,
-    /// Duration of the counted period, in milliseconds.
+    /// Duration of the measured period, in milliseconds. It does not include the warm-up.
     pub millis: u64,
 }
 
-/// Runs until it is told to stop.
+/// Runs a store member with the configuration file `config`, until the process is told to stop.
 ///
 /// # Errors
 /// If a file cannot be read, an address is in use, or the store does not open.
@@ -126,7 +126,7 @@ async fn load(State(store): State<Store>, Json(load): Json<Load>) -> Result<Json
     }
 }
 
-/// Creates the mesh that owns the secrets.
+/// Creates the mesh into which the benchmark writes its secrets.
 async fn put_mesh(store: &Store) -> anyhow::Result<()> {
     propose(store, ResourceKey::mesh_itself(MESH)?, serde_json::json!({}), None).await
 }

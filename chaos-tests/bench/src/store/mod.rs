@@ -25,7 +25,8 @@ use probe::Probe;
 use ursa_harness::mesh::programs::fresh_folder;
 use ursa_harness::report::Report;
 
-/// A row of the report is valid only if the bare disk's median latency varies by at most this factor between the time slices of that row.
+/// Maximum factor by which the bare disk's median latency may vary while one row of the report is measured. If the latency varies more, the
+/// row is not valid.
 pub const RATIO_OF_VALID: f64 = 2.0;
 
 /// The options of the store benchmark.
@@ -35,7 +36,7 @@ pub struct Options {
     pub out: PathBuf,
     /// Folder of the built programs.
     pub bin: PathBuf,
-    /// Numbers of clients.
+    /// The numbers of concurrent clients to measure.
     pub clients: Vec<usize>,
     /// How long one system is measured before the next one takes its turn.
     pub slice: Duration,
@@ -51,16 +52,16 @@ pub struct Options {
     pub peer: bool,
 }
 
-/// A part of the run.
+/// A part of the store benchmark that can be selected to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Syncs counted by strace.
+    /// Counts the disk syncs with strace.
     Syncs,
     /// Writes.
     Writes,
     /// Linearizable reads.
     Reads,
-    /// Kills of the leader.
+    /// Kills the leader and measures the failover time.
     Failover,
     /// Memory and restart.
     Restart,

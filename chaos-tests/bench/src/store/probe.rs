@@ -10,10 +10,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use ursa_harness::times::Times;
 
-/// Maximum size of the probe's file. At this size the file starts over, so that a long run does not fill the disk.
+/// Maximum size of the file that the disk probe appends to. At this size, the probe starts the file over, so that a long run does not fill
+/// the disk.
 const LONGEST: u64 = 256 << 20;
 
-/// A file to append to.
+/// A disk probe: measures the latency of the bare disk by appending to a file and syncing it.
 #[derive(Clone, Debug)]
 pub struct Probe {
     state: Arc<Mutex<State>>,
@@ -40,7 +41,7 @@ impl Probe {
         })
     }
 
-    /// Appends and syncs `bytes` at a time, again and again for this long.
+    /// Repeatedly appends `bytes` bytes and syncs the file, for the duration `time`. Returns the latencies.
     ///
     /// # Errors
     /// If a write or sync fails.

@@ -1,4 +1,4 @@
-//! Measures the rates and latencies of linearizable reads of both systems, at the leader and at a follower.
+//! Measures the rates and latencies of linearizable reads in Ursa and etcd, at the leader and at a follower.
 use serde_json::json;
 use ursa_harness::report::{Report, Row};
 

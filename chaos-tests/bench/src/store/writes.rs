@@ -17,9 +17,10 @@ use super::syncs;
 use super::usage::Usage;
 use super::{Options, RATIO_OF_VALID};
 
-/// With at least this many clients, the benchmark checks that the write rate reaches a minimum share of the rate that disk and CPU allow.
+/// Minimum number of clients for the throughput check. The check compares the write rate with the highest rate that the disk and the CPU
+/// allow.
 pub const MANY: usize = 256;
-/// How long the bare disk is measured before and after each slice.
+/// How long the bare disk is measured before and after each time slice in which a system is under load.
 const PROBE: Duration = Duration::from_millis(500);
 
 /// How one system batches writes into syncs, for a given number of clients.
@@ -31,10 +32,11 @@ pub struct Batch {
     pub log_bytes: f64,
 }
 
-/// The batch size for each number of clients. The disk probe appends batches of this size, so that its results are comparable.
+/// How writes are batched into disk syncs, by number of clients. The bare disk is measured with batches of the same size, so that the
+/// results are comparable.
 pub type Batches = BTreeMap<usize, Batch>;
 
-/// Counts the syncs of both systems under strace, on clusters of their own.
+/// Counts the disk syncs of Ursa and etcd with strace. Starts separate clusters for this measurement.
 ///
 /// # Errors
 /// If a cluster does not come up, or a load fails.
@@ -171,7 +173,8 @@ impl Part {
     }
 }
 
-/// Measures one slice of a system under load at its leader.
+/// Puts the cluster's leader under load for the duration `time`. Returns the measurements of the calls, and the resource usage of each
+/// member.
 ///
 /// # Errors
 /// If the load cannot run.
@@ -270,7 +273,7 @@ impl RowOf {
         ours.filter_map(move |system| Some((system, self.of(system)?, theirs?)))
     }
 
-    /// Returns the writes per second that the bare disk allows at the same batch size.
+    /// Returns the highest write rate that the bare disk allows, in writes per second. It assumes as many writes per sync as Ursa achieves.
     fn limit(&self) -> f64 {
         ratio(self.batch.writes_per_sync.max(1.0), self.probe.mean().as_secs_f64())
     }
@@ -315,8 +318,8 @@ impl RowOf {
         }
     }
 
-    /// Checks the results against the targets in `docs/reference/benchmarks.md`. They are not checked if the disk's speed changed
-    /// during the run.
+    /// Checks the results against the targets in `docs/reference/benchmarks.md`. Skips the checks if the disk's speed changed during the
+    /// run.
     fn judge(&self, report: &mut Report) {
         let clients = self.clients;
         let Some(ours) = self.of(System::Ursa) else { return };
@@ -342,7 +345,8 @@ impl RowOf {
         let of = |limit: f64| ratio(ours.outcome.rate(), limit);
         let shown = format!("{:.0} % of {:.0} writes/s", of(self.limit()) * 100.0, self.limit());
         if clients >= MANY {
-            // The disk may be faster than the CPU, so the lower of the two limits applies.
+            // Compare with the lower of two limits: the rate that the disk allows, and the rate that the CPU allows. The run on an
+            // in-memory file system gives the CPU's limit.
             let processor = self.of(System::Memory).map_or(f64::INFINITY, |part| part.outcome.rate());
             report.check(
                 &format!("{clients} clients: at least 40 % of what the disk and the processor allow"),

@@ -1,4 +1,5 @@
-//! Reads the cluster status of each node before and after a check. [`ursa_harness::traffic::sightings`] records it during the check.
+//! Reads the cluster status of each node before and after a check. During the check, [`ursa_harness::traffic::sightings`] records the
+//! status.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use ursa_harness::oracles::cluster_status::{self, NodeStatus};
 use ursa_harness::processes::wait::{Poll, wait_through};
 use ursa_harness::traffic::sightings::{PERIOD, REQUEST_TIMEOUT, read_status};
 
-/// Time limit for the reachable nodes to agree at the end.
+/// Time limit for the reachable nodes to report matching cluster statuses at the end of a check.
 const SETTLE: Duration = Duration::from_secs(60);
 
 /// Reads the status from every address before the check starts.

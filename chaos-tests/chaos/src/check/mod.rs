@@ -3,8 +3,8 @@
 //!
 //! The check runs only after the user has confirmed its plan. It writes only into a new mesh, which it removes afterwards. It causes no faults.
 //!
-//! - [`target`]: the addresses and the temporary mesh.
-//! - [`cluster`]: what nodes report before and after.
+//! - [`target`]: the addresses of the checked installation, and the temporary mesh that the check writes into.
+//! - [`cluster`]: the cluster status that the nodes report before and after the check.
 pub mod cluster;
 pub mod target;
 
@@ -76,7 +76,8 @@ impl Options {
     }
 }
 
-/// The groups of clients that write and read.
+/// The groups of clients that write and read. Each entry has a name, a retry policy, and the number of writers.
+/// A group has as many readers as writers.
 const CLIENTS: [(&str, Retry, u32); 2] = [("again", Retry::SameId, 2), ("once", Retry::Never, 1)];
 
 /// Runs the check, for the configured time or until `stop`. Returns whether everything passed.
@@ -254,7 +255,8 @@ fn judge_pauses(report: &mut Report, history: &History, limit: Option<Duration>,
 }
 
 fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Acknowledged], history: &History, away: BTreeSet<String>) {
-    // Allow the clients that follow the change history to start over, because the installation may keep only a short history.
+    // A client that follows the change history may start over without failing the check, because the installation may keep only a short
+    // history.
     let excused = Excused { anew: true, away };
     let found = told.wrong(acknowledged, &excused);
     let revisions: usize = told.stories.iter().map(FollowerRecord::told).sum();
@@ -270,7 +272,8 @@ fn judge_streams(report: &mut Report, told: &FollowedHistory, acknowledged: &[Ac
             ),
         },
     );
-    // Report the history clients that skipped changes or did not receive the last change, because they make the check weaker.
+    // Report the addresses whose change streams had a gap or did not reach the last change. The check could not verify those streams
+    // completely.
     let away: Vec<&str> = excused.away.iter().map(String::as_str).collect();
     report.fact("addresses that did not answer at the end", away.join(", "));
     let anew: Vec<&str> = told

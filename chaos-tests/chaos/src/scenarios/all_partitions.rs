@@ -1,5 +1,5 @@
-//! Runs all 64 directed partitions of three nodes, in random order. For each, it checks that the right node became leader in time
-//! ([`ursa_harness::oracles::leadership`]). The group is healthy before each partition, and must recover after it.
+//! Runs all 64 directed partitions of three nodes, in random order. For each partition, the scenario checks that the expected node leads in
+//! time ([`ursa_harness::oracles::leadership`]). The Raft group is healthy before each partition, and must recover after it.
 use std::time::Duration;
 
 use rand::seq::SliceRandom;
@@ -15,10 +15,10 @@ use crate::scenarios::cluster::{self, Standing};
 use crate::scenarios::leader::row;
 use crate::scenarios::stage::Stage;
 
-/// Minimum duration of each partition. It is long enough for every node that would start an election to do so.
+/// Minimum duration of each partition. It is long enough that any election which the partition causes has started.
 const LASTS: Duration = Duration::from_millis(1500);
 
-/// Runs this many of the 64 partitions, or all of them.
+/// Runs `count` of the 64 partitions, chosen at random. Runs all of them if `count` is 64 or more.
 ///
 /// # Errors
 /// If the cluster does not recover from a partition.
@@ -62,7 +62,7 @@ pub async fn run(stage: &mut Stage<'_>, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs one random partition and judges it on its own.
+/// Runs one random partition, and reports a separate check for it.
 ///
 /// # Errors
 /// If the cluster does not recover.
@@ -109,7 +109,7 @@ async fn one(stage: &mut Stage<'_>, partition: &Partition, nodes: &[u64]) -> any
     stage.links.cut(partition);
     let accepted = match expected {
         Expected::Nothing => None,
-        // Waits far beyond the limit, so that the report shows how long it took.
+        // Wait much longer than the time limit, so that the report shows the real recovery time even if the check fails.
         Expected::Stays | Expected::Fails => probe.accepted_after(begin, "a write is accepted", limit.max(START)).await.ok(),
     };
     if let Some(left) = LASTS.checked_sub(begin.elapsed()) {

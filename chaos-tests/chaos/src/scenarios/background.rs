@@ -55,7 +55,7 @@ struct Clients {
     readers: u32,
 }
 
-/// The calling workloads, their requests, and the zone that must answer.
+/// Returns the background traffic flows. Each has a name (caller and callee), a request, and the zone that must answer the request.
 fn pairs(demo: &Demo) -> [(&'static str, RequestTemplate, &'static str); 2] {
     [
         ("frontend (east) -> backend (west)", demo.call(), "west"),
@@ -74,7 +74,8 @@ fn answered_in(zone: &'static str) -> Judge {
     })
 }
 
-/// Permits the calls, and routes those with the canary header to east and all others to west. Waits until the policies take effect.
+/// Applies the policies that the background traffic needs. They permit the calls, route calls with the canary header to zone east, and
+/// route all other calls to zone west. Waits until the policies take effect.
 ///
 /// # Errors
 /// If a resource is refused or does not take effect.
@@ -107,13 +108,14 @@ pub async fn open_the_way(demo: &mut Demo) -> anyhow::Result<()> {
 #[derive(Debug)]
 pub struct Background {
     pairs: Pairs,
-    /// The clients' registers, in the order of [`CLIENTS`]. Empty if the scenario writes nothing.
+    /// The running groups of clients that write and read test resources (registers), in the order of [`CLIENTS`]. Empty if the scenario
+    /// writes nothing.
     registers: Vec<Registers>,
     /// The clients that follow the change history (not Raft followers). `None` if the scenario writes nothing.
     followers: Option<Followers>,
     /// The recorder of the nodes' cluster status. `None` if the scenario writes nothing.
     sightings: Option<Sightings>,
-    /// The comparison of the nodes' content at equal revisions. `None` if the scenario writes nothing.
+    /// The task that checks that all nodes have the same content at the same revision. `None` if the scenario writes nothing.
     views: Option<Views>,
     /// The clients that write with `?wait`, and so wait for the zones to store each write. `None` if the scenario writes nothing.
     waits: Option<Waits>,
@@ -121,7 +123,8 @@ pub struct Background {
 }
 
 impl Background {
-    /// Starts the traffic. If `registers` gives a name, it also starts writes and reads of registers with that name.
+    /// Starts the traffic between workloads. If `registers` is set, also starts the clients that write and read test resources (registers),
+    /// whose names are derived from that value.
     ///
     /// # Errors
     /// If a control plane's credentials cannot be read, or a node does not answer.
@@ -147,7 +150,7 @@ impl Background {
                 retry: clients.retry,
             })
         };
-        // Start the clients that follow the change history before the writers, because those clients must receive every write.
+        // Start the clients that follow the change history first. They must receive every write, so the writers start after them.
         let followers = match registers {
             Some(_) => Some(Followers::begin(&nodes, MESH).await?),
             None => None,
@@ -168,7 +171,7 @@ impl Background {
         })
     }
 
-    /// Calls `look` with the operations recorded so far by the client group that retries its writes.
+    /// Calls `look` with the writes and reads recorded so far. Only the client group that retries its writes is included.
     ///
     /// # Errors
     /// If the scenario writes nothing.
@@ -176,7 +179,7 @@ impl Background {
         Ok(self.registers.first().context("nothing is written")?.so_far(look))
     }
 
-    /// Starts a probe at every node that measures when writes are accepted.
+    /// Starts a write probe at every node. The probe writes repeatedly, to measure when the node accepts writes.
     ///
     /// # Errors
     /// If some node accepts no write now.
@@ -196,7 +199,7 @@ impl Background {
         WriteProbe::with_attempt_deadline(&self.nodes, attempt)
     }
 
-    /// Waits for as long as the traffic takes to send this many more requests.
+    /// Sleeps for the time in which the background traffic sends `requests` requests.
     pub async fn pass(&self, requests: u32) {
         let mut pace = Pace::every(Duration::from_secs(1) / RATE);
         for _ in 0..requests {
@@ -218,7 +221,8 @@ impl Background {
         Ok(())
     }
 
-    /// Stops everything, and judges the results. Returns the history, which is empty if nothing was written.
+    /// Stops the traffic and all clients, and checks their results. Returns the recorded writes and reads, which are empty if nothing was
+    /// written.
     pub async fn finish(self, demo: &mut Demo, during: &str) -> History {
         let outcomes = self.pairs.stop().await;
         let mut rows = Vec::new();
@@ -232,7 +236,8 @@ impl Background {
             );
             rows.push(row(during, &name, outcome.times));
         }
-        // Stop the `?wait` writer first, so that it writes nothing after the last read of the clients that follow the change history.
+        // Stop the client that writes with `?wait` first. Otherwise it could write after the clients that follow the change history have
+        // finished reading.
         let waited = match self.waits {
             Some(waits) => Some(waits.stop().await),
             None => None,
@@ -327,10 +332,10 @@ async fn told(demo: &mut Demo, during: &str, followers: Followers, history: &His
     );
 }
 
-/// Deletes the registers, which are not needed any more.
+/// Deletes the test resources (registers) that the clients wrote.
 async fn remove(nodes: &[Api], history: &History) {
     let Some(node) = nodes.first() else { return };
-    // Includes writes with an unknown outcome, since they may exist.
+    // Also delete the keys of writes with an unknown outcome, because those writes may have been stored.
     let keys: BTreeSet<&str> = history.writes.iter().map(|w| w.key.as_str()).collect();
     let paths: Vec<String> = keys
         .into_iter()
@@ -338,6 +343,6 @@ async fn remove(nodes: &[Api], history: &History) {
         .chain(probe::paths())
         .chain([waits::path(MESH)])
         .collect();
-    // Ignore failures, because leftover registers have no effect.
+    // Ignore failures, because leftover test resources do no harm.
     let _answers = join_all(paths.iter().map(|path| node.delete(path))).await;
 }

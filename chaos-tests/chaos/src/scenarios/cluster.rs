@@ -10,7 +10,7 @@ use ursa_harness::mesh::topology::Global;
 use ursa_harness::mesh::{Demo, SOON, START};
 use ursa_harness::processes::{POLL, Poll, wait_through, wait_until};
 
-/// A node whose diagnostics port does not answer within this time gets no further requests.
+/// Timeout for one request that queries a node's state.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node that leads. Waits until there is one.
@@ -113,7 +113,7 @@ fn standing_in(seen: &Value) -> Option<Standing> {
     })
 }
 
-/// The revision that each online zone reports, as this node knows it.
+/// Returns the revision that each online zone has last reported, according to the global control plane node `node`.
 ///
 /// # Errors
 /// If the node does not answer.

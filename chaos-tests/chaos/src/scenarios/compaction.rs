@@ -17,7 +17,7 @@ pub const SIZES: StoreSizes = StoreSizes {
 /// The log message of a node that receives a snapshot instead of log entries.
 pub const INSTALLS: &str = "installing a snapshot from the leader";
 
-/// Reads the state of the log of one control plane.
+/// Reads the Raft log indexes of one control plane from its diagnostics port.
 ///
 /// # Errors
 /// If the control plane does not answer as expected.
@@ -26,7 +26,7 @@ pub async fn kept(demo: &Demo, name: &str, ip: std::net::Ipv4Addr) -> anyhow::Re
     LogIndexes::of(name, &seen).with_context(|| format!("/cluster of {name} answers {seen}"))
 }
 
-/// Waits until the log of each of these nodes begins after this entry.
+/// Waits until each node in `nodes` has purged its Raft log beyond the index `entry`.
 ///
 /// # Errors
 /// If that does not happen in time.

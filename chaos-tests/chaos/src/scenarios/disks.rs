@@ -1,9 +1,10 @@
 //! Gives the nodes of the global control plane slow, failing and full disks. A fault affects a follower, the leader or all nodes.
 //!
-//! Nothing acknowledged may be lost, and a majority with good disks continues. A node whose sync failed must stop. A node whose disk is full keeps
-//! running, answers writes with 507, and accepts them again once there is space.
+//! No acknowledged write may be lost, and the group must keep working while a majority has good disks. A node whose fsync failed must stop.
+//! A node whose disk is full keeps running, answers writes with 507, and accepts writes again once there is space.
 //!
-//! The shim makes the process's system calls fail, so the scenario needs neither privileges nor a separate file system.
+//! A preloaded library (the shim) makes the process's system calls fail, so the scenario needs neither privileges nor a separate file
+//! system.
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -76,8 +77,8 @@ const ALLOWED_LINES: [Allowed; 9] = [
         reason: "the node's own database cannot be written either; it may be lost",
     },
 ];
-/// The panic that this scenario allows: sled panics when a sync fails. The panic is caught on sled's own thread, and the data in the sled
-/// database may be lost.
+/// The only panic that this scenario allows: the embedded database sled panics when an fsync fails. The panic is caught on sled's own
+/// thread. The node tolerates the loss of the data in that database.
 const CRASHES: [Allowed; 1] = [Allowed {
     process: "global-",
     text: "/src/pagecache/logger.rs",
@@ -171,7 +172,8 @@ async fn of_one(stage: &mut Stage<'_>, disk: Disk, of_leader: bool) -> anyhow::R
     let ended = stage.demo.fleet.ended(&name)?;
     let (refused, unready) = match disk {
         Disk::Failing => (None, None),
-        // A node with a full disk still accepts entries for minutes, until half of its reserved space is used up.
+        // Do not expect a node with a full disk to become unready. It still accepts Raft log entries for minutes, until half of its
+        // reserved disk space is used up.
         Disk::Full => (Some(refuses(stage, &node).await), None),
         Disk::ReadOnly => (Some(refuses(stage, &node).await), Some(is_unready(stage, &node).await)),
     };
@@ -216,7 +218,7 @@ async fn of_one(stage: &mut Stage<'_>, disk: Disk, of_leader: bool) -> anyhow::R
     back(stage, &node, ended.is_some(), &what).await
 }
 
-/// Writes at this node until it reports that its disk is full, which happens once the space that it has reserved is used up.
+/// Sends writes to `node` until the node reports a full disk. That happens once the node has used up its reserved disk space.
 async fn refuses(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
     let api = stage.demo.api(&node.name(), node.ip)?.with_deadline(SOON);
     let text = "x".repeat(MUCH);
@@ -232,7 +234,8 @@ async fn refuses(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
     .map(|(text, _)| text)
 }
 
-/// Waits until this node reports that it is not ready, so that clients use the other nodes. Writes continue at those nodes meanwhile.
+/// Waits until `node` reports that it is not ready, which makes clients use the other nodes. The other nodes keep accepting writes during
+/// the wait.
 async fn is_unready(stage: &Stage<'_>, node: &Global) -> anyhow::Result<String> {
     let diagnostics = stage.demo.diagnostics(node.ip).with_deadline(SOON);
     wait_through("the node is not ready", START, POLL, async || {
@@ -265,7 +268,7 @@ async fn back(stage: &mut Stage<'_>, node: &Global, ended: bool, what: &str) -> 
     if ended {
         kill::end(&stage.demo.fleet, &name)?;
     }
-    // Keep checking for an exit, because the node may notice the failure and stop only later.
+    // Check in each poll whether the process has exited, because the node may notice the disk failure late and stop only then.
     let ready = stage.demo.diagnostics(node.ip).with_deadline(Duration::from_secs(2));
     wait_through(&format!("{name} is ready"), START, POLL, async || {
         if stage.demo.fleet.ended(&name)?.is_some() {

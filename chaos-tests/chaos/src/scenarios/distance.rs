@@ -1,5 +1,5 @@
-//! Increases the round trip between the running nodes of the global control plane. Then it kills the leader, cuts a link, and
-//! restores the round trip.
+//! Increases the round-trip time between the running nodes of the global control plane. The scenario then kills the leader, cuts a link,
+//! and restores the original round-trip time.
 //!
 //! Nothing may be lost. Once the nodes have adapted their timeouts to the round trip, the leader must not change. After a fault,
 //! writes must continue within a limit that grows with the round trip.
@@ -21,8 +21,8 @@ use crate::scenarios::stage::Stage;
 const ROUND_TRIPS: [u64; 3] = [280, 80, 150];
 /// How long the leader must stay the same.
 const CALM: Duration = Duration::from_secs(8);
-/// Maximum time without a write after a fault, in multiples of the leader's lease. A failover and a write take up to five leases,
-/// and a tied election adds two.
+/// Maximum time without an accepted write after a fault, as a multiple of the leader's lease duration. A failover and a write take up to
+/// five lease durations, and a tied election adds two.
 const LEASES: u32 = 10;
 
 /// Runs the faults `rounds` times, each time with another round-trip time.
@@ -86,7 +86,7 @@ async fn lease_at(stage: &Stage<'_>, round_trip_ms: u64) -> anyhow::Result<Durat
     Ok(Duration::from_millis(lease))
 }
 
-/// Checks that a write which is sent from now on is accepted within `limit`.
+/// Checks that the cluster accepts a new write within `limit`. Writes that were sent before this call do not count.
 async fn writes_go_on(stage: &mut Stage<'_>, limit: Duration, fault: &str) {
     let probe = stage.background.slow_probe(limit);
     let took = probe.accepted_after(Instant::now(), "a write is accepted", limit.max(START)).await;

@@ -2,7 +2,8 @@
 //!
 //! Nothing may be lost, and an unstable follower must not depose the leader. Once the leader's links are stable, writes must resume within
 //! the time limit. The up and down intervals are random, and about as long as an election timeout, because that is the worst case. The
-//! number of intervals depends on the machine's speed, so they use a separate random generator.
+//! intervals come from a separate random generator: their number depends on the machine's speed, and must not affect the later random
+//! choices of the run.
 use std::time::Duration;
 
 use rand::RngExt as _;

@@ -21,13 +21,13 @@ use crate::scenarios::{cluster, leader, outage};
 const GRACE: Duration = Duration::from_secs(60);
 /// Longest time without an accepted write while leadership is handed over.
 const HANDOVER_LIMIT: Duration = Duration::from_millis(300);
-/// Number of writes before and after the hand-over, so that the pause between them can be seen.
+/// Number of writes to wait for before and after the leadership hand-over, so that the gap in accepted writes can be measured.
 const AROUND: usize = 30;
 
 /// Sends SIGTERM to the leader, checks that it hands over leadership before it exits, and restarts it.
 ///
 /// # Errors
-/// If the cluster does not continue.
+/// If the cluster stops accepting writes, or the node does not come back.
 pub async fn leader(demo: &mut Demo, background: &Background, slack: u32) -> anyhow::Result<()> {
     demo.allowed.extend(leader::ALLOWED);
     demo.allowed.extend(outage::GONE);

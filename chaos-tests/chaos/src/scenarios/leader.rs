@@ -24,10 +24,10 @@ use crate::scenarios::outage;
 /// The demo's time limit from the leader's death to the next accepted write. The chaos scenarios use
 /// [`ursa_harness::oracles::leadership::LIMIT`] instead.
 pub const DEMO_LIMIT: Duration = Duration::from_secs(3);
-/// Writes between two kills, so that each kill happens under load.
+/// Number of acknowledged writes to wait for between two kills of the leader, so that each kill happens under load.
 const BETWEEN: usize = 50;
 
-/// Log lines of the other nodes about a node that is missing or cannot be reached.
+/// The warnings that the remaining nodes may log while one node is down or unreachable.
 pub const ALLOWED: [Allowed; 6] = [
     Allowed {
         process: "global-",
@@ -141,7 +141,7 @@ pub fn survivors(demo: &Demo, without: &Global) -> anyhow::Result<Vec<Api>> {
     others.map(|g| demo.api(&g.name(), g.ip)).collect()
 }
 
-/// Checks that the zone streams at the surviving nodes were not interrupted.
+/// Checks that killing the leader did not interrupt the sync streams of zones that were connected to other nodes.
 async fn streams_stood(
     demo: &mut Demo,
     witness: &Api,

@@ -1,8 +1,8 @@
 //! The network links of a scenario: between all nodes of the global control plane, and from each zone to each node. Their
 //! connections all pass through [`Link`] proxies in this process.
 //!
-//! A link carries requests in one direction and answers in the other. Cutting one direction between two nodes therefore affects both links of the
-//! pair.
+//! Two nodes A and B have two links: one for the connections that A opens, and one for those that B opens. Traffic from A to B consists of
+//! requests on the first link and responses on the second, so cutting that direction affects both links.
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -28,7 +28,8 @@ impl Links {
             nodes: BTreeMap::new(),
             zones: BTreeMap::new(),
         };
-        // The certificate of a node contains its address, so a link to the node listens on the same address, with another port.
+        // Make the link listen on the target node's IP address, with another port, because the node's certificate is valid for that
+        // address.
         let any_port = |ip: Ipv4Addr| (ip, 0).into();
         for to in &topology.globals {
             for from in topology.globals.iter().filter(|from| from.id != to.id) {
@@ -45,12 +46,12 @@ impl Links {
         Ok(links)
     }
 
-    /// Cuts exactly these directions between the nodes, and heals all others.
+    /// Cuts the directions between nodes that `partition` lists, and heals all other directions.
     pub fn cut(&self, partition: &Partition) {
         self.cut_and_delay(partition, DirectionFault::Open);
     }
 
-    /// Cuts exactly these directions between the nodes, and sets all others to `others`.
+    /// Cuts the directions between nodes that `partition` lists, and applies the fault `others` to all other directions.
     pub fn cut_and_delay(&self, partition: &Partition, others: DirectionFault) {
         let way = |from, to| if partition.cuts(from, to) { DirectionFault::Silent } else { others };
         for ((from, to), link) in &self.nodes {

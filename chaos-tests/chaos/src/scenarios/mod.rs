@@ -47,10 +47,10 @@ use ursa_harness::mesh::{Demo, Options, bring_up, conduct, identity};
 use ursa_harness::oracles::leadership;
 use ursa_harness::oracles::resource_limits::Watch;
 
-/// Length of the global control plane's outage, as the number of requests that each caller sends to its service. These requests take 30 s,
-/// which is longer than any timeout that the programs use for the global control plane.
+/// Duration of the global control plane's outage, measured in requests of each background traffic flow. This many requests take 30 s. That
+/// is longer than any timeout that the programs use when they talk to the global control plane.
 const OUTAGE: u32 = 6_000;
-/// Number of requests that each caller sends to its service between two faults.
+/// Pause between two faults, measured in requests of each background traffic flow.
 const BETWEEN: u32 = 400;
 
 /// The environment that a scenario needs.
@@ -219,9 +219,9 @@ pub struct Settings {
     pub rounds: u32,
     /// Seed of the random choices: the same seed leads to the same faults in the same order.
     pub seed: u64,
-    /// Factor for all time limits, for machines that are busy or slow. The demo's own limits stay as they are.
+    /// Multiplier for the scenarios' time limits, for machines that are busy or slow. It does not apply to the time limits of the demo.
     pub slack: u32,
-    /// How long `soak` runs, regardless of `rounds`.
+    /// If set, the scenario `soak` runs for this long and ignores `rounds`.
     pub lasts: Option<Duration>,
 }
 

@@ -27,10 +27,10 @@ use crate::scenarios::{cluster, leader};
 pub const JOIN_LIMIT: Duration = Duration::from_secs(2);
 /// After the outage, every zone must receive the first accepted write within this time.
 const RETURN_LIMIT: Duration = Duration::from_secs(2);
-/// Interval of the checks of all endpoints in every Envoy of a zone.
+/// Interval between checks that no Envoy in a zone has lost an endpoint.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Log lines of zones when the node that serves their stream is gone.
+/// The warning that a zone may log when the global control plane node that serves its sync stream is killed or stopped.
 pub const GONE: [Allowed; 1] = [Allowed {
     process: "zone-",
     text: "ursa_sync::client: the connection to the global ended, reconnecting",
@@ -144,8 +144,8 @@ fn losses_between(proxies: &[Proxy], before: &[Endpoints], now: &[Endpoints]) ->
         .collect()
 }
 
-/// Starts a spare sidecar with its token and application. If there is a `limit`, checks that the sidecar gets its configuration
-/// and certificate within it.
+/// Adds the sidecar `name` to the running mesh: requests its token, and starts it with its application. If `limit` is set, checks that the
+/// sidecar gets its configuration and certificate within that time.
 ///
 /// # Errors
 /// If the sidecar never gets its configuration or certificate.
@@ -178,8 +178,7 @@ pub async fn join_sidecar(demo: &mut Demo, name: &str, limit: Option<Duration>) 
     wait_called(demo, &proxy).await
 }
 
-/// Waits until the callers of a workload's instance have its endpoint. The callers are the frontend in the same zone, and that
-/// zone's ingresses.
+/// Waits until every caller of `proxy` has it as an endpoint. The callers are the frontend and the ingresses of the same zone.
 ///
 /// # Errors
 /// If a caller does not get the endpoint in time.

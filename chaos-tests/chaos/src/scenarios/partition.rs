@@ -20,12 +20,12 @@ use ursa_harness::zone_streams;
 use crate::scenarios::cluster;
 use crate::scenarios::stage::Stage;
 
-/// Duration of a fault: several election timeouts. It is long enough for every node that would start an election to do so.
+/// Duration of a fault: several election timeouts. It is long enough that any election which the fault causes has started.
 const DISTURBED: Duration = Duration::from_secs(3);
-/// Number of writes that must succeed during a fault that should not stop writes.
+/// Number of writes that must be acknowledged while a fault is active, for faults that the cluster should tolerate without stopping.
 const DURING: usize = 60;
 
-/// Runs all faults one after another, and repeats that this many times.
+/// Runs all network faults one after another, `rounds` times.
 ///
 /// # Errors
 /// If the cluster does not recover from a fault.
@@ -89,7 +89,8 @@ async fn leader_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     elects_another(stage, "the leader can send but hears nothing", (false, true)).await
 }
 
-/// Checks a fault of one follower: the leader and the term must not change, also when the follower returns, and writes must continue.
+/// Cuts the links of one follower, and checks that writes continue. The leader and the term must not change, even when the follower
+/// reconnects.
 async fn leaves_the_leader(stage: &mut Stage<'_>, what: &str, (sent, heard): (bool, bool)) -> anyhow::Result<()> {
     let mut tries = Tries::default();
     while tries.due() {
@@ -120,15 +121,15 @@ async fn follower_deaf(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 }
 
 async fn slow(stage: &mut Stage<'_>) -> anyhow::Result<()> {
-    // Simulate a round trip of 36 ms, close to the 40 ms that the default timeouts support. The group tolerates this only if the leader
-    // never needs two round trips for one exchange. Groups with longer round trips need longer timeouts.
+    // Simulate a round-trip time of 36 ms, close to the 40 ms that the default timeouts support. The Raft group tolerates this only if the
+    // leader needs just one round trip for each exchange with a follower. A longer round-trip time needs longer timeouts.
     let each = Duration::from_millis(18);
     let (leading, before) = stage.leader().await?;
     stage.links.between_nodes(LinkFaults::slow(each));
     stage.background.until_further(DURING).await?;
     let after = stage.whole("slow links").await?;
-    // Report an election, but do not fail on it, because a busy machine adds delay and may cause one. The check above has shown that writes
-    // continue.
+    // If an election happened, only report it: a busy machine adds delay, which may cause an election. The wait above has already shown
+    // that writes continue.
     stage.demo.report.fact(
         &format!(
             "{} each way between the nodes: {DURING} further writes, and elections",
@@ -161,8 +162,8 @@ async fn resets(stage: &mut Stage<'_>) -> anyhow::Result<()> {
 /// Time limit for a zone with a half-open link to move its stream to another node. The zone detects the fault when answers stop.
 const HALF_OPEN_LIMIT: Duration = Duration::from_secs(90);
 
-/// Makes the link between a zone and the node that serves its stream unresponsive. The zone must connect to another node, and
-/// receive new changes.
+/// Silently drops all traffic between a zone and the node that serves its sync stream. The zone must connect to another node, and receive
+/// new changes.
 async fn zone_silent(stage: &mut Stage<'_>) -> anyhow::Result<()> {
     let (demo, links) = (&mut *stage.demo, stage.links);
     let nodes = demo.nodes()?;

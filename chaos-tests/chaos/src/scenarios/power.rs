@@ -25,7 +25,7 @@ const TORN: Allowed = Allowed {
     text: "WARN ursa_store::log::recover: torn tail of the log: cut",
     reason: "the power went while it was written",
 };
-/// Time in milliseconds until the power fails.
+/// Range of the random delay before the power is cut, in milliseconds.
 const UNTIL: std::ops::Range<u64> = 300..1500;
 
 /// Runs the power failures `rounds` times.

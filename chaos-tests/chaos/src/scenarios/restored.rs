@@ -1,8 +1,8 @@
 //! Every node of the global control plane loses its disk, and a new control plane is restored from a backup. The zones keep
 //! running, and keep the resources that were created after the backup.
 //!
-//! A zone must not delete a resource that the backup lacks until an operator confirms the deletion. The scenario uses the
-//! commands of `docs/operate/backup.md`.
+//! A zone must keep a resource that is missing from the backup, until an operator confirms its deletion. The scenario uses the commands of
+//! `docs/operate/backup.md`.
 use anyhow::Context as _;
 use serde_json::json;
 use ursa_harness::client::Api;

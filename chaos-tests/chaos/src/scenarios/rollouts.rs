@@ -18,7 +18,7 @@ use crate::scenarios::outage::{self, StopMethod};
 use crate::scenarios::stage::Stage;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The API path that lists both policies, by the common part of their names.
+/// The API path that lists the two policies that each rollout changes. It filters by the common prefix of their names.
 const POLICIES: &str = "/meshes/default/meshtimeouts?name=a-rolled";
 const ROTATION: &str = "/meshes/default/meshidentities/identity/_rotation";
 
@@ -62,7 +62,8 @@ async fn inject_fault(stage: &mut Stage<'_>, fault: Fault, zone: &str) -> anyhow
     stage.whole(&format!("{fault:?}")).await.map(drop)
 }
 
-/// Returns the two policies of a round. Their timeouts identify the round.
+/// Builds the two MeshTimeout policies that the rollout of `round` applies. Their timeout value depends on `round`, so it shows which
+/// rollout a zone has received.
 fn policies(round: u32) -> Value {
     let conf = json!({"http": {"requestTimeout": format!("{}s", 20 + round % 40)}});
     let outbound = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
@@ -70,7 +71,7 @@ fn policies(round: u32) -> Value {
     json!([{"type": "MeshTimeout", "name": "a-rolled-in", "spec": inbound}, {"type": "MeshTimeout", "name": "a-rolled-out", "spec": outbound}])
 }
 
-/// Extracts the timeouts from a list of these policies.
+/// Extracts the request timeouts from an API response that lists the rolled-out MeshTimeout policies.
 fn timeouts(policies: &Value) -> Vec<Value> {
     let timeout = |policy: &Value| {
         ["/spec/to/0", "/spec/rules/0"]
@@ -80,13 +81,14 @@ fn timeouts(policies: &Value) -> Vec<Value> {
     policies.as_array().into_iter().flatten().filter_map(timeout).collect()
 }
 
-/// Polls the zones, and returns an error as soon as a zone has the two policies from different rollouts.
+/// Polls the zones until the future is dropped. Returns an error if a zone has applied only half of a rollout: one policy in the new
+/// version and the other in the old version.
 async fn watch(zones: &[Api], looks: &mut u64) -> anyhow::Result<Infallible> {
     let mut pace = Pace::every(Duration::from_millis(10));
     loop {
         pace.slot().await;
         for zone in zones {
-            // A zone that is down has no state to look at.
+            // Skip a zone that does not respond, because a fault may have stopped it.
             let Ok(list) = zone.get_json(POLICIES).await else { continue };
             let found = timeouts(&list["items"]);
             anyhow::ensure!(matches!(found.as_slice(), [a, b] if a == b), "a zone has half of a rollout: {list}");
@@ -155,7 +157,8 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
 /// Runs one rollout with one fault. Returns the rollout's last status.
 async fn one(stage: &mut Stage<'_>, global: &Api, round: u32, (fault, phase): (Fault, Phase), aborts: bool) -> anyhow::Result<Value> {
     let steer = async |action: &str| anyhow::Ok(global.post(&format!("{ROLLOUTS}/r/{action}"), &Value::Null).await?);
-    // Ignore the gates for latency and volume: on two shared cores, a fault slows calls down and delays their reports.
+    // Tell the rollout to ignore its checks of latency and call volume. On two shared cores, a fault alone slows calls down and delays the
+    // call statistics.
     let request =
         json!({"name": "r", "waves": "east; west", "bake": "5s", "minCalls": 10, "ignore": ["slow", "volume"], "put": policies(round)});
     global.post(ROLLOUTS, &request).await?.success()?;
@@ -210,7 +213,8 @@ async fn rotation_is(global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> a
     Ok(wait_through(what, START, POLL_INTERVAL * 5, look).await?.0)
 }
 
-/// Rotates the CAs of both zones. Each rotation begins while west is cut off, and a fault is injected while east switches to its new CA.
+/// Rotates the CAs of both zones. Each rotation begins while zone west is cut off from the global control plane. Another fault is injected
+/// while zone east switches to its new CA.
 ///
 /// # Errors
 /// If a rotation does not wait for west, or does not finish.

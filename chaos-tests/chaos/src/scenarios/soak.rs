@@ -158,8 +158,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the chosen faults, each with the first number from its own random generator. `drawn` more numbers are taken from each
-    /// generator and discarded.
+    /// Chooses 50 faults with a fixed seed. Returns each fault with the first number from the fault's own random generator. It also draws
+    /// `drawn` more numbers from each generator, to simulate a fault that makes more random choices.
     fn picked(drawn: u32) -> Vec<(Fault, u64)> {
         let mut chance = Chance(StdRng::seed_from_u64(3));
         let picks = std::iter::from_fn(|| chance.pick()).take(50);

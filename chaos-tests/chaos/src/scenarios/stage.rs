@@ -31,11 +31,11 @@ const AFTER: usize = 20;
 /// The environment of a scenario.
 #[derive(Debug)]
 pub struct Stage<'a> {
-    /// The programs.
+    /// The running mesh, with all its processes.
     pub demo: &'a mut Demo,
     /// The network links between the programs.
     pub links: &'a Links,
-    /// Traffic, writes and reads.
+    /// The background load that runs during the faults: traffic between workloads, and writes and reads at the global control plane.
     pub background: &'a Background,
     /// Random generator, seeded for the run.
     pub rng: StdRng,
@@ -89,7 +89,7 @@ impl Stage<'_> {
         split(&mut self.rng)
     }
 
-    /// Waits until the group is complete, and makes this node the leader.
+    /// Waits until all nodes agree on a leader, then transfers leadership to node `id`.
     ///
     /// # Errors
     /// If the node does not become the leader in time.
@@ -115,7 +115,7 @@ impl Stage<'_> {
         let probe = self.background.probe_at_once();
         let start = Instant::now();
         self.links.heal();
-        // Waits far beyond the limit, so that the report shows how long it took.
+        // Wait much longer than the time limit, so that the report shows the real recovery time even if the check fails.
         let accepted = probe.accepted_after(start, "a write is accepted", START).await;
         probe.stop();
         self.returns.push(Recovery {
@@ -128,10 +128,11 @@ impl Stage<'_> {
         Ok(standing)
     }
 
-    /// Checks that a write is accepted within the time limit after the fault at `from`. Call it only if a majority has stayed connected.
+    /// Checks that a write is accepted within the time limit, measured from the instant `from`. Call it only if a majority of the
+    /// nodes has stayed connected during the fault.
     pub async fn check_writes_resume(&mut self, probe: WriteProbe, from: Instant, after: &str) {
         let limit = leadership::LIMIT * self.slack;
-        // Waits far beyond the limit, so that the report shows how long it took.
+        // Wait much longer than the time limit, so that the report shows the real recovery time even if the check fails.
         let took = probe.accepted_after(from, "a write is accepted", limit.max(START)).await;
         probe.stop();
         self.demo.report.verdict(
@@ -165,7 +166,7 @@ impl Stage<'_> {
         );
     }
 
-    /// Reports that a first attempt failed and is repeated.
+    /// Notes in the report that the first attempt at a fault had an unexpected result, and that the fault will be repeated.
     pub fn tried_again(&mut self, during: &str, why: &str) {
         self.demo
             .report

@@ -1,7 +1,9 @@
 //! A node loses its data folder and restarts with its old id. The cluster must reject the node with instructions for the operator, and the
-//! other nodes must not be affected. The other nodes then compact the log entries that the node lacks, and its old folder is restored.
+//! other nodes must not be affected. The other nodes then compact their logs past the rejected node's last entry. Finally, the scenario
+//! restores the node's old data folder.
 //!
-//! A node that has lost what it acknowledged must never vote. With its old folder the node is accepted again, and receives a snapshot.
+//! A node that has lost acknowledged log entries must never vote. Once its old data folder is restored, the cluster accepts the node again,
+//! and sends it a snapshot.
 use ursa_harness::faults::kill;
 use ursa_harness::faults::wipe::Wiped;
 use ursa_harness::mesh::topology::Global;
@@ -13,13 +15,13 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use crate::scenarios::stage::Stage;
 use crate::scenarios::{compaction, leader, outage};
 
-/// The warnings that the refused node and the other nodes log about the refusal.
+/// The warning that nodes may log when the cluster rejects a node that has lost its data folder.
 const REFUSED: [Allowed; 1] = [Allowed {
     process: "global-",
     text: WAY_OUT,
     reason: "the scenario took the folder away",
 }];
-/// The instructions in the log of the node that is refused.
+/// Part of the operator instructions that a node must log when the cluster rejects it for having lost its data.
 const WAY_OUT: &str = "or remove node";
 
 /// Wipes and restores the data folder of a node, `rounds` times.
@@ -32,13 +34,13 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     stage.demo.allowed.extend(outage::GONE);
     for round in 0..rounds {
         let (leading, _) = stage.leader().await?;
-        // Alternates between a node that certainly has the newest writes, and one that may lack them.
+        // Alternate between a follower, which may lack the newest writes, and the leader, which certainly has them.
         let node = if round % 2 == 0 { stage.another(leading.id)? } else { leading };
         let name = node.name();
         stage.demo.report.injected("wipe", &format!("{name} loses its data folder"));
         kill::begin(&stage.demo.fleet, &name, SOON).await?;
         let others: Vec<Global> = stage.demo.topology.globals.iter().filter(|g| g.id != node.id).cloned().collect();
-        // The killed node cannot have a log entry that is newer than this one.
+        // Use the newest log index of the other nodes as the upper bound for the log of the killed node.
         let has = newest(stage, &others).await?;
         let length = stage.demo.fleet.log_length(&name);
         let wiped = Wiped::begin(&stage.demo.places.data.join(&name))?;
@@ -87,7 +89,7 @@ pub async fn run(stage: &mut Stage<'_>, rounds: u32) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The newest entry of any of these nodes.
+/// Returns the highest Raft log index that any of `nodes` has.
 async fn newest(stage: &Stage<'_>, nodes: &[Global]) -> anyhow::Result<u64> {
     let mut newest = 0;
     for node in nodes {

@@ -1,6 +1,6 @@
-//! Three nodes share the store of a zone, and the active node fails in each of three ways. The proxies must move to another node
-//! within seconds, and no request may fail. The zone must have one connection to the global control plane, whichever node is
-//! active.
+//! Fails the active node of a zone control plane that has three nodes and a replicated store. The node is killed, frozen or shut down. The
+//! proxies must move to another node within seconds, and no request may fail. The zone must keep exactly one connection to the global
+//! control plane, whichever node is active.
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
@@ -23,7 +23,7 @@ use crate::scenarios::{cluster, leader, outage};
 const LIMIT: Duration = Duration::from_secs(10);
 /// Time limit for the graceful shutdown of a node.
 const GRACE: Duration = Duration::from_secs(60);
-/// Number of requests that each caller sends to its service between two faults. These requests take 2 s.
+/// Pause between two faults, measured in requests of each background traffic flow. This many requests take 2 s.
 const BETWEEN: u32 = 400;
 /// Resource files that are applied to check that both zones still sync with the global control plane.
 const CHANGE: [&str; 2] = ["propagation/permission-west-allow.yaml", "propagation/permission-east.yaml"];
@@ -50,7 +50,7 @@ enum Loss {
     ShutDown,
 }
 
-/// Waits until a node other than `lost` has all proxies of the zone.
+/// Waits until all proxies of the zone are connected to one node other than `lost`. Returns the ID of that node.
 async fn taken_over(demo: &Demo, zone: &Zone, lost: u64) -> anyhow::Result<u64> {
     let others: Vec<Global> = nodes(zone).into_iter().filter(|node| node.id != lost).collect();
     let want = f64::from(u32::try_from(zone.proxies().count())?);
@@ -123,7 +123,7 @@ pub async fn run(demo: &mut Demo, background: &Background, zone: &str, rounds: u
         }
         demo.fleet.wait_ready(&process, START).await?;
     }
-    // Make node 1 active again, because the final checks query node 1, as in any other zone.
+    // Make node 1 the active node again, because the checks at the end of the scenario query node 1 of every zone.
     let active = whole(demo, &zone).await?;
     if active.id != 1 {
         let api = demo.api(&zone.control_plane(), active.ip)?;

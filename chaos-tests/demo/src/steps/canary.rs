@@ -1,4 +1,5 @@
-//! Step 3: a canary release. First one call in ten goes to the backend in east, then all calls, then those with a certain header.
+//! Step 3: a canary release. Three routes are applied in turn. They send to the backend in zone east first 10 % of the calls, then all
+//! calls, and then only the calls with a certain header.
 //!
 //! Constant traffic continues during all three changes, and no request fails.
 use std::collections::BTreeMap;
@@ -10,13 +11,14 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{Load, Outcome, Plan};
 
-/// Number of calls per measurement. If a tenth of 1,000 calls go east, the standard deviation of their count is 9.5.
+/// Number of calls for each measurement of the traffic split. With a 10 % route to zone east, 100 calls are expected there, with a standard
+/// deviation of 9.5.
 const CALLS: u32 = 1000;
 /// Calls per second during a measurement.
 const RATE: u32 = 500;
 /// Calls per second of the constant traffic.
 const BACKGROUND: u32 = 100;
-/// Number of consecutive answers from the expected zone before a measurement starts.
+/// A route counts as active after this many consecutive responses from the expected zone. Only then does a measurement start.
 const IN_A_ROW: u32 = 20;
 
 /// Applies the three routes and checks where the calls go.
@@ -72,7 +74,7 @@ async fn changes(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sends the route and waits until `in_a_row` answers in a row come from `zone`.
+/// Applies the route in `file`, and waits until `in_a_row` consecutive responses come from `zone`.
 async fn switch(demo: &mut Demo, file: &str, template: &RequestTemplate, zone: &str, in_a_row: u32) -> anyhow::Result<()> {
     let start = Instant::now();
     demo.apply(file).await?;

@@ -12,7 +12,7 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{Load, Plan};
 
-/// Requests that the policy allows per hour.
+/// Number of requests per hour that the rate limit for one caller allows.
 const SHARE: u32 = 5;
 /// Requests that the global rate limit allows in all zones together.
 const TOGETHER: u64 = 100;
@@ -67,7 +67,8 @@ async fn passes_again(api: &Api) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Calls the backends of both zones at once until both refuse. The control planes must then have allowed exactly the policy's limit.
+/// Tests the global rate limit. Calls the backends of both zones concurrently until both answer 429. The total number of allowed calls must
+/// equal the policy's limit.
 async fn of_all_zones(demo: &mut Demo) -> anyhow::Result<()> {
     demo.report
         .step("A global rate limit without Redis: both zones together accept 100 requests a day");

@@ -10,10 +10,11 @@ use ursa_harness::processes::{POLL, Poll, wait_through};
 use crate::resolve::resolve;
 
 const CALLS: u32 = 100;
-/// Number of consecutive answers from the caller's zone that show that round robin has stopped. With round robin, the zones alternate.
+/// Round robin across zones counts as switched off after this many consecutive responses from the caller's own zone.
 const IN_A_ROW: u32 = 10;
 
-/// Applies and deletes the policy, and checks which zones answer `name`, a multi-zone name with backends in two zones.
+/// Applies and deletes a round-robin policy, and checks which zones answer the calls to `name`. `name` is the hostname of a service with
+/// backends in two zones.
 ///
 /// # Errors
 /// If applying or deleting the policy has no effect.

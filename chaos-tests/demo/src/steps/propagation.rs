@@ -5,7 +5,7 @@
 //! in a response. Time (d) is measured both on new connections and on one connection that stays open. Probes send a request every
 //! millisecond, from before the PUT until a response shows the new rule.
 //!
-//! The effects of the two rules can be told apart: east is always permitted, so a denial can only come from west.
+//! A response shows which of the two policies affected it: the route selects the zone, and only zone west ever denies a call.
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
@@ -26,7 +26,7 @@ const LIMIT: Duration = Duration::from_millis(500);
 /// A change without an effect after this time counts as lost.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The possible sources of an answer.
+/// Where a response came from: the backend in east, the backend in west, or a denial in west.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum From {
     East,
@@ -307,7 +307,7 @@ fn conclude(demo: &mut Demo, toggles: &[Toggle], totals: &Totals, kept_connectio
         .fact("connections opened by the keep-alive probe", kept_connections.to_string());
 }
 
-/// Restores the rules of steps 2 and 3, for users who try the demo afterwards.
+/// Restores the permission and the route that earlier steps of the demo applied, for users who try the demo afterwards.
 async fn restore(demo: &mut Demo, global: &Api) -> anyhow::Result<()> {
     demo.apply("allow-frontend.yaml").await?;
     for name in ["allow-frontend-east", "allow-frontend-west"] {

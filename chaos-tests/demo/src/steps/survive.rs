@@ -8,7 +8,8 @@ use ursa_chaos::scenarios::outage::{self, JOIN_LIMIT, StopMethod};
 use ursa_chaos::scenarios::{graceful, leader};
 use ursa_harness::mesh::Demo;
 
-/// Number of requests that each caller sends to its service after a fault, so that delayed effects show. These requests take 2 s.
+/// Pause after a fault, so that delayed effects become visible. It is measured in requests of each background traffic flow, and this many
+/// requests take 2 s.
 const CALM: u32 = 400;
 
 /// Runs steps 5 to 8.

@@ -19,12 +19,12 @@ use ursa_harness::traffic::load::{Load, Plan};
 const RATE: u32 = 25;
 /// A call to this path takes 30 ms, which exceeds the timeout that this step sets on purpose.
 const PATH: &str = "/?takes=30";
-/// Time limit of each wait. Alarms need two minutes of calls between two services as a baseline. An alarm then fires after about two
-/// minutes, and clears after about one minute.
+/// Time limit for each wait in this step. It is long because alarms first need two minutes of calls as a baseline. An alarm then fires
+/// after about two minutes, and clears after about one minute.
 const WAIT_LIMIT: Duration = Duration::from_secs(300);
 /// Poll interval. The global control plane updates its numbers once a second.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Delay from the first counted calls until a zone lists their edge (a caller-to-service pair) as new.
+/// Time from the first counted calls between a caller and a service until the zone reports that pair (an edge) as new.
 const EDGE_DELAY: Duration = Duration::from_secs(3);
 /// The API path of the timeout policy that is too short on purpose.
 const POLICY: &str = "/meshes/default/meshtimeouts/impatient-frontend";
@@ -42,7 +42,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
         template,
         rate: RATE,
         mode: Mode::KeptAlive,
-        // Most of these calls fail on purpose.
+        // Accept every response, because the short timeout makes most of these calls fail on purpose.
         judge: Arc::new(|_| Ok("answered".to_owned())),
     });
     let found = async {
@@ -138,7 +138,7 @@ async fn find(demo: &mut Demo) -> anyhow::Result<()> {
 
 /// Reads the alarm on the Traffic page and rolls the change back, as a user does. Screenshots go to the folder `gui` beside the programs' folder.
 async fn roll_back(demo: &Demo, driver: &Path) -> anyhow::Result<()> {
-    // The browser has its own fleet: its log is not checked, and it stops when this function returns.
+    // Run the browser in a separate `Fleet` of processes, so that the demo does not check its log, and it stops when this function returns.
     let dir = demo.places.data.join("browser");
     std::fs::create_dir_all(&dir)?;
     let fleet = Fleet::new(&dir)?;
@@ -187,7 +187,8 @@ fn of_backend(answer: &Value) -> Option<&Value> {
 async fn alarms(demo: &Demo, global: &Api, what: &str, is: impl Fn(&Value) -> bool) -> anyhow::Result<(Value, Duration)> {
     wait_through(what, WAIT_LIMIT * demo.slack, POLL_INTERVAL, async || {
         let answer: Value = global.get("/traffic/alarms?service=backend").await?.success()?.json()?;
-        // Wait until no zone is listed as `missing`. The response lacks the alarms and new edges of such a zone.
+        // Wait until the response lists no zone as `missing`. A missing zone has not contributed its alarms or its new caller-to-service
+        // pairs to the response.
         Ok(match answer["missing"] == json!([]) && is(&answer) {
             true => Poll::Ready(answer),
             false => Poll::NotYet(answer.to_string()),

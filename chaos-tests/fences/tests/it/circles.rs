@@ -25,7 +25,7 @@ fn place(path: &str) -> Option<(&str, Vec<&str>)> {
     (!is_root).then(|| (folder, file.split('/').collect()))
 }
 
-/// Returns the first path segments after `crate::` or `super::`: a single name, or all names in braces.
+/// Returns the names that follow `crate::` or `super::` in a path. For example, `a::b` gives `a`, and `{a::b, c}` gives `a` and `c`.
 fn heads(after: &str) -> Vec<String> {
     let name = |text: &str| {
         text.trim()

@@ -18,7 +18,8 @@ fn crate_of(file: &Path) -> String {
     name.unwrap().trim_matches('"').to_owned()
 }
 
-/// rustdoc takes seconds for each crate, so the Makefile names only the crates that have examples.
+/// Checks that the Makefile runs the doc tests of every crate that has an example. The Makefile lists these crates explicitly, because
+/// rustdoc takes seconds for each crate.
 #[test]
 fn make_test_names_every_crate_with_an_example() {
     let makefile = std::fs::read_to_string(root().join("Makefile")).unwrap();

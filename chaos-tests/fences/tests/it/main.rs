@@ -52,7 +52,7 @@ fn host() -> String {
 struct Graph {
     /// Every package's versions.
     versions: BTreeMap<String, BTreeSet<String>>,
-    /// The direct dependencies of the workspace's own packages, of every kind.
+    /// The direct dependencies of each workspace package, including dev and build dependencies.
     members: BTreeMap<String, BTreeSet<String>>,
 }
 
@@ -259,8 +259,8 @@ fn tests_run_the_programs_as_they_ship() {
     );
 }
 
-/// Cargo rebuilds a package and its dependents when the package's features differ. So the demo and the simulation must use the same
-/// features as `cargo test`. If this test fails, add the package as a dependency only to enable the missing features
+/// Checks that the demo and the simulation build third-party packages with the same features as `cargo test`. Otherwise Cargo rebuilds
+/// those packages and their dependents. If this test fails, add the reported package as a dependency, only to enable the missing features
 /// (`shared/runtime/Cargo.toml` has examples).
 #[test]
 fn what_others_wrote_is_built_once() {
@@ -274,7 +274,8 @@ fn what_others_wrote_is_built_once() {
     }
 }
 
-/// `make check` tests single crates together with `ursa-features`. If this fails, add the named package to that crate's dependencies.
+/// Checks that testing one crate together with `ursa-features`, as `make check` does, recompiles no dependency. If this test fails, add the
+/// reported package to the dependencies of `ursa-features`.
 #[test]
 fn testing_one_crate_compiles_no_dependency_again() {
     let by_tests = compiled(&[]);
@@ -284,7 +285,8 @@ fn testing_one_crate_compiles_no_dependency_again() {
     assert_eq!(again.collect::<Vec<_>>(), Vec::<&(String, String)>::new());
 }
 
-/// Cargo makes every path dependency a member of the workspace, but runs the tests only of the default members.
+/// Checks that every crate, apart from a few known exceptions, is a default member of the workspace. `cargo test` runs only the tests of
+/// default members, and a path dependency does not become one automatically.
 #[test]
 fn the_tests_of_every_crate_run() {
     let metadata = output(env!("CARGO"), &["metadata", "--format-version", "1", "--no-deps", "--offline"]);
@@ -333,7 +335,8 @@ impl Source {
         while let Some(line) = all.get(at) {
             let next = all.get(at + 1).copied().unwrap_or_default();
             if line.starts_with("#[cfg(test)]") && next.starts_with("mod ") {
-                // `mod tests;` is one line. An inline module ends with a brace in the first column, which rustfmt ensures.
+                // Skip the test module. `mod tests;` takes one line. An inline module ends with a brace in the first column, which rustfmt
+                // ensures.
                 at += 2;
                 while next.ends_with('{') && all.get(at).is_some_and(|l| *l != "}") {
                     at += 1;
@@ -486,8 +489,8 @@ impl Text {
         words.map(|word| word.trim_end_matches('.')).filter(|word| !word.starts_with("//"))
     }
 
-    /// Returns the lines that cite a document that the repository does not have. That is either one of [`UNPUBLISHED`], or a
-    /// Markdown file that exists neither relative to the root nor relative to this file.
+    /// Returns the lines that cite a document that is not in the repository. Such a line contains a name from [`UNPUBLISHED`], or the path
+    /// of a missing Markdown file. Paths are tried relative to the repository root and relative to the citing file.
     fn citing_nothing(&self, exists: impl Fn(&Path) -> bool) -> Vec<String> {
         let beside = self.path.parent().unwrap_or(Path::new(""));
         let is_missing = |path: &str| {
@@ -540,7 +543,8 @@ fn the_tour_leads_to_files_that_exist() {
 
 #[test]
 fn the_citation_fence_sees_a_breach() {
-    // Write `MD` instead of the file extension, so that the check for links to missing documents does not flag this file.
+    // The test data has `MD` in place of the Markdown file extension, so that the check for links to missing documents does not flag this
+    // file. Restore the real extension here.
     let full = |text: &str| text.replace("MD", concat!(".", "md"));
     let text = Text {
         path: full("docs/aMD").into(),

@@ -54,7 +54,8 @@ fn vague_types(file: &Text) -> Vec<String> {
         .collect()
 }
 
-/// If this fails, write a sentence that names the item. Changing only the first word does not help a reader.
+/// Checks that no doc comment begins with words that refer to earlier text. If this test fails, write a sentence that names the item.
+/// Changing only the first word does not help a reader.
 #[test]
 fn doc_comments_work_alone() {
     assert_eq!(rust_files().iter().flat_map(dependent_comments).collect::<Vec<_>>(), NONE);

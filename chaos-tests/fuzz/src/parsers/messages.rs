@@ -18,7 +18,8 @@ fn sent_again<T: DeserializeOwned + Serialize + PartialEq + std::fmt::Debug>(jso
     Ok(Answer::Accepted)
 }
 
-/// Checks an append message in its wire format: version, length of the JSON, JSON, entries.
+/// Checks the decoding of a Raft append message. Its wire format is a version, the length of a JSON header, that header, and the log
+/// entries.
 fn append(input: &[u8]) -> Checked {
     let input = Bytes::copy_from_slice(input);
     let (head, rest) = match wire::decode_with::<wire::AppendHead>(&input) {

@@ -17,8 +17,8 @@ pub fn patterns() -> Parser {
         if let Err(why) = re2::check(pattern) {
             return Ok(Answer::refused(why));
         }
-        // An accepted expression must also be accepted inside a group, apart from size and nesting limits. Skip an expression with an
-        // unclosed `\Q`, which would quote the closing parenthesis.
+        // If a regular expression is accepted, it must also be accepted inside `(?:…)`, unless it then exceeds a size or nesting limit.
+        // Skip this check for an expression with an unclosed `\Q`, which would quote the closing parenthesis.
         if pattern.rfind("\\Q") > pattern.rfind("\\E") {
             return Ok(Answer::Accepted);
         }

@@ -8,7 +8,7 @@ use ursa_store::log::{EntryId, Vote};
 use super::same;
 use super::store::record::{self, Content};
 
-/// The number of the segment that holds the records.
+/// The log segment number with which the fuzz target encodes and decodes records.
 const SEGMENT: u64 = 3;
 const ID: EntryId = EntryId { term: 3, index: 7 };
 
@@ -32,7 +32,7 @@ fn records() -> [Content<'static>; 7] {
     ]
 }
 
-/// Decodes a file record by record. Encoding each record at the same offset must reproduce it.
+/// Decodes a log file record by record. Checks that encoding each record again, at the same offset, gives the original bytes.
 fn walk(file: &[u8]) -> Checked {
     let mut at = 0;
     while at < file.len() {
@@ -148,7 +148,8 @@ pub fn entries() -> anyhow::Result<Parser> {
     let state = state()?;
     let check = move |input: &[u8]| -> Checked {
         let mut refusals = String::new();
-        // Try the input as a command and as a member list (adding their two-byte prefix), and as a whole entry.
+        // Decode the input in three ways: as a command, as a member list, and as a whole log entry. The first two ways add the two-byte
+        // prefix of that entry type.
         for content in [[&[1, 1], input].concat(), [&[1, 2], input].concat(), input.to_vec()] {
             let payload = match Payload::decode(&content) {
                 Ok(payload) => payload,
@@ -186,7 +187,7 @@ pub fn entries() -> anyhow::Result<Parser> {
 
 pub fn snapshots() -> anyhow::Result<Parser> {
     let whole = written(&state()?).map_err(anyhow::Error::msg)?;
-    // The first snapshot format is the bare document, without header and trailer.
+    // Also build a seed in snapshot format 1, which is only the JSON document, without header and trailer.
     let begin = whole.iter().position(|byte| *byte == b'{').unwrap_or_default();
     let document = serde_json::Deserializer::from_slice(&whole[begin..]).into_iter::<Value>().next();
     let mut document = document.unwrap_or(Ok(Value::Null))?;

@@ -10,7 +10,8 @@ use ursa_runtime::document;
 
 use super::{of_text, read_and_shown, same, texts};
 
-/// Parses the text with each type. It is accepted if any type accepts it. Otherwise the refusal joins all their reasons.
+/// Parses `text` with each parser in `types`. The text is accepted if any parser accepts it. Otherwise the result joins the rejection
+/// reasons of all parsers.
 fn any_of(text: &str, types: &[fn(&str) -> Checked]) -> Checked {
     let mut reasons = String::new();
     let mut is_accepted = false;

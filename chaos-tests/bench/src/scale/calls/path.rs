@@ -34,8 +34,8 @@ pub(super) struct CallPath {
 }
 
 impl CallPath {
-    /// Starts the programs, and returns once a call is answered. The global control plane gets `ip`, and the zones get the next
-    /// two addresses.
+    /// Starts the control planes and the proxies, and returns once a test call through the proxies succeeds. The global control plane gets
+    /// `ip`, and the zones get the next two addresses.
     pub(super) async fn start(bin: &Path, data: &Path, envoy: &Path, ip: Ipv4Addr, policy: Option<&Value>) -> anyhow::Result<Self> {
         let mut federation = Federation::start(bin, data, ip).await?;
         federation.global.make_mesh().await?;

@@ -16,7 +16,7 @@ impl Figures {
     }
 }
 
-/// The values of one figure in all rounds that have it, smallest first.
+/// Collects the values of the measurement `name` from all rounds, sorted in ascending order.
 fn sorted(rounds: &[Figures], name: &str) -> Vec<f64> {
     let all = rounds.iter().flat_map(|round| &round.0);
     let mut values: Vec<f64> = all.filter(|(of, ..)| *of == name).map(|(.., value)| *value).collect();

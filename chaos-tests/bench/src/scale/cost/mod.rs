@@ -31,7 +31,7 @@ use crate::store::usage::{Usage, proportional};
 
 /// The zones.
 const ZONES: [&str; 2] = ["east", "west"];
-/// Time limit for the start. Kuma checks only every five seconds whether a MeshIdentity can be used.
+/// Time limit for each step of the start-up. It is long because Kuma checks only every five seconds whether a MeshIdentity can be used.
 const START: Duration = Duration::from_secs(300);
 /// Time limit for a change to reach all proxies.
 const CHANGE: Duration = Duration::from_secs(60);
@@ -94,7 +94,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
             report.step(&format!("Round {round}: Kuma"));
             let (dir, mut figures) = (data.join(format!("kuma-{round}")), Figures::default());
             let planes = kuma::start(program, bin, &dir).await?;
-            // Figures that were measured before a failure still count.
+            // If the round fails, keep the measurements that were taken before the failure.
             if let Err(error) = measure(planes, options, ("Kuma", &dir), &mut figures, report).await {
                 report.check("Kuma came to the end of the round", false, format!("{error:#}"));
             }

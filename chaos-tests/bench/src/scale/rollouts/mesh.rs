@@ -28,7 +28,7 @@ const RATE: u32 = 20;
 const PATH: &str = "/?takes=100";
 /// A call that takes longer than this counts as slow.
 pub const SLOW: Duration = Duration::from_millis(350);
-/// A service counts as healthy after this many seconds of good calls.
+/// A service counts as healthy when all calls to it have succeeded for this many seconds.
 const WELL: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -66,7 +66,8 @@ fn offset(port: u16, by: usize) -> u16 {
     port.saturating_add(u16::try_from(by).unwrap_or(u16::MAX))
 }
 
-/// Returns the Dataplane of a service, or of the caller if `service == services`. All Dataplanes of a zone share its address and use different ports.
+/// Builds the Dataplane of service number `service`. If `service == services`, builds the Dataplane of the caller instead. All Dataplanes
+/// of a zone have the same IP address and use different ports.
 fn resource(zone: &str, ip: Ipv4Addr, service: usize, services: usize) -> Value {
     let calls: Vec<usize> = (0..services).filter(|_| service == services).collect();
     let mut resource = dataplane(zone, &format!("{}-0", service_name(service)), 0, service, Some(&calls));
@@ -204,9 +205,9 @@ impl Mesh {
         self.calls().map(start).collect()
     }
 
-    /// Waits until the global control plane's statistics for a service show only successful calls in the last few seconds, and also some
-    /// older calls. A rollout needs the older calls as its baseline, which consists of calls that were reported seconds before a wave
-    /// starts. A sidecar's first report may deliver many calls at once.
+    /// Waits until a rollout can start for a service. The global control plane's statistics must show only successful calls in the last
+    /// `WELL` seconds. They must also contain older calls, because a rollout takes its baseline from calls that were reported some seconds
+    /// before a wave starts. A high call count is not enough, because a sidecar's first report may deliver many calls at once.
     ///
     /// # Errors
     /// If the wait times out.

@@ -60,7 +60,8 @@ fn denial(service: usize, callers: &str) -> Value {
     )
 }
 
-/// Returns the category index of policy `number`. With four or six services, each protocol is tested with all categories.
+/// Returns the category index (0 to 7) of policy `number`. The categories rotate, so that a run with four or six services tests every
+/// category with every protocol.
 fn sort(number: usize) -> usize {
     (number + number / BAD.len()) % BAD.len()
 }

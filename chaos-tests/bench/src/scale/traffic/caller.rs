@@ -23,7 +23,8 @@ use crate::store::usage::Usage;
 /// The name of the caller's process and Dataplane.
 pub const NAME: &str = "caller";
 
-/// The sidecar and its services. The sidecar ends when the [`ControlPlane`] of its zone is dropped.
+/// A real sidecar that calls many services, and a client for each service. The sidecar stops when the [`ControlPlane`] of its zone is
+/// dropped.
 #[derive(Debug)]
 pub struct Caller {
     /// A client for each service.
@@ -49,8 +50,8 @@ pub struct Used {
 }
 
 impl Caller {
-    /// Creates the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar that calls them. The sidecar itself belongs to one more
-    /// service, which gets the next number. Returns once the sidecar has a listener for each service.
+    /// Creates the services `svc-0`, `svc-1`, … in a zone, and starts a sidecar that calls them. The sidecar itself belongs to an
+    /// additional service, whose number is `services`. Returns once the sidecar has a listener for each service.
     ///
     /// # Errors
     /// If the sidecar does not start.
@@ -98,7 +99,7 @@ impl Caller {
         Ok(())
     }
 
-    /// Calls the first `services` in turn, `rate` times a second.
+    /// Makes `rate` calls per second for the duration `time`. The calls go to the services `0..services` in turn.
     ///
     /// # Errors
     /// If a call fails.
@@ -161,10 +162,10 @@ async fn spec(zone_cp: &ControlPlane, zone: &str, services: usize, bin: &Path, e
     sidecar(zone_cp, &own, port::READINESS, bin, envoy).await
 }
 
-/// Describes the process of a sidecar with this Dataplane. The process has the Dataplane's name.
+/// Builds the process specification of a sidecar for the Dataplane `own`. The process is named after the Dataplane.
 ///
 /// # Errors
-/// Builds the process specification of a sidecar for the Dataplane `own`. The process is named after the Dataplane.
+/// If the Dataplane has no name, the token request fails, a file cannot be written, or the program is not built.
 pub async fn sidecar(zone_cp: &ControlPlane, own: &Value, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
     let name = own["name"].as_str().context("a Dataplane has a name")?;
     let claims = json!({"mesh": MESH, "name": name, "workload": own["labels"]["kuma.io/workload"], "validFor": "24h"});

@@ -1,4 +1,5 @@
-//! Measures what call reports from many simulated sidecars cost a zone control plane, compared with the same sidecars without reports.
+//! Measures the load on a zone control plane when many simulated sidecars report their call statistics. The baseline is the same sidecars
+//! without reports.
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,8 +20,8 @@ use crate::scale::sidecar::Reports;
 use crate::scale::sidecars::Sidecars;
 use crate::scale::topology::Size;
 
-/// Maximum number of services. Each service calls five others, so this many services reach a zone's limit on edges (caller-to-service
-/// pairs).
+/// Maximum number of services. A zone keeps statistics for a limited number of caller-to-service pairs. With five outbounds for each
+/// service, this many services reach that limit.
 const MOST_SERVICES: usize = 2000;
 /// Time limit for all sidecars to get their configuration.
 const JOIN: Duration = Duration::from_secs(300);

@@ -1,7 +1,8 @@
-//! Measures the cost of counting calls, and how exact and fresh the numbers are.
+//! Measures the cost of collecting call statistics, and how exact and up to date the statistics are.
 //!
-//! - [`one`]: a real `dataplane` with its Envoy, compared with one in a zone that counts nothing; [`caller`] starts them
-//! - [`many`]: a zone control plane with thousands of simulated sidecars that report
+//! - [`one`]: compares a real `dataplane` and its Envoy with an equal sidecar in a zone that collects no statistics; [`caller`] starts both
+//!   sidecars
+//! - [`many`]: a zone control plane with thousands of simulated sidecars that report call statistics
 //!
 //! Only counts are checked. Times and costs are reported.
 pub mod caller;
@@ -19,9 +20,9 @@ use ursa_harness::report::Report;
 pub struct Options {
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// Numbers of services that the real sidecar calls, one after another.
+    /// The numbers of services that the real sidecar calls. The benchmark runs once for each entry.
     pub services: Vec<usize>,
-    /// Numbers of simulated sidecars, one after another.
+    /// The numbers of simulated sidecars. The benchmark runs once for each entry.
     pub proxies: Vec<usize>,
     /// How long each cost is measured.
     pub measured: Duration,

@@ -27,12 +27,13 @@ const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 220, 20);
 const RATE: u32 = 200;
 /// Number of services that get a single call, to measure when it appears in the statistics.
 const SAMPLES: usize = 10;
-/// Maximum number of services in one report.
+/// Maximum number of services that a sidecar lists separately in one report of call statistics.
 const MOST: usize = 1000;
 /// Poll interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Measures the cost with `services` services. With `restart`, also counts calls for that long around a restart.
+/// Measures the cost of call statistics for a sidecar that calls `services` services. If `restart` is set, also makes calls for that
+/// duration, restarts the zone control plane halfway, and checks that the calls were counted.
 ///
 /// # Errors
 /// If a program does not start, or a call fails.
@@ -69,7 +70,7 @@ pub async fn run(
         off.load(services, RATE, time).await
     };
     let both = async |time| try_join(on.load(services, RATE, time), later(time)).await;
-    // Run until every service has been called and reported once.
+    // Warm up: make calls until every service has been called, and has appeared in a report of call statistics.
     both(options.measured / 3).await?;
     let before = (on.used()?, off.used()?);
     both(options.measured).await?;
@@ -116,11 +117,13 @@ fn tell_cost(title: &str, before: (Used, Used), now: (Used, Used), time: Duratio
     );
 }
 
-/// Measures how soon single calls appear in the statistics. They go to the services from `first` on, which have no other calls.
+/// Measures how long a single call takes to appear in the statistics. The test calls go to the services numbered `first` and higher, which
+/// get no other calls.
 async fn soon(caller: &Caller, first: usize, zone: &Api, global: &Api) -> anyhow::Result<[(&'static str, Times); 3]> {
     let mut rows = ["a call is at the zone", "its latency is at the zone", "both are at the global"].map(|name| (name, Times::default()));
     for service in first..first + SAMPLES {
-        // Wait a random time. Otherwise each call would be made just after a report.
+        // Wait a random time. Otherwise each call would be made just after the sidecar has reported its statistics, which would bias the
+        // result.
         pause_until(Instant::now() + Duration::from_secs(2).mul_f64(rand::random())).await;
         caller.call(service).await?;
         let path = format!("/traffic?to={}", service_name(service));
