@@ -92,8 +92,8 @@ pub struct Host {
     listeners: Listeners,
 }
 
-/// A guard that marks the process as not ready if startup fails. A failed startup drops its readiness guards while the diagnostics port is
-/// still open. Without this guard, the process would then report ready.
+/// A guard that marks the process as not ready if startup fails. Startup holds other guards that block readiness, and a failure drops them
+/// while the diagnostics port is still open. Without this guard, the process would then report ready.
 struct Failing(Option<Readiness>);
 
 impl Drop for Failing {
@@ -104,7 +104,7 @@ impl Drop for Failing {
     }
 }
 
-/// The store of a node, and the parts that were created with it.
+/// The opened store of this node, and the components that were created together with the store.
 struct Opened {
     tls: ServerTls,
     store: Store,
@@ -127,7 +127,7 @@ async fn open_store(config: &HostConfig, cluster: Option<&Cluster>, back: &Tasks
     store_config.timings.snapshot_every = config.store.snapshot_every;
     store_config.log.segment_bytes = config.store.segment_bytes;
     store_config.encryption = config.encryption.open()?;
-    // Bind this port before opening the store, which starts to exchange state with the other nodes.
+    // Bind the cluster port before opening the store, because an open store immediately starts to communicate with the other nodes.
     let peers = match cluster {
         Some(cluster) => {
             if let Some(advice) = cluster.advice() {
@@ -173,7 +173,7 @@ fn register_product(registry: &SharedRegistry, instance_id: &str) {
     registry.lock().register("cp", "Identity of this control plane", about);
 }
 
-/// Spawns the tasks that update the readers' view of the observed state and derive events from it.
+/// Spawns the tasks that publish the observed state to readers such as the REST API, and that derive events from that state.
 fn follow_observed(plane: &Plane, events: &Recorder, tasks: &Tasks) {
     let showing = plane.clone();
     tasks.spawn("observed-shown", OnExit::Shutdown, |cancel| showing.run_shown(cancel));
@@ -480,7 +480,7 @@ async fn ensure_defaults(tasks: &Tasks, plane: Plane, site: Site, dir: PathBuf, 
         match attempt {
             Ok(_) => break,
             Err(error) if error.is_retryable() => {
-                // Log this only once. The store logs the cause whenever it changes.
+                // Log the wait only once. The store itself logs why it is unavailable, each time that reason changes.
                 if !std::mem::replace(&mut told, true) {
                     info!(error = %Chain(&error), "the default resources cannot be read yet: waiting");
                 }

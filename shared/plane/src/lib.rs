@@ -29,7 +29,7 @@ mod rollouts;
 mod shutdown;
 mod status;
 
-// Fault injection and seeded defects may be compiled only into the simulation.
+// Fail the build if the store's fault injection or its deliberate bugs are compiled in. Only the simulation tests may use them.
 const _: () = assert!(
     !ursa_store::HAS_HOOKS && !ursa_store::defects::COMPILED,
     "no program is built with the features `testing` and `defects` of ursa-store: leave out --workspace, or name the packages"

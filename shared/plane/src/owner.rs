@@ -70,8 +70,8 @@ impl Owner {
         fs::write_atomic(&path, text.as_bytes(), fs::PRIVATE).with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Returns the owner of the stored resources, if that is another control plane. Two kinds of resource show the owner: the Zone that a zone control plane
-    /// creates for itself, and the user token keys, which are never synced.
+    /// Returns the control plane that the stored resources belong to, or `None` if that is `self` or unknown. Two kinds of resource
+    /// identify the owner: the Zone that a zone control plane creates for itself, and the user token keys, which are never synced.
     fn other_owner(&self, view: &View) -> Option<Self> {
         let zones = view.list(Kind::Zone).filter(|zone| Origin::of(&zone.labels) == Some(Origin::Zone));
         let zones: Vec<Self> = zones.map(|zone| Self::Zone(zone.name().to_owned())).collect();
@@ -113,7 +113,7 @@ mod tests {
         Owner::new(Role::Zone, Some(name))
     }
 
-    /// The resources of a control plane after its first start, and the Zones that it knows.
+    /// Builds the store content of the control plane `site` after its first start, with a Zone resource for each name in `zones`.
     fn stored(site: labels::Site<'_>, zones: &[&str]) -> View {
         let mut state = State::default();
         state.apply(1, &Command::Init { history: HistoryId(1) });

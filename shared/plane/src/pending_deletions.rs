@@ -36,9 +36,9 @@ use crate::Plane;
 
 /// Longest wait for the answer of another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Names shown per zone and kind.
+/// Maximum number of resource names that a response lists for each zone and kind.
 const MAX_NAMES: usize = 100;
-/// Maximum number of attempts to set the Zone's label, if concurrent writes conflict with it.
+/// Maximum number of attempts to write the Zone label that cancels pending deletions. A concurrent write to the Zone causes a retry.
 const RACES: usize = 5;
 const ACCESS: &str = "pending deletions";
 
@@ -165,8 +165,8 @@ impl PendingDeletions {
         Ok((items, confirmed, missing))
     }
 
-    /// Sets whether the peer's pending deletions are cancelled. The global control plane stores this as a label on the Zone, so it persists and all nodes see
-    /// it. A zone keeps it only in memory.
+    /// Cancels the pending deletions for `peer` if `kept` is true, and clears that cancellation otherwise. The global control plane stores
+    /// the flag as a label on the Zone, so it persists and all nodes see it. A zone keeps the flag only in memory.
     async fn set_kept(&self, peer: &str, kept: bool, caller: &Caller) -> Result<(), Error> {
         if self.plane.role == Role::Zone {
             if peer != GLOBAL {

@@ -37,7 +37,7 @@ pub struct Plane {
     status: Arc<OnceLock<Box<Status>>>,
     copies: Arc<OnceLock<Box<dyn SecondaryStore>>>,
     respondent: Arc<OnceLock<Arc<dyn Respondent>>>,
-    /// The newest view of the observed tier, as readers see it.
+    /// The latest snapshot of the observed state, in the form that is served to readers such as the REST API.
     shown: Arc<Mutex<ReaderViews>>,
     shown_changes: Arc<watch::Sender<ObservedView>>,
 }
@@ -69,7 +69,7 @@ impl Plane {
         let _is_first = self.copies.set(Box::new(copies)).is_ok();
     }
 
-    /// Sets the respondent for questions about running proxies. Only the first call counts.
+    /// Sets the component that answers queries about running proxies. Only the first call has an effect.
     pub fn answer_questions(&self, respondent: Arc<dyn Respondent>) {
         let _is_first = self.respondent.set(respondent).is_ok();
     }
@@ -86,13 +86,14 @@ impl Plane {
         self
     }
 
-    /// Returns the observed tier as readers see it. Zones whose state no node confirms are shown as offline. The result is cached until the next change.
+    /// Returns the observed state for readers such as the REST API. A zone appears offline if no node currently confirms its state. The
+    /// result is cached until the next change.
     fn shown(&self) -> ObservedView {
         let newest = self.observed.view();
         self.shown.lock().of(&newest)
     }
 
-    /// Publishes the readers' view of the observed tier after each change, until cancelled.
+    /// Publishes the observed state to readers such as the REST API after each change, until cancelled.
     pub fn run_shown(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut changes = self.observed.subscribe();
@@ -140,8 +141,8 @@ impl Plane {
         })
     }
 
-    /// Converts a store error into the error for a failed read. A node whose disk rejects writes falls behind, so it would return older
-    /// data than the other nodes.
+    /// Converts a store error into the error for a failed read. If this node's disk rejects writes, the message tells the client to ask
+    /// another node, because this node's data is out of date.
     fn not_read(&self, error: Error) -> Unavailable {
         match error {
             Error::Unavailable(_) if self.store.refusing().is_some() => Unavailable {
@@ -214,7 +215,8 @@ impl Backend for Plane {
         self.respondent.get().cloned()
     }
 
-    /// At the global control plane, returns the zones whose state no node confirms. Their Dataplanes may have changed.
+    /// At the global control plane, returns the zones for which no node has up-to-date observed state. The Dataplanes of these zones may
+    /// have changed unnoticed.
     fn unknown_zones(&self) -> Vec<ZoneName> {
         if self.role != Role::Global {
             return Vec::new();
@@ -235,8 +237,8 @@ impl Backend for Plane {
 
     fn provisional(&self) -> BoxFuture<'_, Option<(Catalog, u64)>> {
         Box::pin(async move {
-            // Return no provisional view if there is a secondary store. A write based on such a view would not wait for the secondary
-            // store.
+            // With a secondary store, do not offer this fast path. A write that uses the provisional view would not wait until the
+            // secondary store has the change.
             if self.copies.get().is_some() {
                 return None;
             }
@@ -328,7 +330,7 @@ mod tests {
             limit: 10,
         };
         let no_space = Error::NoSpace("no space left".to_owned());
-        // The limit is the same on every node, so another node would refuse as well.
+        // The store's size limit is the same on every node, so another node would reject the write too.
         assert!(matches!(not_stored(&full, true), SinkError::NoSpace(_)));
         assert!(matches!(not_stored(&no_space, false), SinkError::NoSpace(why) if why.contains("make room")));
         assert!(matches!(not_stored(&no_space, true), SinkError::Unavailable(_)));

@@ -1,6 +1,6 @@
-//! Forwards questions about proxies from a global control plane to the proxies' zones. Each zone is connected to one node of the global,
-//! and the other nodes forward their questions through that node. The caller gets the zone's response, or an immediate error that says why
-//! the zone cannot respond.
+//! Forwards queries about proxies (called questions) from a global control plane to the proxies' zones. Each zone is connected to one node
+//! of the global, and the other nodes forward their queries through that node. The caller gets the zone's response, or an immediate error
+//! that says why the zone cannot respond.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,24 +28,25 @@ use ursa_traffic::{Query, Window, picture::Missing};
 /// Extra bytes that a gRPC message may need in addition to the zone's response that it carries.
 const REST: usize = 1024;
 
-/// Timeout for a zone's recent traffic. It is short, because the zone has the data in memory and an open GUI page polls for it.
+/// Timeout for querying a zone's recent traffic statistics. It is short, because the zone has the data in memory and an open GUI page polls
+/// for it.
 const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for traffic history, which a zone reads from its disk.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Identical traffic queries within this time share one answer, because many people may have the page open.
+/// Identical traffic queries within this time share one response, because many users may have the same GUI page open.
 const SHARED_FOR: Duration = Duration::from_secs(1);
 
 /// If a zone fails to return traffic data, it is not queried again for this long. Without the delay, a zone that runs Kuma would log every
 /// repeated query.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// Maximum number of zones that are queried concurrently when one question goes to all zones. Each question can be as large as 2 MiB.
+/// Maximum number of zones that are queried concurrently when one query goes to all zones. Each query can be as large as 2 MiB.
 const SURVEYED: usize = 64;
 
 /// A traffic request to all zones, shared by everyone with the same query.
 type Asked = Shared<question::Traffic>;
 
-/// Forwards questions to zones, with a limit on concurrent questions. Clones share the limit.
+/// Forwards queries to zones, and limits how many run concurrently. Clones share the limit.
 #[derive(Clone)]
 pub(crate) struct ZoneQuestions {
     /// Recent traffic queries, each with its start time and its shared result.
@@ -156,7 +157,7 @@ async fn traffic_of(questions: ZoneQuestions, zone: String, query: Query) -> Res
     told
 }
 
-/// The empty proxy name, for questions about a whole zone.
+/// The empty proxy name, for queries about a whole zone.
 const NOBODY: NameInZone = NameInZone {
     mesh: String::new(),
     name: String::new(),

@@ -39,7 +39,7 @@ impl LeadersQuotas {
             quotas: self.clone(),
             node_of,
         });
-        // Drop the fallback, because this router is merged with one that has its own.
+        // Remove the fallback handler. This router is later merged with another router that has one, and axum allows only one.
         tonic::service::Routes::new(service).into_axum_router().reset_fallback()
     }
 

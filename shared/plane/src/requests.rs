@@ -19,7 +19,7 @@ use prometheus_client::{
 };
 use tokio::time::Instant;
 
-/// Upper ends of the buckets in seconds: the defaults of Prometheus's clients, which Kuma has too.
+/// Upper bounds of the histogram buckets, in seconds. They are the defaults of the Prometheus client libraries, which Kuma uses too.
 const BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// Status code for a client that went away before it got an answer, as in the logs of nginx.
@@ -66,7 +66,7 @@ impl Requests {
     }
 }
 
-/// A request that is being answered. It is counted when dropped, however it ends.
+/// A guard for a request in flight. Dropping it records the request's metrics, even if the client has disconnected.
 struct Underway {
     requests: Requests,
     in_flight: Gauge,

@@ -11,7 +11,8 @@ use ursa_store::Store;
 
 /// How often the history's age is checked. The number of revisions is checked on every write.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Minimum number of surplus revisions before a compaction, so that not every write causes one. If 1 % of the limit is larger, that is used instead.
+/// Compaction waits until the history exceeds its limit by this many revisions, so that not every write causes a compaction. If 1 % of the
+/// limit is larger, that number is used instead.
 const MIN_SLACK: u64 = 65;
 
 /// Compacts the history whenever it exceeds `keep`, until cancelled.

@@ -40,7 +40,8 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     let rollouts = async {
         let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
         while let Some(lead) = next_pass(&plane, &mut ticker, |view| Active::all(view).next().is_some()).await {
-            // In a new Raft term, drop the supervisors' state. This restarts the bake time of each rollout's current wave.
+            // In a new Raft term, discard what this node has observed about each rollout. The observation period (bake time) of each
+            // rollout's current wave then starts again.
             if std::mem::replace(&mut term, lead.1) != lead.1 {
                 supervisors.clear();
             }
@@ -64,7 +65,8 @@ pub(crate) async fn run(plane: Plane, cancel: CancellationToken) {
     let drains = async {
         let (mut ticker, mut term, mut supervisors) = (heartbeat::every(POLL_INTERVAL, &cancel), 0, BTreeMap::new());
         while let Some(lead) = next_pass(&plane, &mut ticker, |view| active_drains(view).next().is_some()).await {
-            // In a new Raft term, drop the supervisors' state. This restarts the monitoring of each drain's current step.
+            // In a new Raft term, discard what this node has observed about each drain. The monitoring of each drain's current step then
+            // starts again.
             if std::mem::replace(&mut term, lead.1) != lead.1 {
                 supervisors.clear();
             }
@@ -88,7 +90,7 @@ async fn supervise(plane: &Plane, (catalog, term): &Lead, rollout: Active, mut s
     if let Some(zones) = plane.respondent()
         && let Some(step) = supervisor.next_step(&rollout, catalog, zones.as_ref(), now).await
     {
-        // Read the clock again, so that the time spent asking the zones does not count as part of the next wave.
+        // Read the clock again, so that the time spent querying the zones does not count as part of the rollout's next wave.
         let at = if step == Step::Watch { now } else { Timestamp::now() };
         commit(plane, *term, &key, &format!("{step:?}"), rollout.ops(&step, catalog, at)).await;
     }

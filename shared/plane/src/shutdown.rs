@@ -17,7 +17,7 @@ use ursa_store::Store;
 
 /// Timeout for the transfer of leadership, which normally takes tens of milliseconds.
 const HAND_OVER: Duration = Duration::from_secs(3);
-/// Shutdown time limit for the streams between the nodes and the checkpoint.
+/// At shutdown, the time limit for closing the streams between the nodes and for writing the last checkpoint of the observed state.
 const LAST: Duration = Duration::from_secs(3);
 /// Time limit for closing the store: flushing its log and ending its threads.
 const CLOSE: Duration = Duration::from_secs(5);

@@ -91,7 +91,8 @@ fn logs(status: &NodeStatus) -> Logs {
 /// Returns a warning if the configured election timeout is too short for the measured round-trip time between the nodes.
 fn timings_problem(status: &StoreStatus) -> Option<String> {
     let (round_trip, lease) = (status.longest_round_trip, status.timings.election_max);
-    // The lease must cover three round trips. The last acknowledged heartbeat can be two round trips old, and the third allows for a late packet.
+    // The leader lease must last at least three round trips. The last acknowledged heartbeat can be two round trips old, and the third
+    // round trip is a margin for a late packet.
     (!status.timings.adaptive && round_trip * 3 > lease).then(|| {
         format!(
             "the longest round trip between two nodes is {} ms, too long for cluster.election_timeout_max ({lease:?}): set it to {}ms, \

@@ -4,8 +4,8 @@
 use serde_json::{Value, json};
 use ursa_model::{Kind, Resource};
 
-/// `http.retryOn` of a new mesh's MeshRetry: Kuma's conditions, for the idempotent methods only (RFC 9110, 9.2.2). Kuma and earlier versions
-/// accept these values too. `ursactl check` prints the same list.
+/// The value of `http.retryOn` in a new mesh's MeshRetry. It has Kuma's retry conditions, limited to the idempotent methods (RFC 9110,
+/// 9.2.2). Kuma and earlier Ursa versions accept these values too. `ursactl check` prints the same list.
 pub const HTTP_RETRY_ON: [&str; 9] = [
     "GatewayError",
     "ConnectFailure",
@@ -18,7 +18,7 @@ pub const HTTP_RETRY_ON: [&str; 9] = [
     "HttpMethodDelete",
 ];
 
-/// The name of a mesh's default MeshRetry, before `-<mesh>`.
+/// The name prefix of a mesh's default MeshRetry. The full name is this prefix followed by `-<mesh>`.
 const RETRY_NAME: &str = "mesh-retry-all";
 
 /// Whether `policy` is the default MeshRetry of a mesh and `retry_on` equals [`HTTP_RETRY_ON`].

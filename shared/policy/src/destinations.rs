@@ -90,7 +90,8 @@ impl Destination {
         matches!(self, Self::Service(_, Some(_)))
     }
 
-    /// The labels that configure calls to the destination ([`ursa_model::service_labels`]). A MeshMultiZoneService has those of its oldest service.
+    /// Returns the labels that configure calls to the destination ([`ursa_model::service_labels`]). For a MeshMultiZoneService, returns the
+    /// labels of its oldest member service.
     pub fn service_labels(&self) -> &Labels {
         let service = self.service().or(self.members().first());
         &service.map_or(self.resource(), |service| &service.resource).labels
@@ -113,7 +114,8 @@ impl Destination {
         }
     }
 
-    /// Whether a section names this port of the destination, by name or number. As in Kuma, every section matches the single port of an external service.
+    /// Whether `section` selects this port of the destination, by name or by number. An empty `section` selects every port. As in Kuma, any
+    /// `section` selects the single port of an external service.
     fn is_called(&self, port: &Port, section: &str) -> bool {
         section.is_empty() || self.outside().is_some() || port.name == section || port.port.to_string() == section
     }
@@ -189,7 +191,8 @@ pub struct Destinations {
     by_display_name: Index<String>,
     /// The MeshMultiZoneServices.
     multi_zone: Vec<Arc<Parsed<MeshMultiZoneService>>>,
-    /// For each label of [`TOPOLOGY`], the number of services that prefer instances with the same label value as the caller.
+    /// For each label of [`TOPOLOGY`], the number of services that use it for locality-aware routing. Such a service prefers instances that
+    /// have the same value of the label as the caller.
     preferring: [usize; TOPOLOGY.len()],
 }
 
@@ -315,7 +318,8 @@ impl Destinations {
         names.flatten().map(str::to_owned).collect()
     }
 
-    /// Finds the member services of a MeshMultiZoneService. If the resource is generated, this also makes its local members fail over to the other zones.
+    /// Finds the member services of a MeshMultiZoneService. If the control plane generated that resource, also enables failover to the
+    /// other zones for its members in this zone.
     fn join_zones(&mut self, multi: &Parsed<MeshMultiZoneService>) {
         let (wanted, group) = (&multi.spec.selector.mesh_service.match_labels, Group::of_generated(&multi.resource));
         let ports: Vec<Port> = multi.spec.ports.iter().map(Port::from).collect();
@@ -348,8 +352,9 @@ impl Destinations {
         used.map(|(label, _)| label)
     }
 
-    /// Returns the namespace in which to resolve a reference that has no namespace. An empty result means all namespaces. For a
-    /// MeshService, the result is always `home`. For other kinds, it is `home` only if `home` has a resource of that kind and name.
+    /// Returns the namespace in which to resolve a reference that has no namespace, or an empty string for all namespaces. `home` is the
+    /// namespace of the referring resource. A MeshService is always resolved in `home`. Another kind is resolved in `home` only if `home`
+    /// has a resource of that kind and name.
     fn namespace_for<'h>(&self, kind: Kind, name: &str, home: &'h str) -> &'h str {
         let is_at_home =
             |other: &Destination| other.resource().kind() == kind && other.resource().label(labels::K8S_NAMESPACE) == Some(home);
@@ -418,8 +423,8 @@ impl Destinations {
             .filter(move |d| d.resource().kind() == kind && d.resource().matches_labels(wanted))
     }
 
-    /// The oldest destination with these labels, and its port. Empty labels select nothing. If the oldest lacks the port, the result is `None`, even
-    /// if a newer one has it.
+    /// Finds the oldest destination that has the labels `wanted`, and returns its port `section`. Empty labels select nothing. If that
+    /// destination lacks the port, returns `None`, even if a newer destination has the port.
     fn resolve(&self, kind: Kind, wanted: &Labels, section: &str) -> Option<Backend<'_>> {
         if wanted.is_empty() {
             return None;

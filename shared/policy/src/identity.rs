@@ -13,7 +13,8 @@ use crate::parsed::Parsed;
 
 const DEFAULT_TRUST_DOMAIN: &str = "{{ .Mesh }}.{{ .Zone }}.mesh.local";
 const DEFAULT_PATH: &str = "/workload/{{ .Workload }}";
-/// The default path for Pods. It includes the namespace, because service accounts in different namespaces may share a name.
+/// The default path template of a Pod's SPIFFE ID. It includes the namespace, because service accounts in different namespaces may share a
+/// name.
 const DEFAULT_PATH_OF_PODS: &str = "/ns/{{ .Namespace }}/sa/{{ .ServiceAccount }}";
 
 /// Returns the labels that a Dataplane needs to get this identity. `None` selects no Dataplane, and empty labels select all.
@@ -38,7 +39,8 @@ pub fn selecting<'a>(
     found
 }
 
-/// The trust domain of an identity in `zone`. An identity created in a zone always uses that zone's name.
+/// Renders the SPIFFE trust domain of a MeshIdentity for the proxies in `zone`. If the MeshIdentity was created in a zone, the name of that
+/// zone is used instead of `zone`.
 pub fn trust_domain(identity: &Parsed<MeshIdentity>, zone: &str) -> Result<String, template::Error> {
     let resource = &identity.resource;
     let written = identity.spec.spiffe_id.as_ref().and_then(|s| s.trust_domain.as_deref());
@@ -52,7 +54,7 @@ pub fn trust_domain(identity: &Parsed<MeshIdentity>, zone: &str) -> Result<Strin
     template::render(written.unwrap_or(DEFAULT_TRUST_DOMAIN), value, label)
 }
 
-/// Template of the path of a SPIFFE id, if the identity has one of its own.
+/// Returns the template for the path of the SPIFFE ID, if the MeshIdentity sets one.
 pub fn path_template(identity: &MeshIdentity) -> Option<&str> {
     identity.spiffe_id.as_ref().and_then(|s| s.path.as_deref())
 }

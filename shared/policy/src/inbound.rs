@@ -1,7 +1,8 @@
 //! The rules that apply to one inbound or listener of a proxy. Source: Kuma, `pkg/plugins/policies/core/rules/inbound`.
 //!
-//! A rule applies to all traffic or to specific callers. A proxy has separate routes for each such caller ([`callers`]). For every kind of policy,
-//! each route gets the merge of all rules that apply to its caller ([`CallerRules::get`]).
+//! A rule applies to all traffic or to specific callers. The proxy gets separate Envoy routes for each caller that a rule names
+//! ([`callers`]). For each policy kind, such a route gets the merged configuration of all rules that apply to its caller
+//! ([`CallerRules::get`]).
 
 use std::{
     cmp::Reverse,
@@ -20,7 +21,7 @@ use crate::{
     typed::{self, Conf, ParsedConfCache},
 };
 
-/// One item of a policy's `rules`, for one of its matches.
+/// An inbound rule with at most one match. An item of a policy's `rules` that has several `matches` becomes one `InboundRule` per match.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct InboundRule {
     /// The callers that the rule applies to. `None` means all.
@@ -31,7 +32,7 @@ pub struct InboundRule {
 }
 
 impl InboundRule {
-    /// Parses the configuration as its kind's type. Validation ensures that this succeeds.
+    /// Parses the configuration into `C`, the Rust type for this policy kind. Validation ensures that this succeeds.
     pub fn conf<C: DeserializeOwned>(&self) -> Option<C> {
         typed::read(&self.conf)
     }
@@ -104,8 +105,8 @@ impl InboundRules {
         self.merged(|rule| rule.matching.as_ref().is_some_and(names_it))
     }
 
-    /// Specializes the rules for traffic that always has this SNI. Rules for other SNIs are dropped, and rules for this SNI override those without
-    /// one.
+    /// Returns the rules for traffic that always has the SNI `sni`. Rules for other SNIs are dropped. Rules for `sni` override the rules
+    /// that match on no SNI.
     #[must_use]
     pub fn for_fixed_sni(self: &Arc<Self>, sni: &str) -> Arc<Self> {
         let asked = |rule: &InboundRule| rule.matching.as_ref().and_then(|m| m.sni.clone());
@@ -132,7 +133,7 @@ impl InboundRules {
         for_all.find(|rule| says(&rule.conf)).map(|rule| &rule.origin)
     }
 
-    /// Indexes the rules that name callers, for many lookups.
+    /// Builds an index of the rules that apply to specific callers, to speed up repeated lookups.
     pub fn of_callers(&self) -> CallerRules<'_> {
         let named: Vec<(&Match, &InboundRule)> = self
             .rules
@@ -150,7 +151,7 @@ impl InboundRules {
     }
 }
 
-/// The rules that name callers, indexed by SPIFFE id so that a lookup does not scan them all.
+/// The rules that apply to specific callers, indexed by SPIFFE ID so that a lookup does not scan them all.
 #[derive(Debug, Default)]
 pub struct CallerRules<'a> {
     /// The merged configuration for all traffic.

@@ -38,7 +38,8 @@ mod typed;
 
 #[cfg(test)]
 mod testing;
-// Another crate includes the test builders too, so they refer to this crate by name.
+// The file `testing.rs` is also compiled into another crate, so it imports this crate as `ursa_policy`. This alias makes that name work
+// here too.
 #[cfg(test)]
 extern crate self as ursa_policy;
 

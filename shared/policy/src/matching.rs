@@ -22,14 +22,15 @@ use crate::{
 /// The merged policies that apply to one proxy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Matched {
-    /// The inbound rules by section name and policy kind. Every inbound and listener has an entry, which contains every kind that has `rules`.
+    /// The inbound rules, by section name and then by policy kind. Every inbound and listener has an entry. Each entry contains every
+    /// policy kind that supports the `rules` field.
     pub inbound: BTreeMap<String, BTreeMap<Kind, Arc<InboundRules>>>,
-    /// The outbound rules by policy kind. Every kind that has `to` has an entry. Destinations are KRIs of services with the port as section; routes
-    /// are KRIs of policies.
+    /// The outbound rules, by policy kind. Every kind that supports the `to` field has an entry. Within an entry, the key of a destination
+    /// is the service's KRI with the port as its section, and the key of a route is the route policy's KRI.
     pub outbound: BTreeMap<Kind, Arc<ResourceRules>>,
     /// The configuration for the proxy as a whole, by kind of policy. Kinds without any have no entry.
     pub proxy: BTreeMap<Kind, ProxyRule>,
-    /// The MeshGateway that this proxy implements. Its listeners are sections of `inbound`.
+    /// The MeshGateway that this proxy implements. Each of its listeners has an entry in the `inbound` field.
     #[serde(skip)]
     pub gateway: Option<Parsed<MeshGateway>>,
     /// Policies that could not be used, and why; to be shown to the operator.
@@ -100,8 +101,8 @@ impl Mesh<'_> {
             let selected = self.selected(kind, dataplane, shadow, &mut matched.warnings);
             if info.rules {
                 for (section, rules) in &mut matched.inbound {
-                    // A gateway's Dataplane does not list its listeners, so a policy selects it as a whole. In that case, compare the
-                    // listener's name with the policy's section name here.
+                    // A gateway's Dataplane does not list its listeners, so `s.sections` cannot contain them and `s.whole` is set instead.
+                    // In that case, compare the listener's name with the section name in the policy's target.
                     let is_about = |policy: &Policy, s: &Selected| s.sections.contains(section) || (s.whole && policy.includes(section));
                     let about = selected.iter().filter(|((_, policy), s)| is_about(policy, s));
                     let about: Vec<_> = about.map(|(policy, _)| *policy).collect();

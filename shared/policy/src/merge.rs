@@ -52,15 +52,15 @@ pub fn merge_confs<'a>(confs: impl IntoIterator<Item = &'a Arc<Value>>) -> Optio
     Some(Arc::new(merged))
 }
 
-/// A merged route rule, with the index of the highest-precedence list that contributed to it.
+/// A merged route rule. `list` is the index of the highest-precedence input list of `merge_rules` that contributed to the rule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MergedRule {
     pub rule: Value,
     pub list: usize,
 }
 
-/// Merges lists of route rules, given in rising precedence. Rules with equal `matches` become one rule with a merged `default`. That rule takes the position
-/// of the one with the highest precedence.
+/// Merges lists of route rules, given in rising precedence. Rules with equal `matches` are combined into one rule with a merged `default`.
+/// The combined rule takes the position of its highest-precedence input rule.
 ///
 /// Within one list, the *first* rule has the highest precedence. So each list is reversed before the merge, and the result is reversed after it.
 pub fn merge_rules<'a>(lists: impl IntoIterator<Item = &'a [Value]>) -> Vec<MergedRule> {

@@ -20,7 +20,8 @@ pub struct Rank<'a> {
     /// The policy's origin, in rising precedence: the global, unknown, a zone.
     origin: u8,
     role: Role,
-    /// The kind of the `to` item's target. A MeshService with a section ranks above one without. The value is constant for `rules` and for whole policies.
+    /// The kind of the `to` item's target, and whether the target is a MeshService with a section, which ranks higher. When `rules` items
+    /// or whole policies are ranked, this field is the same for all.
     to: (TargetKind, bool),
     /// The lexicographically smaller name wins.
     display_name: Reverse<&'a str>,

@@ -45,7 +45,8 @@ pub struct ResourceRule {
     pub conf: Arc<Value>,
     /// The policy items that were merged into this rule, in rising precedence.
     pub origins: Vec<RuleOrigin>,
-    /// For routes: the origin of each rule, which is the highest-precedence policy that has a rule with the same matches.
+    /// Only for route policies: the origin of each route rule in `conf`. The origin is the highest-precedence policy that has a rule with
+    /// the same `matches`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub of_rules: Vec<RuleOrigin>,
     #[serde(skip)]
@@ -53,7 +54,7 @@ pub struct ResourceRule {
 }
 
 impl ResourceRule {
-    /// Parses the configuration as its kind's type. Validation ensures that this succeeds.
+    /// Parses the configuration into `C`, the Rust type for this policy kind. Validation ensures that this succeeds.
     pub fn conf<C: Conf>(&self) -> Option<C> {
         self.typed.get(|| typed::read(&self.conf))
     }
@@ -114,8 +115,8 @@ fn mesh_kri(mesh: &str) -> Kri {
 }
 
 impl Resolver<'_> {
-    /// The resources that an item targets, each with the section that it names. A section must be a port's name, or the number of an unnamed port;
-    /// otherwise the item targets nothing.
+    /// Returns the KRIs of the resources that a `to` item targets, including the section if the target has one. The section must be a
+    /// port's name, or the number of an unnamed port. Otherwise the item targets nothing.
     fn resolve(&self, target: &TargetRef) -> BTreeSet<Kri> {
         if target.kind == TargetKind::Mesh {
             return BTreeSet::from([mesh_kri(self.mesh)]);
@@ -159,8 +160,8 @@ impl Item<'_> {
     }
 }
 
-/// Merges the `to` items of policies of one kind. Each targeted resource or section gets the merge of the items for the mesh, for the resource and
-/// for the section.
+/// Merges the `to` items of the policies of one kind into one rule per targeted resource or port. A rule combines the items that target the
+/// whole mesh, the resource, and the port.
 pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Policy>, resolver: &Resolver<'_>) -> ResourceRules {
     let of_policy = |policy: &'a Policy| policy.to.iter().enumerate().map(move |(index, item)| Item { policy, index, item });
     let mut items: Vec<Item<'a>> = policies.into_iter().flat_map(of_policy).collect();
@@ -206,7 +207,7 @@ fn fields(items: &[&Item<'_>]) -> Option<ResourceRule> {
 }
 
 /// Merges MeshRetry items like [`fields`], except that the default policy's `http.retryOn` never overrides a user's value. Without this
-/// exception, a user's mesh-wide policy would lose its retry conditions if its name sorts after the default policy's name.
+/// exception, a user's mesh-wide policy would lose its retry conditions whenever the default policy wins the tie-break by name.
 fn retries(items: &[&Item<'_>]) -> Option<ResourceRule> {
     let mut rule = fields(items)?;
     let of_user = items.iter().rev().find_map(|i| {

@@ -67,7 +67,8 @@ impl Policy {
         self.resource.kind()
     }
 
-    /// Whether the policy's target names this section of a proxy, or no section.
+    /// Whether the policy covers the inbound or listener named `section`. It does if its target has this section name, or has no section
+    /// name.
     pub fn includes(&self, section: &str) -> bool {
         let named = self.target.as_ref().and_then(|target| target.section_name.as_deref());
         named.is_none_or(|named| named.is_empty() || named == section)
@@ -178,7 +179,7 @@ impl Policies {
         self.0.values().flat_map(|policies| policies.iter())
     }
 
-    /// Whether both sets hold the same policies, compared by pointer. Never true for different content.
+    /// Whether both sets hold the same policies, compared by pointer. Sets with different content never compare as the same.
     pub fn same(&self, other: &Self) -> bool {
         let same_list = |a: &Arc<Vec<Arc<Policy>>>, b: &Arc<Vec<Arc<Policy>>>| {
             Arc::ptr_eq(a, b) || (a.len() == b.len() && a.iter().zip(b.iter()).all(|(a, b)| Arc::ptr_eq(a, b)))

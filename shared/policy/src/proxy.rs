@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{merge::merge_confs, outbound::RuleOrigin, policy::Policy, typed};
 
-/// The configurations of one kind's policies, merged.
+/// The merged configuration of all policies of one kind that apply to a proxy as a whole.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ProxyRule {
     pub conf: Arc<Value>,
@@ -29,7 +29,7 @@ impl ProxyRule {
         })
     }
 
-    /// Parses the configuration as its kind's type. Validation ensures that this succeeds.
+    /// Parses the configuration into `C`, the Rust type for this policy kind. Validation ensures that this succeeds.
     pub fn conf<C: DeserializeOwned>(&self) -> Option<C> {
         typed::read(&self.conf)
     }

@@ -20,7 +20,7 @@ use crate::{
     policy::{Policies, Policy},
 };
 
-/// Policies of one kind, as indexes into their list in rising precedence.
+/// A set of policies of one kind. Each element is an index into `Sorted::all`, which lists that kind's policies in rising precedence.
 type PolicyIndexes = Vec<u32>;
 
 /// Caches merged rules for proxies to which the same policies apply. Create a new one when the policies or destinations change.
@@ -36,9 +36,10 @@ pub struct SharedRules {
 struct Sorted {
     /// The policies, in rising precedence.
     all: Vec<Arc<Policy>>,
-    /// Indexes of the policies that target a single workload, by workload. In a large mesh, most policies do.
+    /// For each workload, the indexes of the policies that target only that workload. In a large mesh, most policies target a single
+    /// workload.
     by_workload: HashMap<String, PolicyIndexes>,
-    /// Indexes of all other policies.
+    /// Indexes of the policies that do not target a single workload.
     others: PolicyIndexes,
 }
 
@@ -78,7 +79,7 @@ impl SharedRules {
         places.into_iter().filter_map(at).collect()
     }
 
-    /// The rules of these policies for an inbound.
+    /// Returns the merged inbound rules of the policies `chosen`, from the cache if possible.
     pub(crate) fn inbound(&self, kind: Kind, chosen: &[(u32, &Policy)]) -> Arc<InboundRules> {
         once(&self.inbound, kind, chosen, || {
             InboundRules::new(chosen.iter().map(|(_, policy)| *policy))

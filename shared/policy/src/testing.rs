@@ -58,7 +58,7 @@ pub(crate) fn dataplane(of: &[(&str, &str)], networking: Value) -> Parsed<Datapl
     Parsed::parse(Arc::new(resource(Kind::Dataplane, "dp", of, json!({"networking": networking})))).unwrap()
 }
 
-/// A service as synced to a zone; `age` is its creation time.
+/// Builds a MeshService as it looks after it was synced to a zone. `age` is its creation time.
 pub(crate) fn service(name: &str, zone: &str, age: u64, ports: Value) -> Arc<Parsed<MeshService>> {
     service_with(name, &[("kuma.io/display-name", name), ("kuma.io/zone", zone)], zone, age, ports)
 }

@@ -1,4 +1,5 @@
-//! Caches a configuration parsed as its kind's type. Many proxies share a rule, and each reads it for every destination and route.
+//! Caches the result of parsing a policy's JSON configuration into its Rust type. Many proxies share a rule, and each proxy reads the rule
+//! for every destination and route.
 
 use std::{
     any::Any,

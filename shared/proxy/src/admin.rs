@@ -50,16 +50,16 @@ impl fmt::Display for AdminAddress {
 /// Why a call to the admin interface failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Nothing listens at the address: Envoy has not started yet, or has ended.
+    /// Nothing listens at the address: Envoy has not started yet, or has exited.
     #[error("cannot connect to Envoy's admin interface at {address}")]
     Connect { address: AdminAddress, source: std::io::Error },
-    /// Something listens, but the answer is not proper HTTP.
+    /// The connection succeeded, but the response is not valid HTTP.
     #[error("Envoy's admin interface did not answer {path}")]
     Exchange { path: String, source: http1::Error },
-    /// Something listens, but the answer takes too long.
+    /// The connection succeeded, but the response did not arrive in time.
     #[error("Envoy's admin interface did not answer {path} within {DEADLINE:?}")]
     Timeout { path: String },
-    /// Envoy refuses the request, or this version does not know the path.
+    /// Envoy rejected the request, or this Envoy version does not support the path.
     #[error("Envoy's admin interface answered {path} with {status}")]
     Status { path: String, status: StatusCode },
     /// The response has an unexpected format.
@@ -79,7 +79,7 @@ pub struct State {
     pub text: String,
 }
 
-/// Connections from clients, over all listeners that carry traffic.
+/// Counts of client connections, summed over all Envoy listeners that carry application traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Connections {
     /// Number of connections that are open now.
@@ -287,7 +287,8 @@ struct Stats {
     stats: Vec<Stat>,
 }
 
-/// One statistic in Envoy's JSON. Histograms do not have a name and a value of this form.
+/// One entry of Envoy's statistics in JSON format. A counter or gauge has a name and a value; the entry for histograms has a different
+/// form.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Stat {

@@ -30,10 +30,10 @@ mod grpc;
 mod tests;
 mod tls;
 
-/// Header that specifies the probe, and overrides the request path. A sidecar of an earlier release ignores the header, and runs the
-/// simpler probe that the path specifies.
+/// Request header that specifies the probe to run. If present, it is used instead of the request path. A sidecar of an earlier release
+/// ignores the header, and runs the simpler probe that the request path specifies.
 const PROBE: &str = "x-ursa-probe";
-/// Characters that a header may have and a URL may not.
+/// Characters that are valid in a header value, but must be percent-encoded in a URL.
 const NOT_IN_URL: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>').add(b'`');
 /// Header with the `Host` value to send to the application.
 const HOST: &str = "x-kuma-probes-host";
@@ -136,7 +136,8 @@ async fn ask(application: IpAddr, probe: &Probe, mut headers: HeaderMap) -> Resu
     answer.map(|(status, _)| status).map_err(|error| format!("{}\n", Chain(&error)))
 }
 
-/// Connects from the source address that Envoy uses for the application. Connections from other addresses are redirected to Envoy.
+/// Connects to the application from the same source address that Envoy uses (127.0.0.6 or ::6). A connection from any other address would
+/// be redirected to Envoy.
 pub(crate) async fn connect(application: IpAddr, port: u16) -> std::io::Result<TcpStream> {
     let (socket, from): (_, IpAddr) = match application {
         // Tests and proxies without redirection use a loopback address, which needs no special source address.

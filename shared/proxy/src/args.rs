@@ -158,8 +158,8 @@ pub struct ProxyArgs {
 }
 
 impl ProxyArgs {
-    /// Returns the settings that come from the environment and are not part of the configuration. `$ENVOY_BIN` is one of them, because it
-    /// is only a default that the config file can override.
+    /// Returns the settings that come from the environment and are not part of the configuration. They include `$ENVOY_BIN`, which only
+    /// gives the default path of Envoy: the config file can override that path.
     pub fn host(&self) -> Host {
         Host {
             envoy: given_path(&self.envoy_default).cloned(),
@@ -167,8 +167,8 @@ impl ProxyArgs {
         }
     }
 
-    /// Reads the configuration `C` from the file, the environment and `overrides`; each overrides the one before. The problems of the `proxy` part
-    /// and those that `check` finds are reported together.
+    /// Reads the configuration `C` from the file, the environment and `overrides`, in rising precedence. One error reports all invalid
+    /// settings: those in the `proxy` section, and those that `check` finds.
     ///
     /// # Errors
     /// The file cannot be read, or a setting is invalid.

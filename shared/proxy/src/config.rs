@@ -16,14 +16,14 @@ use crate::{host, token};
 
 /// The levels that Envoy's `--log-level` accepts.
 pub const LOG_LEVELS: [&str; 8] = ["trace", "debug", "info", "warning", "warn", "error", "critical", "off"];
-/// Maximum drain time. More than a day is taken for a typo.
+/// Maximum drain time. A value of more than a day is probably a typo, and is rejected.
 const MAX_DRAIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Settings of one proxy.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ProxyConfig {
-    /// Where the bootstrap comes from.
+    /// How to reach the zone control plane, which provides Envoy's bootstrap configuration.
     pub control_plane: ControlPlaneConfig,
     /// The dataplane token itself. Overrides `token_file`. Prefer the file, because other programs can see a token in the environment.
     pub token: Option<Secret<String>>,
@@ -52,7 +52,7 @@ pub struct ProxyConfig {
     pub telemetry: telemetry::Config,
 }
 
-/// Where the bootstrap comes from.
+/// How to reach the zone control plane, which provides Envoy's bootstrap configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ControlPlaneConfig {
@@ -62,7 +62,7 @@ pub struct ControlPlaneConfig {
     pub ca_cert_file: Option<PathBuf>,
     /// The CA as PEM text. Overrides `ca_cert_file`.
     pub ca_cert: Option<String>,
-    /// Longest pause between two rounds of tries; the first pauses are shorter. Default 3 s.
+    /// Maximum backoff after every address has failed. The backoff starts shorter and grows to this value. Default 3 s.
     #[serde(with = "humantime_serde")]
     pub retry_backoff: Duration,
     /// After this long without a bootstrap the program ends with the last error. Default 5 min.
@@ -92,8 +92,8 @@ pub struct EnvoyConfig {
     pub log_level: String,
     /// Envoy's `--component-log-level`, e.g. `upstream:debug,connection:trace`.
     pub component_log_level: Option<String>,
-    /// Number of Envoy worker threads. With 0, Envoy starts one thread per CPU that the process may use. If unset, a sidecar starts as many
-    /// threads as its CPU limit, or two if it has no limit. For other proxies, unset is the same as 0.
+    /// Number of Envoy worker threads. With 0, Envoy starts one thread per CPU that the process may use. If unset, a sidecar starts one
+    /// thread per CPU of its CPU limit, or two threads if it has no limit. For a proxy that is not a sidecar, unset is the same as 0.
     pub concurrency: Option<u32>,
     /// Size at which Envoy's log is rotated to `envoy.log.1`. Only one old file is kept. Default 32 MiB.
     pub log_max_bytes: u64,
@@ -122,10 +122,10 @@ pub struct DrainConfig {
     /// `time`, and is limited to half of `time`. Default 8 s.
     #[serde(with = "humantime_serde")]
     pub withdraw: Duration,
-    /// The drain ends earlier when nobody has been connected for this long. Default 2 s.
+    /// The drain ends early when Envoy has had no client connections for this long. Default 2 s.
     #[serde(with = "humantime_serde")]
     pub quiet: Duration,
-    /// Envoy gets SIGKILL when it has not ended this long after SIGTERM. Default 5 s.
+    /// Time that Envoy has to exit after SIGTERM, before it gets SIGKILL. Default 5 s.
     #[serde(with = "humantime_serde")]
     pub stop_grace: Duration,
 }
@@ -226,7 +226,7 @@ impl ProxyConfig {
     /// Reads the CA and token files.
     ///
     /// # Errors
-    /// Lists every unreadable file, and a token that is incomplete.
+    /// The error lists every file that cannot be read, and also reports an incomplete token.
     pub fn load_files(&self) -> Result<Loaded, config::Error> {
         let mut problems = Problems::new();
         let control_planes = self

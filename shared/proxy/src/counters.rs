@@ -30,16 +30,17 @@ const QUESTIONS: [(&str, &str); 2] = [
         r"^cluster\.kri_.+\.(upstream_rq_time|upstream_cx_connect_ms)$",
     ),
 ];
-/// Suffixes of metrics that count calls a second time, by origin or as retries.
+/// Name parts that mark Envoy's breakdowns of a request counter, by origin or for retries. Such metrics repeat calls that the main counter
+/// already includes.
 const REPEATED: [&str; 4] = [".external", ".internal", ".canary", ".retry"];
-/// Characters of a line that an error quotes.
+/// Maximum number of characters of an unparsable line that an error message quotes.
 const QUOTED: usize = 200;
 
 fn path((kind, filter): (&str, &str)) -> String {
     format!("/stats?usedonly&{kind}&filter={}", utf8_percent_encode(filter, NON_ALPHANUMERIC))
 }
 
-/// Totals of one cluster.
+/// The call counters of one Envoy cluster, cumulative since Envoy's start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Total {
     /// Connections that have ended, or that failed. Source: Envoy, `onConnectionEvent` in `source/common/conn_pool/conn_pool_base.cc`.
@@ -47,9 +48,11 @@ pub struct Total {
     pub counts: Counts,
     /// Counters per endpoint. `None` unless the cluster is known to span zones.
     pub hosts: Option<hosts::Hosts>,
-    /// Calls that have ended, by outcome. Empty if the zone has not configured these counters, or the cluster gets only mirrored requests.
+    /// Number of completed calls for each outcome. Empty if the zone control plane has not configured Envoy's outcome counters, or if the
+    /// cluster gets only mirrored requests.
     pub outcomes: Outcomes,
-    /// Connections that this Envoy closed. For TCP, Envoy does so if the other side of the proxied connection ended first, or after a timeout.
+    /// Number of upstream connections that this Envoy closed. For TCP, Envoy closes one when the downstream connection ends first, or after
+    /// a timeout.
     pub closed_locally: u64,
     /// Number of TCP connections that were already reported as calls, although they have not closed yet and so have no outcome.
     pub counted_ahead: u64,
@@ -71,8 +74,8 @@ impl Total {
     /// `before` next time.
     pub fn since(&mut self, before: &Self, name: &str) -> Counts {
         let mut counts = self.counts.since(&before.counts);
-        // Count attempts per zone only if the previous reading has the endpoints' counters, or is empty. Otherwise attempts that were
-        // already reported would be counted twice.
+        // Count attempts per zone only if the previous reading `before` has per-endpoint counters to subtract, or has no calls at all.
+        // Otherwise attempts that were already reported would be counted twice.
         let none = hosts::Hosts::new();
         if let (Some(now), Some(then)) = (&self.hosts, before.hosts.as_ref().or(before.counts.is_empty().then_some(&none))) {
             hosts::add_since(&mut counts, now, then, self.counts.requests > 0);
@@ -94,12 +97,13 @@ impl Total {
         } else if outcome::is_http(&self.outcomes) {
             outcome::count_requests(&mut counts, &outcomes);
         } else if self.outcomes.is_empty() {
-            // No connection has an outcome yet, so each connect attempt was counted as a call. Record the open connections as already
-            // counted. Include the failed attempts, because they may be earlier attempts of those same connections.
+            // No connection has closed with an outcome yet, so `counts` has one call per connect attempt. Remember the open connections in
+            // `counted_ahead`, so that they are not counted again when they close. Add the failed connect attempts, because these may be
+            // earlier attempts of the connections that are open now.
             let failed_tries = if self.open() > 0 { counts.connect_failures } else { 0 };
             self.counted_ahead = self.open().saturating_add(failed_tries);
         } else {
-            // Count each connection once: when a reading first finds it open, or otherwise when it closes.
+            // Count each connection exactly once: the first time that a poll sees it open, or when it closes if no poll saw it open.
             self.counted_ahead = self.established().max(before.counted_ahead.saturating_sub(connections.opened));
             connections.opened = connections.opened.saturating_add(self.counted_ahead) - before.counted_ahead;
             outcome::count_connections(&mut counts, &outcomes, connections);
@@ -111,7 +115,8 @@ impl Total {
 /// Totals by cluster name.
 pub type Totals = BTreeMap<String, Total>;
 
-/// Reads Envoy's call counters. `joined` names the clusters of MeshServices that fail over, whose tries are also counted by zone.
+/// Reads Envoy's call counters. `joined` names the clusters of MeshServices that fail over to other zones. For these clusters, attempts are
+/// also counted per destination zone.
 ///
 /// # Errors
 /// Envoy does not answer, answers with an error, or writes a line in an unknown form.
@@ -133,13 +138,13 @@ pub async fn read(admin: &Admin, joined: &BTreeSet<String>) -> Result<Totals, Er
     Ok(totals)
 }
 
-/// The part of an answer that has been parsed so far. Counters come before all histograms.
+/// Parser state for Envoy's `/stats` response, with the totals parsed so far. Envoy lists all counters before the histograms.
 #[derive(Default)]
 struct Reading {
     totals: Totals,
     /// The name of the histogram that the next lines belong to.
     histogram: String,
-    /// The first line in an unknown form.
+    /// The first line that could not be parsed.
     unknown: Option<String>,
 }
 
@@ -159,7 +164,7 @@ impl Reading {
         if let Some(buckets) = line.strip_prefix("  totals=") {
             self.buckets(buckets)?;
         } else if line.starts_with(' ') || line.is_empty() || line.ends_with(": No recorded values") {
-            // Skip a histogram's last interval and its quantiles, and histograms that Envoy has not merged yet.
+            // Skip the lines with a histogram's latest interval or its quantiles. Also skip histograms that have no recorded values yet.
         } else if let Some(name) = line.strip_suffix(':') {
             name.clone_into(&mut self.histogram);
         } else {

@@ -11,15 +11,15 @@ use crate::admin::Connections;
 /// Whether the drain goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// A client is connected, or was a moment ago.
+    /// Keep draining: a client is connected, or the last one disconnected only recently.
     Wait,
-    /// Nobody has been connected for the whole quiet period.
+    /// The drain is complete: no client has been connected for the configured quiet period.
     Quiet,
     /// The drain time is over. Connections that are still open will be closed.
     TimeUp,
 }
 
-/// Watches one drain.
+/// Decides from samples of Envoy's connection counters when a drain is complete.
 #[derive(Clone, Debug)]
 pub struct DrainWatch {
     limit: Duration,

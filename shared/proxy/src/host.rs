@@ -10,9 +10,9 @@ const CA_BUNDLES: [&str; 6] = [
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 ];
-/// Lists the cgroups of this process. In a container that is the root cgroup, which has the container's limit.
+/// The file that lists the cgroups of this process. In a container, it names the root cgroup, which has the container's limits.
 const OWN_GROUPS: &str = "/proc/self/cgroup";
-/// A cgroup controller's name, and the file with its limit in version 1 and in version 2.
+/// A cgroup controller: its name, its limit file in cgroup v1, and its limit file in cgroup v2.
 type Controller = [&'static str; 3];
 const MEMORY: Controller = ["memory", "memory.limit_in_bytes", "memory.max"];
 const CPU: Controller = ["cpu", "cpu.cfs_quota_us", "cpu.max"];
@@ -21,7 +21,7 @@ const SIDECAR_WORKERS: u32 = 2;
 const NO_LIMIT: u64 = 1 << 60;
 /// Lists the machine's IPv6 addresses, one per line. The file is missing if the kernel has no IPv6.
 const IPV6_ADDRESSES: &str = "/proc/net/if_inet6";
-/// `::1`, as that file writes it.
+/// The address `::1`, in the format of `/proc/net/if_inet6`.
 const IPV6_LOOPBACK: &str = "00000000000000000000000000000001";
 
 /// Path of the system's CA bundle, if it has one at a known place.
@@ -45,7 +45,7 @@ pub fn sidecar_workers() -> u32 {
     }
 }
 
-/// Returns the limits of a controller that apply to this process.
+/// Returns the limits that a cgroup controller (CPU or memory) sets for this process.
 fn limits(controller: Controller) -> impl Iterator<Item = u64> {
     let groups = std::fs::read_to_string(OWN_GROUPS).unwrap_or_default();
     let texts = limit_files(&groups, controller)
@@ -54,8 +54,8 @@ fn limits(controller: Controller) -> impl Iterator<Item = u64> {
     texts.map(|text| parse_limit(&text)).filter(|limit| *limit > 0)
 }
 
-/// Returns the files with the limits that apply to a process: that of its cgroup, such as a systemd unit's, and those of all parents.
-/// Source: cgroups(7), "/proc/PID/cgroup".
+/// Returns the paths of the cgroup limit files that apply to a process: the file of its own cgroup, such as a systemd unit's, and the files
+/// of all parent cgroups. Source: cgroups(7), "/proc/PID/cgroup".
 fn limit_files(groups: &str, [controller, file_1, file_2]: Controller) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for group in groups.lines() {

@@ -72,7 +72,7 @@ impl Connection {
             }
             Ok(head.status)
         };
-        // Once the connection has ended, `answer` resolves by itself: with what has arrived, or with the error.
+        // If the connection closes, the future `answer` still completes, with the response that has arrived or with an error.
         tokio::select! {
             biased;
             answer = answer => answer,

@@ -1,7 +1,7 @@
-//! The process around a proxy: sockets, working folder, tasks, signals.
+//! Sets up the process that runs a proxy: its sockets, working folder, tasks and signal handlers.
 //!
-//! Readiness and diagnostics are served until Envoy has exited. So the cancellation that starts the drain does not stop their tasks, nor
-//! the tasks of a [`Companion`]. When [`run`] returns, Envoy is no longer running.
+//! Readiness and diagnostics are served until Envoy has exited. Their tasks, and the tasks of a [`Companion`], therefore keep running
+//! during the drain. When [`run`] returns, Envoy is no longer running.
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,12 +30,12 @@ use crate::readiness::{self, Phase};
 use crate::supervisor::{ProxySpec, Supervisor};
 use crate::token::Token;
 
-/// Capacity of the buffer behind `/stages`. It is minimal because a proxy records no stages. The proxy serves the route only because every
-/// Ursa program does.
+/// Capacity of the buffer of timing records that `/stages` serves. It is minimal, because a proxy writes no such records. The proxy serves
+/// the route only because every Ursa program does.
 const STAGES: usize = 1;
 /// Key of the host's IP address in the dynamic metadata. Source: Kuma.
 const HOST_IP: &str = "HOST_IP";
-/// Shutdown time of the listeners for probes and diagnostics. It is short, because these requests finish quickly.
+/// Grace period for shutting down the probe and diagnostics listeners. It is short, because their requests finish quickly.
 const LATE_GRACE: Duration = Duration::from_secs(1);
 
 /// Why the process cannot start.
@@ -47,7 +47,7 @@ pub enum Error {
     /// The CA cannot be used.
     #[error(transparent)]
     Bootstrap(#[from] bootstrap::Error),
-    /// The folder is in use or cannot be made.
+    /// The working folder is used by another process, or cannot be created.
     #[error(transparent)]
     WorkDir(#[from] lock::Error),
     /// A temporary folder cannot be created.
@@ -83,9 +83,9 @@ pub type Companion = Box<dyn FnOnce(CompanionContext) -> BoxFuture<'static, Resu
 
 /// The parts of the process that a [`Companion`] may use.
 pub struct CompanionContext {
-    /// Owns the companion's tasks. They are cancelled when Envoy has exited.
+    /// The task group for the tasks that the program runs beside Envoy. They are cancelled when Envoy has exited.
     pub tasks: Tasks,
-    /// Registry for the companion's metrics.
+    /// Registry for the metrics of the tasks that the program runs beside Envoy.
     pub registry: SharedRegistry,
     /// Watches the mesh's DNS names at the control planes from which the bootstrap is fetched.
     pub names: NamesFeed,
@@ -149,7 +149,8 @@ pub fn run(
             mut token,
             token_is_bare,
         } = config.load_files()?;
-        // Kuma's control plane makes Envoy read the file and send its whole content, so the file must contain only the token.
+        // Keep the token file's path for reloading the token. Leave the path in `config` only if the file contains nothing but the token,
+        // because Kuma's control plane makes Envoy send the file's whole content.
         let token_file = config.token_file.clone().filter(|_| config.token.is_none());
         config.token_file = config.token_file.filter(|_| token_is_bare);
         let metrics = Metrics::default();

@@ -29,7 +29,7 @@ pub enum Phase {
     Terminating,
 }
 
-/// Returns the route `/ready`. `beside` holds the conditions for readiness other than Envoy's.
+/// Builds the router for `/ready`. The proxy is ready only if Envoy is ready and all the conditions in `beside` are met.
 pub fn router(phase: watch::Receiver<Phase>, beside: Readiness) -> Router {
     Router::new().route("/ready", get(ready)).with_state((phase, beside))
 }
@@ -57,7 +57,8 @@ async fn ready(State((phase, beside)): State<(watch::Receiver<Phase>, Readiness)
     (status, NO_CACHE, text).into_response()
 }
 
-/// Whether Envoy has the cluster [`ZONE_DRAINED`]. Each line of its answer begins with the name of a cluster.
+/// Whether Envoy has the cluster [`ZONE_DRAINED`], which means that this gateway's zone is drained. Each line of Envoy's response begins
+/// with a cluster name.
 async fn is_zone_drained(admin: &Admin) -> bool {
     let (path, mut found) = (format!("/clusters?filter=%5E{ZONE_DRAINED}%24"), false);
     let read = admin.lines(&path, |line| found |= line.split("::").next() == Some(ZONE_DRAINED));

@@ -39,18 +39,19 @@ const LIVE_PERIOD: Duration = Duration::from_secs(5);
 /// Interval for polling Envoy during a drain. Polling is needed because Envoy does not report when its last connection closes. This
 /// interval does not delay configuration changes.
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
-/// Maximum drain time if no other proxy can take this proxy's calls. In that case new calls keep arriving, and they fail until the proxy
-/// has restarted. So the drain is short, and waits only for requests in flight.
+/// Maximum drain time if no other proxy can serve this proxy's traffic. In that case new requests keep arriving, and they fail until this
+/// proxy has restarted. So the drain is short, and waits only for requests in flight.
 const LAST_PROXY_DRAIN: Duration = Duration::from_secs(5);
-/// Interval at which the proxy repeats its withdrawal request (`POST /drain`) during a drain.
+/// During a drain, the interval at which the proxy repeats its request to be taken out of load balancing (`POST /drain`).
 const WITHDRAW_PERIOD: Duration = Duration::from_secs(2);
-/// Time after which a slow start is logged. With a reachable control plane, Envoy has its configuration by then.
+/// If Envoy is not live this long after its start, that is logged. Envoy gets its configuration sooner if the control plane is reachable.
 const SLOW_START: Duration = Duration::from_secs(15);
 /// Interval at which a drain logs its progress.
 const DRAIN_REPORT: Duration = Duration::from_secs(5);
 /// Envoy's log levels that suppress warnings.
 const SILENT_LEVELS: [&str; 3] = ["error", "critical", "off"];
-/// Envoy's component that warns when the control plane refuses its stream.
+/// Value for Envoy's `--component-log-level` that keeps one warning visible at a quiet log level: the warning that the control plane
+/// rejected the xDS stream.
 const STREAM_WARNINGS: &str = "config:warning";
 /// Maximum length of a unix socket's path. `sun_path` holds 108 bytes, including the final NUL.
 const MAX_SOCKET_PATH: usize = 107;
@@ -84,7 +85,7 @@ fn exit_text(exit: Option<Exit>) -> String {
 
 /// Everything that the supervisor needs.
 pub struct Supervisor {
-    /// Settings.
+    /// The proxy's settings.
     pub config: ProxyConfig,
     /// Identity and features of the proxy.
     pub spec: ProxySpec,
@@ -94,20 +95,21 @@ pub struct Supervisor {
     pub envoy: PathBuf,
     /// The working folder, which receives all files that are written. It must exist.
     pub work_dir: PathBuf,
-    /// PEM of the CA that the operator gave; it is sent in the request.
+    /// PEM of the CA that the operator configured. It is sent in the bootstrap request.
     pub given_ca: Option<String>,
     pub token: Token,
-    /// Owns the thread that watches Envoy. It must outlive the cancellation, because Envoy keeps running during the drain.
+    /// The task group for the thread that waits for Envoy's exit. It must keep running after shutdown is requested, because Envoy keeps
+    /// running during the drain.
     pub tasks: Tasks,
     /// Receives Envoy's pid, so that the caller can kill it.
     pub switch: KillSwitch,
     /// Start Envoy through `envoy-guard`.
     pub guarded: bool,
-    /// Receives the current phase.
+    /// The supervisor publishes its current phase on this channel.
     pub phase: watch::Sender<Phase>,
     /// Readiness of the whole process.
     pub readiness: Readiness,
-    /// Counters.
+    /// The metrics that the supervisor updates.
     pub metrics: Metrics,
 }
 
@@ -256,7 +258,8 @@ impl Supervisor {
             }
         }
         info!(?limit, ?quiet, "draining: waiting for connections to end");
-        // Continue if these calls fail. Envoy still serves, so its requests get the drain time anyway.
+        // Continue the drain even if the next two admin calls fail. Envoy is still serving, so requests in flight should still get time to
+        // finish.
         if let Err(error) = admin.fail_health_checks().await {
             warn!(error = %Chain(&error), "Envoy was not told to drain");
         }
@@ -309,8 +312,8 @@ impl Supervisor {
         outcome
     }
 
-    /// Repeats the withdrawal request forever. This covers a control plane that was unreachable at the first request, or that has lost its
-    /// connection to Envoy since then.
+    /// Repeats the request to take this proxy out of load balancing, and never returns. This is needed if the control plane was unreachable
+    /// at the first request, or has lost its connection to Envoy since then.
     async fn stay_withdrawn(&self) {
         let mut ticker = heartbeat::every(WITHDRAW_PERIOD, &CancellationToken::new());
         loop {
@@ -360,16 +363,16 @@ struct Watch<'a> {
     not_ready: Option<ReadinessGuard>,
     /// The time of the last warning that Envoy is not live.
     warned: Instant,
-    /// Finds refusals by the control plane in Envoy's log.
+    /// Tails Envoy's log for messages that the control plane rejected this proxy.
     refusals: Refusals,
     /// Why the control plane last refused this proxy.
     refused: Option<String>,
-    /// Limits how often a refusal is logged: Envoy repeats its request every other second.
+    /// Limits how often the control plane's rejection of this proxy is logged, because Envoy retries every two seconds.
     log_limit: Throttle,
 }
 
 impl Watch<'_> {
-    /// Watches Envoy until the cancellation, and returns whether it was ever live. If Envoy ends first, returns the error.
+    /// Watches Envoy until `cancel` fires, and returns whether Envoy was ever live. Returns an error if Envoy exits first.
     async fn until(&mut self, process: &mut Process, cancel: &CancellationToken) -> Result<bool, Error> {
         let mut ticker = heartbeat::every(STARTING_PERIOD, cancel);
         loop {

@@ -14,9 +14,9 @@ use ursa_runtime::config::Secret;
 use ursa_runtime::text::NotToken;
 use ursa_runtime::{CancellationToken, fs, heartbeat, text};
 
-/// The feature that tells the control plane that the secret file exists.
+/// The feature flag that tells the control plane that this proxy writes its token to a secret file for Envoy.
 pub const FEATURE: &str = "feature-token-secret";
-/// The file's name in the work folder.
+/// Name of the file in the working folder from which Envoy reads the token as a secret.
 const FILE: &str = "token.json";
 /// Maximum size of a token file. A token has a few hundred bytes, or a few KiB with a large signing key.
 const MAX_BYTES: u64 = 64 * 1024;

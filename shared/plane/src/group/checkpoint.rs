@@ -64,7 +64,7 @@ struct Document {
     resources: Vec<Resource>,
 }
 
-/// Records the last checkpoint of a zone: the view that was saved, and the number of the pass that saved it.
+/// Records the last checkpoint of a zone: the observed state that was saved, and the sequence number of the write pass that saved it.
 #[derive(Clone)]
 struct Written {
     view: ObservedView,
@@ -112,8 +112,8 @@ impl Checkpoint {
             (
                 zone.to_owned(),
                 Written {
-                    // If the database may have lost rows, use an empty view here. The next pass then rewrites all rows, so the copy is
-                    // still marked as outdated after a restart.
+                    // If the database may have lost rows, record that nothing is written yet. The next pass then rewrites all rows of the
+                    // zone, which saves the lowest version that `read` gave to this possibly incomplete copy.
                     view: if emptied > 0 { ObservedView::default() } else { view.clone() },
                     round: 0,
                 },
@@ -191,7 +191,8 @@ impl Checkpoint {
                 self.written.insert(zone, Written { view: view.clone(), round });
             }
         }
-        // If a zone's copy is unchanged, keep the newest view instead of the old one, so that the old view's memory is freed.
+        // If a zone's state is unchanged, replace the snapshot that was last written with the current snapshot. This frees the memory of
+        // the old snapshot.
         for (zone, written) in &mut self.written {
             if at(&written.view, zone).is_some() && at(&written.view, zone) == at(&view, zone) {
                 written.view = view.clone();
@@ -304,7 +305,7 @@ fn changes(zone: &str, before: &ObservedView, now: &ObservedView) -> Vec<Batch> 
     batches
 }
 
-/// Loads the rows into the observed tier, and removes rows that belong to no copy.
+/// Loads the saved rows into the observed tier. Deletes the resource rows that could not be loaded.
 async fn read(local: &Local, observed: &Observed) -> Result<(), local::Error> {
     let mut heads: BTreeMap<String, (Head, Vec<Arc<Resource>>)> = BTreeMap::new();
     let copies = local.all(Table::Copies).await?;

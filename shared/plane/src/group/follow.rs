@@ -1,4 +1,5 @@
-//! The receiving side of the streams between nodes. One task per peer applies the observed state and the claims that the peer sends.
+//! The receiving side of the streams between nodes. One task per peer applies what that peer sends: its observed state, and its claims,
+//! which list the zone streams that it serves.
 //!
 //! If a peer has sent nothing, or has been disconnected for [`GRACE`], the observed state of the zones connected to that peer becomes
 //! unconfirmed. If a peer restarts, all state that it sent before the restart becomes unconfirmed.
@@ -43,7 +44,7 @@ enum End {
     Gap,
 }
 
-/// A peer's process that has disconnected.
+/// A peer node whose stream has ended, and whose observed state stays confirmed for a grace period.
 struct DisconnectedPeer {
     instance: Arc<str>,
     heard: Timestamp,
@@ -125,7 +126,8 @@ impl Group {
         client.follow(request).await.map(tonic::Response::into_inner).map_err(End::Broken)
     }
 
-    /// Handles frames until the stream ends. `heard` is set once the node has identified itself, and updated with every frame.
+    /// Handles the frames from a peer node until the stream ends. After the peer's `Hello` frame, `heard` holds the peer's instance id and
+    /// the arrival time of its last frame.
     async fn hear(
         &self,
         node: u64,
@@ -189,13 +191,14 @@ impl Group {
                     }
                 }
                 (Ok(Some(Message::Alive(status))), Some(_)) => self.note(node, |peer| peer.status = status),
-                // A hello must be the first frame of a stream, and must not occur again.
+                // A `Hello` frame must be the first frame of a stream, and must not occur again.
                 (Ok(Some(_)), _) => return End::Undecodable(super::wire::DecodeError::Lacks("its place in the stream")),
             }
         }
     }
 
-    /// Ends the grace period of a disconnected node, unless another node relays its state.
+    /// Handles the end of a disconnected peer's grace period: marks the peer's observed state as unconfirmed. If a third node relays that
+    /// state, extends the grace period instead.
     fn over(&self, node: u64, away: &mut Option<DisconnectedPeer>) {
         let through = self.inner.peers.lock().get(&node).is_some_and(|peer| peer.through.is_some());
         match away {

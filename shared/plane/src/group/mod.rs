@@ -9,7 +9,7 @@
 //! their proxies as offline, with the label `ursa.io/observed-as-of`. The stored copies do not change. While any zone is unconfirmed, no Mesh can be deleted,
 //! because the zone may have proxies in it. If only the link between two nodes fails, a third node relays the state ([`relay`]).
 //!
-//! A node also sends its Raft timings in its hello, and its own status every second ([`node_status`]).
+//! A node also sends its Raft timings in the first frame of a stream (`Hello`), and its own status every second ([`node_status`]).
 
 use std::{
     collections::BTreeMap,
@@ -53,7 +53,7 @@ pub use serve::NodeOf;
 pub const GRACE: Duration = Duration::from_secs(3);
 /// Interval of keep-alive frames on a stream without other frames.
 const ALIVE: Duration = Duration::from_secs(1);
-/// A peer that sends nothing for this long counts as gone, even if its connection is open.
+/// If a peer sends nothing for this long, it counts as disconnected, even if its connection is still open.
 const SILENCE: Duration = Duration::from_secs(4);
 /// Interval of the periodic sweep that removes the observed state of deleted Zones. Deleting a Zone normally removes its state at once. The
 /// sweep removes any state that arrived during the deletion.
@@ -90,7 +90,7 @@ pub struct PeerState {
     pub through: Option<u64>,
 }
 
-/// The streams over which the nodes of a global exchange observed state. Clones share one state.
+/// The streams over which the nodes of a global control plane exchange observed state. Clones share one state.
 #[derive(Clone)]
 pub struct Group {
     inner: Arc<Inner>,
@@ -102,16 +102,16 @@ struct Inner {
     observed: Observed,
     views: watch::Receiver<View>,
     about: About,
-    /// Answers other nodes' requests for pending deletions. The host sets it when zone sync starts.
+    /// Answers other nodes' requests for pending deletions. `Host` sets it when zone sync starts.
     pending_deletions: OnceLock<PendingDeletions>,
-    /// Forwards other nodes' questions to zones. The host sets it when zone sync starts.
+    /// Forwards queries from other nodes to the zones that are connected to this node. `Host` sets it when zone sync starts.
     questions: OnceLock<ZoneQuestions>,
     peers: Mutex<BTreeMap<u64, PeerState>>,
     metrics: Metrics,
 }
 
 impl Group {
-    /// Creates the group for the Raft node `node`. `claims` contains the instance id of this process, which distinguishes it from earlier
+    /// Creates the `Group` of the Raft node `node`. `claims` contains the instance id of this process, which distinguishes it from earlier
     /// processes of the same node. `about` provides the timings and status that this node sends to its peers.
     pub(crate) fn new(node: u64, claims: Claims, observed: Observed, views: watch::Receiver<View>, about: About) -> Self {
         Self {
@@ -139,7 +139,7 @@ impl Group {
         let _ = self.inner.pending_deletions.set(pending_deletions);
     }
 
-    /// Sets the component that forwards the questions of other nodes to the zones that are connected here.
+    /// Sets the component that forwards queries from other nodes to the zones that are connected to this node.
     pub(crate) fn serve_questions(&self, questions: ZoneQuestions) {
         let _ = self.inner.questions.set(questions);
     }

@@ -21,7 +21,8 @@ pub struct NodeStatus {
     pub revision: u64,
     /// If the node is the leader, how long it has been waiting to commit its pending entries.
     pub commit_wait: Duration,
-    /// How far the node's clock is ahead of this node's, in milliseconds. The value is too low by the report's transit time.
+    /// How far the reporting node's clock is ahead of the receiving node's clock, in milliseconds. The value is too low by the time that
+    /// the report took to arrive.
     pub clock_ahead_ms: Option<i64>,
 }
 

@@ -83,7 +83,7 @@ pub(super) async fn stream_state(
     }
 }
 
-/// A node whose relayed stream has ended.
+/// A peer node whose observed state arrived through a third node, until that relayed stream ended.
 struct EndedRelay {
     instance: String,
     heard: Timestamp,

@@ -23,13 +23,13 @@ use super::{
 
 /// Maximum number of frames that wait for the transport. A frame has at most 0.5 MiB, unless it holds a single larger resource.
 const QUEUE: usize = 4;
-/// Time for sending the last updates when this process ends.
+/// At shutdown, the timeout for sending the last updates to a peer.
 const FINAL_UPDATES_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// A function that finds the id of the calling node in the extensions of its connection.
 pub type NodeOf = fn(&Extensions) -> Option<u64>;
 
-/// The gRPC service.
+/// The gRPC service that the other nodes call to receive this node's observed state, to query zones, and to handle pending deletions.
 pub(super) struct Server {
     group: Group,
     node_of: NodeOf,
@@ -104,7 +104,7 @@ impl Service for Server {
         answer_pending_deletions(&self.group, request.get_ref()).map(Response::new)
     }
 
-    /// Forwards another node's question to a zone. The API of the calling node has checked the user's permission.
+    /// Forwards a query from another node to a zone. The REST API of the calling node has already checked the user's permission.
     async fn ask_zone(&self, request: Request<ZoneQuestion>) -> Result<Response<ZoneAnswer>, Status> {
         (self.node_of)(request.extensions()).ok_or_else(|| Status::unauthenticated("no certificate of a node"))?;
         match self.group.inner.questions.get() {
@@ -171,7 +171,7 @@ async fn stream_state(group: &Group, node: u64, readable: &Readable, tx: &Sender
             () = tx.closed() => return "the peer is gone",
             changed = views.changed() => if changed.is_err() { return "the tier is gone" },
             changed = claims.changed() => match changed {
-                // Mark the claims as changed again, so that the start of the loop sends them.
+                // Waiting on `changed()` cleared the change flag. Set the flag again, so that the next iteration sends the new claims.
                 Ok(()) => claims.mark_changed(),
                 Err(_) => return "the claims are gone",
             },

@@ -160,7 +160,7 @@ async fn what_one_node_observes_is_at_all_and_moves_with_the_zone() {
     for node in &nodes[1..] {
         node.wait("a delta", |v| value(v, "b") == Some(2)).await;
     }
-    // The zone reconnects to node 2. The zone's old stream on node 1 loses its claim, and late updates on that stream have no effect.
+    // The zone reconnects to node 2, which replaces its old stream on node 1. Late updates on the old stream have no effect.
     let second = nodes[1].connect("east", 2);
     wait::within("the claim is lost", first.lost.cancelled()).await;
     nodes[1].put("east", "a", 3);
@@ -360,7 +360,7 @@ async fn a_store(dir: &std::path::Path) -> Store {
         .unwrap()
 }
 
-/// A node that starts with the saved state.
+/// Starts a node that loads its observed state from the checkpoint in `store`, as after a restart.
 async fn restarted(dir: &std::path::Path, store: &Store, life: &str) -> (TestNode, Checkpoint) {
     let node = start(2, life, &mut Addresses::new()).await;
     let local = store.local().unwrap().clone();

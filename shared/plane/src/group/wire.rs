@@ -68,7 +68,7 @@ impl Readable {
         Self(announced.iter().filter_map(|name| name.parse().ok()).collect())
     }
 
-    /// Removes the kinds that the node cannot read from an update.
+    /// Filters an update: removes the resources whose kind the peer cannot decode.
     pub(super) fn only(&self, mut update: Update) -> Update {
         let knows = |kind: Kind| self.0.contains(&kind);
         match &mut update {
@@ -96,7 +96,8 @@ pub(super) enum Message {
     Alive(Option<NodeStatus>),
 }
 
-/// A claim as it is sent. It has no node id, because the receiver knows the sender from the connection.
+/// The wire format of a claim, by which a node announces that it serves a zone's stream. It has no node id, because the receiver knows the
+/// sender from the connection.
 #[derive(Debug)]
 pub(super) struct ClaimOf {
     zone: ZoneName,
@@ -208,7 +209,7 @@ fn json(value: &impl serde::Serialize) -> Option<Bytes> {
     serde_json::to_vec(value).ok().map(Bytes::from)
 }
 
-/// Assembles frames to messages.
+/// Reassembles messages from their frames.
 #[derive(Default)]
 pub(super) struct Assembler {
     /// An update whose resources are still arriving, with the number of bytes received so far.
@@ -219,7 +220,7 @@ impl Assembler {
     /// Adds a frame. Returns a message if this frame completes one.
     ///
     /// # Errors
-    /// [`DecodeError`]; the stream cannot be used after that.
+    /// Returns [`DecodeError`] if the frame is invalid. The stream cannot be used after that.
     pub(super) fn take(&mut self, frame: Frame) -> Result<Option<Message>, DecodeError> {
         let body = frame.body.ok_or(DecodeError::Empty)?;
         if let Body::Resources(part) = body {

@@ -21,7 +21,7 @@ use crate::{
     quotas::LeadersQuotas,
 };
 
-/// Creates the observed state of a global, and the [`Group`] through which its nodes exchange it.
+/// Creates the observed state of a global control plane, and the [`Group`] through which its nodes exchange that state.
 pub(super) async fn group_of(
     config: &HostConfig,
     instance_id: &str,
@@ -42,7 +42,7 @@ pub(super) async fn group_of(
     (observed, group)
 }
 
-/// Loads the saved observed state, and saves it from now on.
+/// Loads the observed state from the last checkpoint, and spawns the task that writes new checkpoints.
 async fn observe(tasks: &Tasks, group: &Group, observed: &Observed, local: Option<&Local>, files: PathBuf) {
     if let Some(local) = local {
         let checkpoint = Checkpoint::load(local.clone(), files, observed).await;

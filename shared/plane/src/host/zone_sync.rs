@@ -1,4 +1,4 @@
-//! The host's services for zone sync: for the server at a global, and for the client at a zone.
+//! The methods of `Host` that support zone sync: for the KDS server at a global control plane, and for the KDS client at a zone.
 
 use std::sync::Arc;
 
@@ -20,7 +20,8 @@ use crate::{
 };
 
 impl Host {
-    /// Returns what the KDS server needs to know about the cluster: the quorum contact and the claims on zone streams. Returns `None` in a zone.
+    /// Returns the cluster state that the KDS server needs: whether this node is in contact with a Raft quorum, and which node serves each
+    /// zone stream. Returns `None` in a zone.
     pub fn group(&self) -> Option<ursa_sync::Group> {
         let group = self.group.as_ref()?;
         Some(ursa_sync::Group {
@@ -29,7 +30,7 @@ impl Host {
         })
     }
 
-    /// Shows pending deletions in the REST API, and lets administrators decide about them.
+    /// Exposes pending deletions in the REST API, where administrators can confirm or cancel them.
     pub fn show_pending_deletions(&self, deletions: ursa_sync::Deletions) {
         let (watched, to) = (deletions.clone(), self.events.clone());
         self.tasks.spawn("events-of-deletions", OnExit::Ignore, |cancel| {
@@ -38,7 +39,7 @@ impl Host {
         self.pending_deletions.set(deletions);
     }
 
-    /// Enables forwarding questions about proxies to their zones, whichever node a zone is connected to.
+    /// Lets the REST API forward queries about a proxy to the proxy's zone. This also works if that zone is connected to another node.
     pub fn ask_zones(&self, lines: ursa_sync::server::QuestionStreams) {
         let questions = ZoneQuestions::new(lines, self.plane.store.clone());
         if let Some(group) = &self.group {
@@ -54,12 +55,12 @@ impl Host {
             .spawn("rollouts", OnExit::Shutdown, |cancel| rollouts::run(plane, cancel));
     }
 
-    /// The quotas that zones share, counted by the leader of this global.
+    /// Returns the quotas that all zones share. The Raft leader of the global control plane counts their use.
     pub fn quotas(&self) -> Arc<dyn Quotas> {
         Arc::new(self.quotas.clone())
     }
 
-    /// Returns the listener that records the zones' events on every node of this global.
+    /// Returns the listener that receives events from zones and records them on every node of the global control plane.
     pub fn events_of_zones(&self) -> Arc<dyn Listener> {
         Arc::new(FromZones {
             recorder: self.events.clone(),

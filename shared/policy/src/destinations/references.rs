@@ -15,7 +15,7 @@ use ursa_model::{
 use super::{Backend, Destination, Destinations};
 use crate::parsed::Parsed;
 
-/// Adds the referrer's namespace to a selector that has a name but no namespace.
+/// If the label selector `wanted` has a name but no namespace, adds `namespace`, which is the namespace of the referring resource.
 fn in_namespace<'a>(wanted: &'a Labels, namespace: &str) -> Cow<'a, Labels> {
     let named = wanted.get(labels::DISPLAY_NAME).is_some_and(|n| !n.is_empty());
     let placed = wanted.get(labels::K8S_NAMESPACE).is_some_and(|n| !n.is_empty());
@@ -67,8 +67,8 @@ struct BackendSelector<'a> {
 }
 
 impl<'a> BackendSelector<'a> {
-    /// Returns `None` if the reference has neither labels nor a name. `home` is the Dataplane's namespace, which applies to a name without one.
-    /// Source: Kuma, `pkg/xds/context/backendref_normalization.go`.
+    /// Builds the selector. Returns `None` if the reference has neither labels nor a name. `home` is the Dataplane's namespace, which is
+    /// used if the reference has a name but no namespace. Source: Kuma, `pkg/xds/context/backendref_normalization.go`.
     fn new(labels: &'a Labels, name: &'a str, namespace: &'a str, port: u32, home: &'a str) -> Option<Self> {
         let mut section = if port > 0 { port.to_string() } else { String::new() };
         if !labels.is_empty() {
@@ -135,8 +135,9 @@ fn listed(dataplane: &Parsed<Dataplane>) -> Option<&ReachableBackends> {
     dataplane.spec.networking.transparent_proxying.as_ref()?.reachable_backends.as_ref()
 }
 
-/// The display names that [`callable`] looks up. An entry is `None` if it selects by other labels. Returns `None` if the proxy has no
-/// `reachableBackends`, and so may call everything.
+/// Returns the display name that [`callable`] looks up for each entry of the Dataplane's `reachableBackends`. An element is `None` if its
+/// entry selects only by other labels. The whole result is `None` if the Dataplane has no `reachableBackends`, which means that the proxy
+/// may call every service.
 pub fn names_of_callable(dataplane: &Parsed<Dataplane>) -> Option<Vec<Option<String>>> {
     let name = |listed: &ReachableBackendRef| {
         let wanted = BackendSelector::new(&listed.labels, &listed.name, &listed.namespace, 0, "")?;

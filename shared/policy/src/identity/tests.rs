@@ -42,7 +42,7 @@ fn ids_by_default_and_by_template() {
     assert_eq!(id(&[], templates), Err(template::Error::NoLabel("team".into())));
 }
 
-/// Every variable that validation accepts must have a value here.
+/// Every template variable that validation accepts must get a value when the SPIFFE ID is rendered.
 #[test]
 fn all_variables_that_may_be_written_have_a_value() {
     let all = |names: &[&str]| names.iter().map(|name| format!("{{{{ .{name} }}}}")).collect::<String>();

@@ -1,4 +1,4 @@
-//! Tests that each match gives one rule, the order of these rules, and their merged result for one caller.
+//! Tests the inbound rules: each entry of `matches` becomes one rule, the rules are sorted, and they are merged for each caller.
 
 use serde_json::{Value, json};
 use ursa_model::Kind;

@@ -14,7 +14,7 @@ fn to_all(conf: Value) -> Value {
     json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]})
 }
 
-/// The timeout of connections to the backend in west, according to the MeshTimeouts.
+/// Returns the `connectionTimeout` that the merged MeshTimeouts set for the service `backend` in zone `west`.
 fn connect(matched: &Matched) -> Option<String> {
     let rule = matched.outbound[&Kind::MeshTimeout].get(&west())?;
     Some(rule.conf.get("connectionTimeout")?.as_str()?.to_owned())
@@ -205,8 +205,8 @@ fn together(all: &[Arc<Policy>]) -> Policies {
     all.iter().cloned().collect()
 }
 
-/// Whether a policy can affect [`frontend`]. That is true if it selects the proxy and is not a shadow policy. It is also true for every
-/// MeshHTTPRoute, because other policies may target a route that does not select the proxy.
+/// Whether a policy can affect the test proxy [`frontend`]. A policy can if it selects the proxy and is not a shadow policy. Every
+/// MeshHTTPRoute can too, even if it does not select the proxy, because other policies may target that route.
 fn is_about(policy: &Arc<Policy>) -> bool {
     let selects = || !selects(&policy.resource, policy.target.as_ref(), &frontend()).unwrap().is_empty();
     policy.kind() == Kind::MeshHTTPRoute || (!is_shadow(&policy.resource) && selects())

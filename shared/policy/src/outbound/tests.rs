@@ -160,7 +160,7 @@ fn routes_have_rules_of_their_own() {
             &[("team", "a")],
             json!({"to": [{"targetRef": backend(&[], None), "rules": rules}]}),
         ),
-        // This route does not select the proxy, but other policies may still name it.
+        // This route does not select the proxy, but other policies may still target the route.
         policy(
             Kind::MeshHTTPRoute,
             "s",
@@ -186,7 +186,8 @@ fn routes_have_rules_of_their_own() {
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___r_")), of_route);
     let of_destination = json!({"idleTimeout": "1s", "connectionTimeout": "7s"});
     assert_eq!(said(&got, WEST, None), of_destination);
-    // A KRI with a rule's section finds the same route. An unknown route gets the destination's rule.
+    // A route's KRI finds the same configuration if it has a section such as `rule-0`. For an unknown route, the lookup falls back to the
+    // destination's configuration.
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___r_rule-0")), of_route);
     assert_eq!(said(&got, WEST, Some("kri_mhttpr_default___t_")), of_destination);
 }

@@ -71,7 +71,7 @@ fn listeners_and_proxies_without_sections() {
     );
     assert!(!selects(&policy, None, &gateway).unwrap().is_empty());
 
-    // Nobody calls a job, but policies still apply to its outgoing calls.
+    // A batch job has no inbounds, but policies still apply to its outgoing calls.
     let job = dataplane(&[], json!({"address": "127.0.0.1"}));
     assert!(selects(&policy, None, &job).unwrap().whole);
     let target = |value: Value| serde_json::from_value::<TargetRef>(value).unwrap();

@@ -102,7 +102,8 @@ impl AdminRelay {
         }
     }
 
-    /// Relays queries from Envoy's start until `cancel`. Reconnects whenever the control plane is lost.
+    /// Relays admin queries from the time that Envoy starts until `cancel` fires. Reconnects whenever the connection to the control plane
+    /// is lost.
     pub fn answer(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         let client = self.client.clone();
         Box::pin(exchange::run(self, client, phases, cancel))
@@ -163,7 +164,8 @@ async fn reply(session: &mut Session, admin: &Admin, question: &AdminQuery) -> R
     let id: String = question.id.chars().filter(char::is_ascii_alphanumeric).collect();
     let path = format!("{ANSWERS}/{id}?status={}", status.as_u16());
     let sent = within(ANSWER_DEADLINE, session.post(&path, body, MAX_QUESTION)).await;
-    // Ignore the status: the client that sent the query may have timed out, but the connection still works.
+    // Ignore the HTTP status of this POST. An error status may only mean that the user's query has timed out; the connection is still
+    // usable.
     sent.unwrap_or(Err(Failure::Timeout(ANSWER_DEADLINE))).map(drop)
 }
 

@@ -83,7 +83,8 @@ struct EnvoyBootstrap {
 }
 
 impl EnvoyBootstrap {
-    /// Reads the control planes from the cluster that Ursa's bootstrap defines. Kuma's control plane lists only itself.
+    /// Returns the control plane addresses, which are the endpoints of the `system_ads` cluster in Envoy's bootstrap. Kuma's control plane
+    /// lists only its own address there.
     fn control_planes(&self) -> Vec<(String, u16)> {
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let clusters = list(&self.static_resources["clusters"]).into_iter();

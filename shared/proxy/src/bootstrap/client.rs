@@ -38,9 +38,9 @@ pub(super) const TRY_DEADLINE: Duration = Duration::from_secs(10);
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 /// Maximum response size. A bootstrap has a few tens of KiB, plus the CA.
 const MAX_ANSWER: usize = 4 * 1024 * 1024;
-/// Longest part of a refusal's text that is logged.
+/// Maximum length of the control plane's error message in the log. A longer message is truncated.
 const MAX_REASON: usize = 2000;
-/// A repeated failure is logged once in this many attempts.
+/// If the same failure repeats, it is logged again only after this many attempts.
 const REPEAT_EVERY: u32 = 10;
 
 /// Address of a zone control plane's proxy server. Cheap to clone.
@@ -89,7 +89,8 @@ impl FromStr for ControlPlane {
         let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
         let port = match authority.port_u16() {
             Some(port) => port,
-            // The parser reports a port that is out of range as missing.
+            // `port_u16` returns `None` both for a missing port and for a port that is out of range. Use the default only if the port is
+            // missing.
             None if authority.as_str().ends_with(authority.host()) => DEFAULT_PORT,
             None => return Err(InvalidAddress::Url),
         };
@@ -124,7 +125,7 @@ impl fmt::Display for ControlPlane {
 /// How long to keep trying.
 #[derive(Clone, Copy, Debug)]
 pub struct Retry {
-    /// Longest pause between two rounds over all addresses.
+    /// Maximum backoff. The client backs off after it has tried every control plane address without success.
     pub backoff: Duration,
     /// Give up after this long.
     pub max_duration: Duration,
@@ -136,7 +137,7 @@ pub enum Error {
     /// The configured CA is invalid.
     #[error("the CA certificate for the control plane cannot be used")]
     Ca(#[source] tls::Error),
-    /// The request is wrong and asking again will not help. The text is the control plane's.
+    /// The control plane rejected the request as invalid, so a retry will not help. `reason` is the control plane's error message.
     #[error("{control_plane} refuses this proxy ({status}): {reason}")]
     Refused {
         control_plane: ControlPlane,
@@ -146,7 +147,7 @@ pub enum Error {
     /// The control plane requires a token, and the proxy has none.
     #[error("{control_plane} wants a token of this proxy: `{command} > FILE` makes one, and --dataplane-token-file=FILE takes it")]
     NoToken { control_plane: ControlPlane, command: String },
-    /// Something else listens at this address.
+    /// The server at this address is not the control plane's server for proxies.
     #[error("{}", Server::Proxies.is_not_at(control_plane))]
     OtherServer { control_plane: ControlPlane },
     /// The response is not a bootstrap.
@@ -164,7 +165,7 @@ pub enum Error {
         tries: u32,
         source: Failure,
     },
-    /// The token of the Pod's account cannot be read.
+    /// The Pod's ServiceAccount token cannot be read.
     #[error("cannot read the account's token from {}", file.display())]
     Account { file: PathBuf, source: std::io::Error },
     /// The process was asked to stop.
@@ -209,7 +210,7 @@ pub enum Failure {
     Status(StatusCode, String),
 }
 
-/// Result of one try.
+/// The result of one request attempt: success, a permanent error, or a failure that can be retried.
 pub(super) enum Outcome<T> {
     Done(T),
     Final(Error),
@@ -258,7 +259,7 @@ impl Client {
     /// Creates a client that trusts only the CAs in `ca_pem`. `retries` counts failed tries.
     ///
     /// # Errors
-    /// [`Error::Ca`].
+    /// Returns [`Error::Ca`] if `ca_pem` is invalid.
     pub fn new(control_planes: Vec<ControlPlane>, ca_pem: &[u8], retry: Retry, retries: Counter) -> Result<Self, Error> {
         Ok(Self {
             ca_pem: ca_pem.into(),
@@ -272,7 +273,7 @@ impl Client {
     /// Asks each control plane in turn until one gives a bootstrap. Stops at once when `cancel` is cancelled.
     ///
     /// # Errors
-    /// All but [`Error::Ca`].
+    /// Any variant of `Error` except [`Error::Ca`].
     pub fn fetch<'a>(&'a self, request: &'a BootstrapRequest, cancel: &'a CancellationToken) -> BoxFuture<'a, Result<Bootstrap, Error>> {
         Box::pin(async move {
             let body = Bytes::from(serde_json::to_vec(request).expect("text, numbers and maps with text keys are always JSON"));
@@ -409,7 +410,7 @@ impl Client {
     }
 }
 
-/// A connection to a control plane, for one request after the other.
+/// A connection to a control plane. It can be reused for several requests, one at a time.
 pub(super) struct Session {
     control_plane: ControlPlane,
     connection: http1::Connection,
@@ -431,7 +432,8 @@ impl Session {
     }
 }
 
-/// Classifies a failed exchange. A server that requires a client certificate reports that only after the handshake.
+/// Classifies an error that occurred after the TLS handshake. It may still be a TLS error: a server that requires a client certificate
+/// rejects the connection only at this stage.
 fn exchange_failure(control_plane: &ControlPlane, error: http1::Error) -> Failure {
     match tls::cause(&error) {
         Cause::Protocol => Failure::OtherServer(control_plane.clone()),
@@ -459,7 +461,7 @@ fn judge(control_plane: &ControlPlane, status: StatusCode, body: &[u8]) -> Outco
             }),
         },
         StatusCode::NOT_FOUND if body.is_empty() => Outcome::Again(Failure::UnknownDataplane),
-        // Any other 404 comes from a server without this route, such as the REST API.
+        // A 404 with a body comes from a server that lacks this route, such as the REST API.
         StatusCode::NOT_FOUND => Outcome::Final(Error::OtherServer {
             control_plane: control_plane(),
         }),

@@ -1,5 +1,5 @@
-//! The reconnect loop of [`super::admin_queries`] and [`super::traffic`]. When a connection fails, it tries the next control plane. After the last one it
-//! backs off.
+//! The reconnect loop of [`super::admin_queries`] and [`super::traffic`]. When a connection fails, the loop tries the next control plane.
+//! When all control planes have failed, the loop backs off.
 use std::error::Error;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::
 pub(super) trait Exchange: Send {
     /// Why the connection ended.
     type Interruption: Error + From<Failure> + Send + 'static;
-    /// Name of the exchange in the log.
+    /// Name of this protocol in log messages.
     const NAME: &'static str;
     /// Shortest and longest pause after a failure.
     const PAUSE: (Duration, Duration);
@@ -34,7 +34,8 @@ pub(super) trait Exchange: Send {
     fn is_refusal(interruption: &Self::Interruption) -> bool;
 }
 
-/// Runs the exchange from Envoy's start until `cancel`. Reconnects whenever the control plane is lost.
+/// Runs the protocol `exchange` from the time that Envoy starts until `cancel` fires. Reconnects whenever the connection to the control
+/// plane is lost.
 pub(super) async fn run<E: Exchange>(mut exchange: E, client: Client, mut phases: watch::Receiver<Phase>, cancel: CancellationToken) {
     let rounds = async {
         let running = phases

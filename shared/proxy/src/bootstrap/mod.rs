@@ -1,7 +1,7 @@
 //! The proxy's client of the zone control plane.
 //!
-//! It fetches Envoy's bootstrap with Kuma's `POST /bootstrap`, as kuma-dp does. It uses Ursa's own routes to get a Pod's token, watch the names of
-//! the mesh, answer admin queries, report traffic and withdraw a proxy that shuts down.
+//! The client fetches Envoy's bootstrap with Kuma's `POST /bootstrap`, as kuma-dp does. It uses Ursa's own routes to get a Pod's token,
+//! watch the mesh's DNS names, answer admin queries, report traffic, and take the proxy out of load balancing when it shuts down.
 mod account;
 mod admin_queries;
 mod answer;

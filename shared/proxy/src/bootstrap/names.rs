@@ -1,7 +1,8 @@
-//! Watches the names that a proxy's applications can call (`POST /names`, an extension of Ursa) and its MeshMetric settings (`POST /meshmetric`).
+//! Watches the DNS names that a proxy's applications can call (`POST /names`, an extension of Ursa) and the proxy's MeshMetric settings
+//! (`POST /meshmetric`).
 //!
-//! Both use long polling: the control plane holds a request until its version differs from the one in the request, so a change arrives at once. The
-//! watch retries after every failure, and the last table stays in use.
+//! Both watches use long polling. The request carries the version of the data that the proxy has, and the control plane responds as soon as
+//! its own version differs. A watch retries after every failure, and the last data received stays in use.
 //!
 //! ```text
 //! {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "version": "9f.."}    the version of the last answer, none at first
@@ -35,8 +36,8 @@ pub(crate) struct Topic {
     path: &'static str,
     /// Name of the topic in the log.
     what: &'static str,
-    /// Whether the topic is optional. Most proxies do not need an optional topic, so no warning is logged if the control plane lacks its
-    /// route.
+    /// Whether this long-polling route is optional. If so, no warning is logged when the control plane lacks the route, because most
+    /// proxies do not need it.
     is_optional: bool,
 }
 
@@ -67,12 +68,13 @@ const SHORTEST_HOLD: Duration = Duration::from_millis(200);
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// Minimum and maximum backoff after a refusal, which is seldom temporary.
 const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
-/// Failures cause a warning only after this long. A proxy's start, a control plane's restart and a failover all take less.
+/// A warning is logged only when requests have failed for this long. Failures during a proxy's start, a control plane's restart or a
+/// failover end sooner.
 const WARN_AFTER: Duration = Duration::from_secs(10);
-/// Maximum response size. A name takes less than 100 bytes.
+/// Maximum response size. One DNS name takes less than 100 bytes in the response.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
 
-/// Names that applications can call, and their addresses.
+/// The DNS table of a proxy: the hostnames that its applications can call, and their IP addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Names {
     /// TTL of DNS answers, in seconds.
@@ -90,7 +92,7 @@ pub struct Names {
 pub struct NameRecord {
     /// The name, without a trailing dot.
     pub name: String,
-    /// Its addresses, of both families.
+    /// The IPv4 and IPv6 addresses of the name.
     pub ips: Vec<IpAddr>,
 }
 
@@ -132,7 +134,7 @@ enum Interruption {
     NotHeld,
 }
 
-/// Watches the names for one proxy.
+/// Watches the control plane for changes to one proxy's DNS table.
 #[derive(Clone)]
 pub struct NamesFeed {
     client: Client,
@@ -164,19 +166,20 @@ impl NamesFeed {
         (&self.mesh, &self.name)
     }
 
-    /// Waits until a control plane responds to a request for names without sending a new table. A failed connection, a timeout or a temporary error
-    /// such as 503 does not end the wait.
+    /// Waits until a control plane responds to a request for the DNS table, but sends no new table. A failed connection, a timeout or a
+    /// temporary error such as 503 does not end the wait.
     pub async fn declined(&self) {
         self.declined.notified().await;
     }
 
-    /// Calls `changed` with each new table, until `cancel`. Polls the control planes that Envoy connects to, and stays with one as long as it
-    /// responds.
+    /// Calls `changed` with each new DNS table, until `cancel` fires. Polls the control planes that Envoy connects to, and keeps using the
+    /// same one as long as it responds.
     pub fn follow<'a>(&'a self, changed: impl FnMut(Names) + Send + 'a, cancel: &'a CancellationToken) -> BoxFuture<'a, ()> {
         self.follow_topic(&NAMES, changed, cancel)
     }
 
-    /// Watches an ingress' settings for the tunnels of hidden zones, as [`Self::follow`] watches the names.
+    /// Watches a zone ingress's settings for tunnels, through which it reaches zones that accept no inbound connections. Works like
+    /// [`Self::follow`].
     pub fn follow_tunnels<'a, T: DeserializeOwned + Send + 'a>(
         &'a self,
         changed: impl FnMut(T) + Send + 'a,
@@ -185,7 +188,7 @@ impl NamesFeed {
         self.follow_topic(&TUNNELS, changed, cancel)
     }
 
-    /// Watches any topic, as [`Self::follow`] watches the names.
+    /// Long-polls the route `topic` and calls `changed` with each new value. Works like [`Self::follow`].
     pub(crate) fn follow_topic<'a, T: DeserializeOwned + Send + 'a>(
         &'a self,
         topic: &'static Topic,
@@ -276,8 +279,8 @@ impl NamesFeed {
         }
     }
 
-    /// Records whether the zone control plane is unreachable. Only the watch of the metrics topic updates this flag, because every proxy
-    /// runs that watch.
+    /// Records whether the zone control plane is unreachable. Only the long poll for MeshMetric settings updates this flag, because every
+    /// proxy runs that poll.
     fn note_away(&self, topic: &Topic, is_away: bool) {
         if topic.path == METRICS.path {
             self.is_away.send_if_modified(|known| std::mem::replace(known, is_away) != is_away);
@@ -312,7 +315,7 @@ struct RetryState {
     topic: &'static Topic,
     soon: Backoff,
     late: Backoff,
-    /// When to start warning. Set at the first failure after a success.
+    /// The time after which failures are logged as warnings. It is set at the first failure after a success.
     silence: Option<Deadline>,
     /// The last logged error of each control plane.
     logged: BTreeMap<String, String>,
@@ -339,7 +342,8 @@ impl RetryState {
         }
     }
 
-    /// Warns once of each error. Failures that end quickly cause no warning.
+    /// Logs a warning for an error, unless the same error was already logged for this control plane. Logs no warning until the failures
+    /// have lasted for `WARN_AFTER`.
     fn warn_once(&mut self, control_plane: &ControlPlane, interruption: &Interruption) {
         let error = Chain(interruption).to_string();
         debug!(%control_plane, error, "no {}", self.topic.what);

@@ -10,8 +10,8 @@ use super::transparent::TransparentProxy;
 
 /// Label that names the workload. The proxy's identity is derived from it, and the token is bound to it.
 const WORKLOAD: &str = "kuma.io/workload";
-/// The listener types of a zone proxy, each with the tag that its token needs. An ingress publishes an address of the zone; an egress forwards
-/// traffic out of the mesh.
+/// The listener types of a zone proxy, each with the tag that the proxy's dataplane token must have. An ingress publishes an address of the
+/// zone; an egress forwards traffic out of the mesh.
 const ZONE_LISTENERS: [(&str, &str); 2] = [
     ("ZoneIngress", "kuma.io/listener-zoneingress=enabled"),
     ("ZoneEgress", "kuma.io/listener-zoneegress=enabled"),
@@ -27,7 +27,7 @@ pub struct BootstrapRequest {
     pub name: String,
     /// Always `dataplane`, because Kuma 3 treats zone proxies as Dataplanes too.
     pub proxy_type: String,
-    /// The token itself.
+    /// The dataplane token, which authenticates the proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataplane_token: Option<String>,
     /// Path of the token's file on this host.
@@ -103,7 +103,7 @@ pub struct KumaDpVersion {
 pub struct EnvoyVersion {
     /// The version, such as `1.40.0`.
     pub version: String,
-    /// `revision/version/status/type/ssl`: five parts.
+    /// Envoy's build string, in the form `revision/version/status/type/ssl`.
     pub build: String,
     /// Whether Envoy is of the release line that our configuration targets.
     pub kuma_dp_compatible: bool,
@@ -136,7 +136,7 @@ pub struct SpireResources {
 }
 
 impl BootstrapRequest {
-    /// The command that makes a token for this proxy.
+    /// Returns the command line with which an administrator generates a dataplane token for this proxy.
     pub(super) fn token_command(&self) -> String {
         let dataplane: Value = self
             .dataplane_resource

@@ -29,8 +29,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const REPEAT_SECONDS: u64 = 10;
 /// Maximum interval between reports.
 const MAX_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval between reports is at least this factor times the duration of reading Envoy's counters. A read mostly occupies Envoy's main
-/// thread, for 0.08 ms per cluster. A larger factor saves CPU time but delays reports: see "Counting calls" in
+/// Limits the cost of reporting: the interval between reports is at least this many times as long as one read of Envoy's counters. A read
+/// mostly occupies Envoy's main thread, for 0.08 ms per cluster. A larger factor saves CPU time but delays reports: see "Counting calls" in
 /// `docs/reference/benchmarks.md`.
 const READ_TIME_FACTOR: u32 = 180;
 /// Timeout of a report request.
@@ -59,7 +59,7 @@ pub struct Traffic {
     has_warned: bool,
 }
 
-/// The totals that were reported, and the report in flight.
+/// The state of traffic reporting: the counter totals that were already reported, and the report that is not yet acknowledged.
 #[derive(Default)]
 struct State {
     /// The sum of all reports so far.
@@ -75,9 +75,9 @@ struct State {
 }
 
 impl State {
-    /// Removes a new Envoy cluster from `now` if its calls succeeded but have no latency data yet. Otherwise the traffic graph would show
-    /// an edge without latency. The data can lag because Envoy merges its histograms only at each `stats_flush_interval`, while counters
-    /// are always current. A cluster is postponed only once, and never if it has failed calls.
+    /// Leaves a new Envoy cluster out of this report, by removing it from `now`, if its calls succeeded but have no latency data yet.
+    /// Otherwise the traffic graph would show the calls without a latency. Latency data can lag, because Envoy merges its histograms only
+    /// at each `stats_flush_interval`. A cluster is postponed only once, and never if it has failed calls.
     fn postpone_calls_without_latency(&mut self, now: &mut Totals) {
         let postponed = std::mem::take(&mut self.postponed);
         now.retain(|name, Total { counts, outcomes, .. }| {
@@ -140,13 +140,14 @@ impl Traffic {
         }
     }
 
-    /// Reports from Envoy's start until `cancel`. Reconnects whenever the control plane is lost.
+    /// Sends traffic reports from the time that Envoy starts until `cancel` fires. Reconnects whenever the connection to the control plane
+    /// is lost.
     pub fn run(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         let client = self.client.clone();
         Box::pin(exchange::run(self, client, phases, cancel))
     }
 
-    /// The unconfirmed report as it is sent, with the current token.
+    /// Serializes the report that is not yet acknowledged, with the current dataplane token. Returns `None` if there is no such report.
     fn body(&mut self) -> Option<Bytes> {
         let report = self.state.unconfirmed.as_mut()?;
         report.mesh.clone_from(&self.report.mesh);
@@ -193,7 +194,8 @@ impl Exchange for Traffic {
                     }
                 }
             }
-            // Use the shorter duration of the last two counter reads, because other work in Envoy may have delayed one of them.
+            // Measure how long reading the counters took. Use the shorter of the last two measurements, because other work in Envoy may
+            // have delayed one read.
             let took = begun.elapsed();
             let read = took.min(std::mem::replace(&mut read_before, took));
             let next = match self.body() {

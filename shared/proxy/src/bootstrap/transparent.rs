@@ -13,7 +13,7 @@ pub const DNS_PORT: u16 = 15053;
 pub struct TransparentProxy {
     /// The IP families that are redirected.
     pub ip_family_mode: IpFamilyMode,
-    /// The ports.
+    /// The proxy ports to which each type of traffic is redirected.
     pub redirect: Redirect,
 }
 
@@ -31,11 +31,11 @@ pub enum IpFamilyMode {
 /// The ports to which traffic is redirected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Redirect {
-    /// Connections to this machine.
+    /// The redirection of inbound connections to this machine.
     pub inbound: Flow,
-    /// Connections of this machine's applications.
+    /// The redirection of outbound connections from this machine's applications.
     pub outbound: Flow,
-    /// DNS queries of this machine's applications.
+    /// The redirection of DNS queries from this machine's applications.
     pub dns: Flow,
     /// Networks of virtual machines or containers behind this machine.
     pub vnet: VirtualNetworks,
@@ -50,7 +50,7 @@ pub struct Flow {
     pub port: u16,
 }
 
-/// Networks behind this machine.
+/// Networks of virtual machines or containers whose traffic passes through this machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct VirtualNetworks {
     /// `interface:CIDR`, as Kuma writes them.

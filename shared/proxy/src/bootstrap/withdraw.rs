@@ -16,10 +16,10 @@ use ursa_runtime::{Backoff, CancellationToken};
 
 use super::client::{Client, reason};
 
-/// Path of the withdrawal request. With `keep_last=true`, the control plane may respond with `last`, which means that no other proxy can
-/// take the calls. Older control planes ignore this parameter.
+/// Path of the request that takes this proxy out of load balancing. With `keep_last=true`, the control plane may keep the proxy and respond
+/// with `last`, if no other proxy can serve its traffic. Older control planes ignore this parameter.
 const PATH: &str = "/drain?keep_last=true";
-/// Minimum and maximum backoff between rounds. It is short, because a control plane restarts quickly.
+/// Minimum and maximum backoff after every control plane address has failed. It is short, because a control plane restarts quickly.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 /// Body of the request. It carries the token, so it has no Debug.
@@ -37,17 +37,19 @@ pub struct DrainRequest {
     pub instance: String,
 }
 
-/// Result of the request.
+/// The result of asking the control plane to withdraw this proxy, that is, to take it out of load balancing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Withdrawn {
-    /// The proxy is withdrawn. `proxies` is the number of proxies in the zone that have applied a configuration without it. If the proxy is
-    /// an ingress, the other zones have also received the change.
+    /// This proxy was taken out of load balancing. `proxies` counts the zone's proxies that have applied the new configuration. If this
+    /// proxy is an ingress, the other zones have also received the change.
     Applied { proxies: u64 },
-    /// The proxy is not withdrawn, because no other proxy can take its calls.
+    /// This proxy stays in load balancing, because no other proxy can serve its traffic.
     Last,
-    /// The proxy is withdrawn, but these proxies refused the new configuration or did not acknowledge it in time.
+    /// This proxy was taken out of load balancing, but the listed `proxies` rejected the new configuration or did not acknowledge it in
+    /// time.
     Behind { proxies: Vec<String> },
-    /// The proxy is withdrawn in its own zone, but the other zones did not confirm the change in time. Contains the reason.
+    /// This proxy was taken out of load balancing in its own zone, but the other zones did not confirm the change in time. Contains the
+    /// reason.
     Unconfirmed(String),
     /// The control plane does not have this route, or does not know this proxy.
     Unknown,
@@ -86,7 +88,7 @@ struct Answer {
     last: bool,
 }
 
-/// Whether the other zones know that an ingress is withdrawn.
+/// Whether the other zones have learned that this ingress was taken out of load balancing.
 #[derive(Deserialize)]
 struct OtherZones {
     confirmed: bool,
@@ -105,7 +107,8 @@ impl OtherZones {
 }
 
 impl Client {
-    /// Asks the control planes in turn, until one answers or `limit` has passed.
+    /// Asks the control plane to take this proxy out of load balancing. Tries each address in turn, until one responds or `limit` has
+    /// passed.
     pub async fn withdraw(&self, request: &DrainRequest, limit: Duration) -> Withdrawn {
         let body = Bytes::from(serde_json::to_vec(request).expect("texts are always JSON"));
         let deadline = Deadline::after(limit);

@@ -9,10 +9,10 @@ use ursa_traffic::{Counts, counts::Tries};
 pub(super) const MULTI_ZONE: &str = "kri_mzsvc_";
 /// Name prefix of the clusters of all destinations.
 const PREFIX: &str = "kri_";
-/// Maximum number of clusters that are requested by name. Above it, the request filters by prefix.
+/// Maximum number of cluster names in the filter of an admin request. With more clusters, the request filters by name prefix instead.
 const MAX_NAMED: usize = 100;
 
-/// Counters of one endpoint, since it was added.
+/// The counters of one endpoint, cumulative since Envoy added that endpoint to its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Host {
     zone: String,
@@ -60,8 +60,8 @@ pub(super) fn parse(text: &str) -> BTreeMap<&str, Hosts> {
     clusters
 }
 
-/// Adds the attempts since `before` to `counts`, by zone: requests for HTTP, otherwise connections. An endpoint whose counters fell is treated as
-/// new.
+/// Adds to `counts` the attempts made since `before`, grouped by destination zone. An attempt is a request if `is_http`, and a connection
+/// otherwise. If an endpoint's counters have decreased, they were reset, and are counted from zero.
 pub(super) fn add_since(counts: &mut Counts, now: &Hosts, before: &Hosts, is_http: bool) {
     let tries = |host: &Host| if is_http { host.requests } else { host.connections };
     for (address, host) in now.iter().filter(|(_, host)| !host.zone.is_empty()) {

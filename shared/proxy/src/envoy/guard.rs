@@ -14,7 +14,7 @@ use nix::sys::prctl;
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getppid};
 
-/// Name of the hidden command.
+/// Name of the hidden subcommand that sets the parent-death signal and then executes Envoy.
 pub const GUARD_COMMAND: &str = "envoy-guard";
 
 /// Arguments of the hidden command.

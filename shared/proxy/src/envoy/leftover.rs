@@ -36,8 +36,8 @@ const SET_GROUP_ID: u32 = 0o2000;
 /// Maximum size of a bootstrap. A typical one has a few tens of KiB, plus the CA.
 const MAX_BOOTSTRAP: u64 = 4 * 1024 * 1024;
 
-/// Stops the Envoys that an earlier run left behind. `node` is this proxy's node id in Envoy's configuration. `grace` is the time between SIGTERM and
-/// SIGKILL.
+/// Stops the orphaned Envoy processes from an earlier start of this proxy. `node` is this proxy's node id in Envoy's configuration. `grace`
+/// is the time between SIGTERM and SIGKILL.
 pub async fn end(work_dir: &Path, node: &str, grace: Duration) {
     let found: Vec<Pid> = running()
         .filter(|(_, folder)| is_left_behind(folder, work_dir, node))

@@ -11,7 +11,7 @@ use ursa_runtime::fs::PRIVATE;
 const TAIL_BYTES: u64 = 64 * 1024;
 /// Number of final lines to quote. They usually show why Envoy exited.
 const TAIL_LINES: usize = 8;
-/// Longest quoted part of a line.
+/// Maximum number of characters of one log line that an error message quotes.
 const LINE_CHARS: usize = 400;
 
 /// Envoy's log file.
@@ -57,7 +57,7 @@ impl LogFile {
         std::fs::metadata(&self.path).map_or(0, |metadata| metadata.len())
     }
 
-    /// Returns the file's last lines, shortened and joined by ` | `. Each of `secrets` is replaced.
+    /// Returns the file's last lines, shortened and joined by ` | `. Every string in `secrets` is redacted.
     pub fn tail(&self, secrets: &[&str]) -> String {
         match self.last_bytes() {
             Ok(bytes) => quote(&String::from_utf8_lossy(&bytes), secrets),

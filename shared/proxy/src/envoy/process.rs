@@ -46,7 +46,8 @@ pub struct Launch {
     /// Whether to pass `--cpuset-threads`, which makes Envoy start one worker per usable CPU. Only older Envoy versions need the flag: see
     /// [`super::counts_its_cpus`].
     pub cpuset_threads: bool,
-    /// Start through the `envoy-guard` command, which makes Envoy end with this program. The program must have that command.
+    /// Whether to start Envoy through the `envoy-guard` subcommand, which makes the kernel kill Envoy when this program exits. This program
+    /// must implement that subcommand.
     pub guarded: bool,
 }
 
@@ -58,7 +59,8 @@ impl Launch {
             self.bootstrap.clone().into(),
             // Hot restart would need a unique base id for each Envoy of the machine. Ursa does not use it: an upgrade replaces the process.
             "--disable-hot-restart".into(),
-            // The strategy `gradual` closes connections over the whole drain time, so old rules would apply for a second or more after each change.
+            // Do not use Envoy's default strategy `gradual`. It closes connections over the whole drain time, so an old listener
+            // configuration would stay in effect for a second or more after each change.
             "--drain-strategy".into(),
             "immediate".into(),
             "--drain-time-s".into(),
@@ -109,10 +111,10 @@ pub enum StartError {
     /// The operating system could not start Envoy.
     #[error("cannot start Envoy at {}", envoy.display())]
     Spawn { envoy: PathBuf, source: std::io::Error },
-    /// The system refuses another thread.
+    /// The operating system could not create the thread that starts Envoy and waits for it.
     #[error("cannot start the thread that watches Envoy")]
     Thread(#[source] std::io::Error),
-    /// The thread panicked and returned no result. Its owner has logged the panic.
+    /// The thread that starts Envoy panicked and returned no result. The panic has already been logged.
     #[error("the thread that watches Envoy ended")]
     Lost,
 }
@@ -122,7 +124,7 @@ pub enum StartError {
 pub struct Exit(ExitStatus);
 
 impl Exit {
-    /// Exit code 0.
+    /// Whether Envoy exited with code 0.
     pub fn is_success(&self) -> bool {
         self.0.success()
     }
@@ -184,7 +186,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts Envoy. `tasks` owns the thread that forks and waits. `switch` receives the process id.
+    /// Starts Envoy. The thread that forks Envoy and waits for its exit runs in the task group `tasks`. Envoy's process id is stored in
+    /// `switch`.
     ///
     /// # Errors
     /// Envoy cannot be started. If Envoy starts and then rejects its configuration, it exits: see [`Process::ended`].

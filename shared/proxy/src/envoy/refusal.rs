@@ -12,13 +12,13 @@ const STREAM: &str = " gRPC config stream to ";
 /// gRPC codes that mean a refusal: invalid argument, not found, already exists, permission denied, failed precondition, unimplemented,
 /// unauthenticated. Other codes mean a broken connection, or a control plane that is busy or shutting down. These are temporary, and Envoy retries.
 const REFUSALS: [u32; 7] = [3, 5, 6, 7, 9, 12, 16];
-/// Maximum number of log bytes to read per call. The log grows faster than that only at level trace. Reading only the end of the log is
-/// then enough, because Envoy retries, and logs the rejection again, every two seconds.
+/// Maximum number of log bytes to read per call. More than this accumulates between two calls only at log level `trace`. Reading only the
+/// end of the log is then enough, because Envoy retries every two seconds and logs the rejection again.
 const MAX_READ: u64 = 256 * 1024;
-/// Longest part of a reason that is logged, in characters.
+/// Maximum length of the control plane's rejection message in the log, in characters.
 const MAX_REASON: usize = 600;
 
-/// Follows Envoy's log.
+/// Tails Envoy's log to find the messages with which the control plane rejected this proxy.
 #[derive(Debug)]
 pub struct Refusals {
     log: PathBuf,
@@ -35,7 +35,8 @@ impl Refusals {
         }
     }
 
-    /// Returns the newest refusal since the last call, or `None` if there is none or the log cannot be read.
+    /// Returns the control plane's latest rejection message that Envoy has logged since the last call. Returns `None` if there is none or
+    /// the log cannot be read.
     pub fn newest(&mut self) -> Option<String> {
         let added = self.added().ok()?;
         let text = String::from_utf8_lossy(&added);
@@ -56,7 +57,7 @@ impl Refusals {
         file.seek(SeekFrom::Start(from))?;
         let mut bytes = Vec::new();
         file.take(MAX_READ).read_to_end(&mut bytes)?;
-        // The rest of a line that Envoy is writing is read the next time.
+        // Envoy may still be writing the last line. Leave an incomplete line for the next call.
         let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         bytes.truncate(whole);
         self.read = from + u64::try_from(whole).unwrap_or(u64::MAX);

@@ -59,7 +59,8 @@ pub async fn version(path: &Path) -> Result<EnvoyVersion, VersionError> {
     })
 }
 
-/// Whether Envoy starts one worker per usable CPU without `--cpuset-threads`. It does from 1.40 on, and warns of that flag.
+/// Whether this Envoy version starts one worker per usable CPU even without `--cpuset-threads`. Envoy 1.40 and later do, and log a warning
+/// if that flag is given.
 pub fn counts_its_cpus(version: &EnvoyVersion) -> bool {
     let mut numbers = version.version.split('.').map(|number| number.parse::<u32>().unwrap_or(0));
     (numbers.next(), numbers.next()) >= (Some(1), Some(40))

@@ -33,7 +33,7 @@ const MAX_ENVOY: usize = 64 * 1024 * 1024;
 const MAX_APPLICATION: usize = 10 * 1024 * 1024;
 /// Maximum total response size of all applications, divided equally among them.
 const MAX_APPLICATIONS: usize = 64 * 1024 * 1024;
-/// Gauge that shows whether a source's metrics are included.
+/// Name of the gauge that shows, for Envoy and each application, whether it was scraped successfully.
 const UP: &str = "proxy_metrics_source_up";
 /// The Prometheus client libraries' metric for a process's start time, in seconds since 1970.
 const STARTED: &str = "process_start_time_seconds";
@@ -43,27 +43,28 @@ const UPTIME: &str = "envoy_server_uptime";
 /// [`UPTIME`] only every 5 seconds (`stats_flush_interval`). An OpenTelemetry collector would interpret a changed start time as a restart.
 const SAME_START_NANOS: u64 = 10_000_000_000;
 
-/// Scrapes the sources. Runs one scrape at a time, because responses may be large.
+/// Scrapes metrics from Envoy and the applications. Runs one scrape at a time, because responses may be large.
 pub struct Collector {
     pub settings: watch::Receiver<Arc<Metrics>>,
     pub phases: watch::Receiver<Phase>,
     /// This program's own metrics.
     pub registry: SharedRegistry,
-    /// Whether connections to the application are redirected to Envoy, unless they come from Envoy's own source address.
+    /// Whether connections to the application are redirected to Envoy. If so, a scrape must connect from Envoy's own source address to
+    /// reach the application directly.
     pub redirected: bool,
     turn: tokio::sync::Mutex<()>,
     /// The admin client of the last running Envoy. A draining Envoy still responds.
     admin: Mutex<Option<Admin>>,
-    /// Start times of this program and of the last Envoy that responded, in nanoseconds since 1970.
+    /// When this program started. The next field holds the start time of the last Envoy that responded. Both are in nanoseconds since 1970.
     began: u64,
     envoy_began: Mutex<u64>,
     log_limit: Throttle,
 }
 
-/// The response of one source.
+/// The response of Envoy or of one application to a metrics scrape.
 struct Answer {
     source: String,
-    /// The label of an application.
+    /// The value of the label `application` to add to these metrics, if any.
     application: Option<String>,
     text: Result<String, String>,
 }
@@ -88,7 +89,8 @@ impl Collector {
         }
     }
 
-    /// Scrapes all sources and passes the metrics to `make`, on a blocking thread. `patience` is the timeout for each source.
+    /// Scrapes Envoy and the applications, and passes their metrics to `make` on a blocking thread. `patience` is the timeout for each
+    /// scrape.
     pub async fn collect<R: Send + 'static>(&self, patience: Duration, make: impl FnOnce(&[Part<'_>]) -> R + Send + 'static) -> Option<R> {
         let _turn = self.turn.lock().await;
         let settings = self.settings.borrow().clone();

@@ -86,7 +86,7 @@ impl<'a> Sample<'a> {
     }
 }
 
-/// A line that is not in the format.
+/// The error for a line that is not valid in the Prometheus text format.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} is not in Prometheus' text format: {text:?}")]
 pub struct Invalid {
@@ -121,7 +121,8 @@ pub fn parse(text: &str) -> Result<Vec<Family<'_>>, Invalid> {
     }
     reader.families.retain(|family| !family.samples.is_empty());
     for family in reader.families.iter_mut().filter(|family| family.kind == Kind::Counter) {
-        // In the Prometheus text format, unlike in OpenMetrics, a counter has the same name as its samples.
+        // In the Prometheus text format, a counter's name includes the suffix `_total`, as the names of its samples do. In OpenMetrics it
+        // does not.
         let mut names = family.samples.iter().map(|sample| sample.name);
         if let Some(name) = names.next()
             && names.all(|other| other == name)
@@ -166,7 +167,7 @@ impl<'a> Reader<'a> {
             Some(inner) => braces(inner)?,
             None => ("", rest),
         };
-        // An exemplar may follow.
+        // Ignore an OpenMetrics exemplar, which may follow the value after ` # `.
         let mut words = rest.split(" # ").next()?.split_ascii_whitespace();
         let value = words.next()?.parse().ok()?;
         let timestamp = match words.next() {
@@ -197,7 +198,7 @@ impl<'a> Reader<'a> {
         Some(())
     }
 
-    /// Returns the metric of this name, and makes it the current one for the next lines.
+    /// Returns the metric family with this name, and records it as the family that the following lines belong to.
     fn family(&mut self, name: &'a str) -> Option<&mut Family<'a>> {
         if !is_name(name) {
             return None;
@@ -285,17 +286,18 @@ pub fn escape(value: &str) -> String {
     value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
-/// The metrics of one source, and the labels that all of them get.
+/// The metrics scraped from one source (Envoy, an application or this program), and the labels to add to each of them.
 #[derive(Clone, Debug, Default)]
 pub struct Part<'a> {
     /// Start time of the source's counters, in nanoseconds since 1970. 0 if unknown.
     pub began: u64,
     pub families: Vec<Family<'a>>,
-    /// Labels that override those of the same name. Dots in names, which OpenTelemetry allows, become underscores in the text format.
+    /// Labels to add to every sample. They replace a sample's own labels of the same name. Dots in names, which OpenTelemetry allows,
+    /// become underscores in the text format.
     pub labels: Vec<(String, String)>,
 }
 
-/// Labels that all samples of a part get.
+/// The labels that are added to every sample of one scraped source.
 struct ExtraLabels {
     names: Vec<String>,
     /// The labels in text format.

@@ -31,7 +31,7 @@ use settings::{Metrics, Settings};
 
 /// The parts of the process that [`start`] needs.
 pub struct MetricsContext {
-    /// Owns the metrics tasks, which end after Envoy.
+    /// The task group for the metrics tasks. At shutdown, it stops after Envoy has exited.
     pub tasks: Tasks,
     pub registry: SharedRegistry,
     /// Source of the MeshMetric settings.

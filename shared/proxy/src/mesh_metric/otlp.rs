@@ -79,7 +79,7 @@ fn attribute(name: &str, value: String) -> KeyValue {
     }
 }
 
-/// The values that all metrics of a source share.
+/// The values that are the same for all OTLP metrics from one scraped source.
 struct Context<'a> {
     own: &'a [KeyValue],
     part: &'a Part<'a>,
@@ -125,7 +125,8 @@ impl Context<'_> {
                 })
                 .collect();
         }
-        // The sum and the count of a summary are cumulative. Their names differ from the summary's own.
+        // Counters only increase, and so do a summary's `_sum` and `_count` samples. These two are recognised by a name that differs from
+        // the summary's name.
         let grows = |name: &str| family.kind == Kind::Counter || (family.kind == Kind::Summary && name != family.name);
         let mut by_name: BTreeMap<&str, Vec<NumberDataPoint>> = BTreeMap::new();
         for sample in samples {

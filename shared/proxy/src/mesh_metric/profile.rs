@@ -131,12 +131,14 @@ impl Profile {
             Base::None => false,
         };
         let any = |tests: &[NameMatcher]| tests.iter().any(|test| test.takes(name));
-        // Leave out the call outcome counters. Their format is internal, and the zone exports the same data.
+        // Do not export Ursa's counters of call outcomes (`envoy_ursa_*`). Their format is internal, and the zone control plane exports the
+        // same data.
         let of_base = of_base && !name.starts_with("envoy_ursa_");
         (of_base && !any(&self.exclude)) || any(&self.include)
     }
 
-    /// Removes the metrics that are not selected. The basic profile also drops the series of system resources.
+    /// Removes the metrics that the profile does not select. The basic profile also drops the series of the Envoy clusters and listeners
+    /// that the control plane adds for its own use.
     pub fn apply(&self, families: &mut Vec<Family<'_>>) {
         families.retain(|family| self.takes(family.name));
         if self.base == Base::Basic {

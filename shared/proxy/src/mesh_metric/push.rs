@@ -120,7 +120,7 @@ struct Pusher<'a> {
 }
 
 impl Pusher<'_> {
-    /// Sends at each interval, and for the last time when Envoy begins to drain.
+    /// Pushes the metrics at each interval, and one last time when Envoy begins to drain.
     async fn follow(self, cancel: &CancellationToken) {
         let mut ticker = heartbeat::every_spread(self.target.interval, cancel);
         let mut phases = self.collector.phases.clone();

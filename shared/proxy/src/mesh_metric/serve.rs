@@ -24,9 +24,10 @@ use super::exposition;
 const TIMEOUT: &str = "x-prometheus-scrape-timeout-seconds";
 /// Prometheus' default scrape timeout, in seconds.
 const USUAL_TIMEOUT: f64 = 10.0;
-/// Fraction of the scrape timeout that the sources get. The rest is for merging their responses.
+/// The fraction of Prometheus' scrape timeout that is spent waiting for Envoy and the applications. The rest is reserved for merging their
+/// responses.
 const SHARE: f64 = 0.7;
-/// Minimum and maximum timeout for the sources, in seconds.
+/// Minimum and maximum timeout for scraping Envoy or an application, in seconds.
 const SOURCE_TIMEOUT_BOUNDS: (f64, f64) = (0.1, 60.0);
 /// Maximum number of connections. Envoy uses one for each concurrent request.
 const MAX_CONNECTIONS: usize = 64;

@@ -53,7 +53,7 @@ impl Application {
 #[derive(Clone, Copy, Debug)]
 pub struct Source<'a> {
     pub application: &'a Application,
-    /// Whether another source has the same name, or is unnamed like this one.
+    /// Whether another application to scrape has the same name as this one. Two applications without a name count as having the same name.
     pub has_namesakes: bool,
 }
 
@@ -77,7 +77,7 @@ impl Metrics {
 }
 
 impl Source<'_> {
-    /// A unique name for the log and for [`super::collect`].
+    /// Returns a unique name of this application, for the log and for [`super::collect`].
     pub fn title(&self) -> String {
         match (&self.application.name, self.has_namesakes) {
             (_, false) => self.application.title(),
@@ -104,9 +104,9 @@ pub struct Backend {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct OpenTelemetry {
-    /// A unix socket of Envoy, which leads to the collector.
+    /// Path of the unix socket on which Envoy accepts the metrics and forwards them to the OpenTelemetry collector.
     pub endpoint: String,
-    /// Time between two reports.
+    /// Interval at which metrics are pushed to the collector.
     pub refresh_interval: String,
     /// The collector's HTTP path, or empty for gRPC. Set by Ursa's control plane.
     pub http_path: String,

@@ -12,14 +12,15 @@ const STRICT_INBOUND_PORTS: &str = "feature-strict-inbound-ports";
 const REUSE_PORT: &str = "feature-reuse-port";
 /// Feature flag of Ursa: the program logs why the control plane refuses the proxy.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
-/// Feature flag of Ursa: the program asks the zone for names that it lacks, and tells Envoy when the zone is unreachable.
+/// Ursa's own feature flag: this program asks the zone control plane to resolve unknown hostnames, and tells Envoy when that control plane
+/// is unreachable.
 const ON_DEMAND: &str = "feature-destinations-on-demand";
 /// Key of the proxy's instance id in the Envoy node's dynamic metadata. The id changes with every restart, so a delayed drain request from
-/// an earlier process cannot withdraw the current one.
+/// an earlier process cannot take the current process out of load balancing.
 const INSTANCE: &str = "ursa.io/instance";
 /// Feature flag: the bootstrap request contains the transparent proxy settings. Without it, the control plane reads them from the Dataplane.
 const TRANSPARENT_PROXY: &str = "feature-transparent-proxy-in-dataplane-metadata";
-/// Feature flag: outbound listeners bind to real addresses.
+/// Feature flag: each outbound listener binds to its service's virtual IP, so applications can connect without traffic redirection.
 const BIND_OUTBOUNDS: &str = "feature-bind-outbounds";
 
 /// Identity and features of a proxy.
@@ -37,7 +38,7 @@ pub struct ProxySpec {
     pub instance: String,
     /// Entries for `dynamicMetadata` in the metadata of the Envoy node.
     pub dynamic_metadata: BTreeMap<String, String>,
-    /// Bind outbound listeners to real addresses.
+    /// Whether each outbound listener binds to its service's virtual IP, so that applications can connect without traffic redirection.
     pub bind_outbounds: bool,
     /// Whether inbounds refuse ports that the Dataplane does not list (Kuma's strict inbound ports).
     pub strict_inbound_ports: bool,
@@ -79,8 +80,8 @@ impl ProxySpec {
         }
     }
 
-    /// Returns the feature flags to send to the control plane, which relies on every flag that is sent. A flag is included if this program
-    /// implements the feature, or if the feature affects only Envoy's configuration.
+    /// Returns the feature flags for the bootstrap request. The control plane assumes that every listed feature works. So a flag is listed
+    /// only if this program implements the feature, or if the feature affects only Envoy's configuration.
     fn features(&self) -> Vec<String> {
         [
             (STRICT_INBOUND_PORTS, self.strict_inbound_ports),

@@ -1,4 +1,4 @@
-//! A workload behind a proxy.
+//! A test HTTP server that plays the application behind a proxy.
 use std::net::SocketAddr;
 
 use axum::Router;

@@ -43,7 +43,7 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// A status with a text.
+    /// Creates a reply with this HTTP status and text body.
     pub fn new(status: u16, body: impl Into<String>) -> Self {
         Self { status, body: body.into() }
     }
@@ -108,7 +108,7 @@ impl FakeControlPlane {
             requests: Mutex::default(),
         });
         let app = app.merge(Router::new().route("/names", post(answer_names)).with_state(names.clone()));
-        // At shutdown, open connections are closed as in a crash.
+        // Use a very short drain timeout, so that shutdown closes open connections abruptly, as a crash would.
         let limits = serve::Limits {
             drain_timeout: Duration::from_millis(50),
             ..serve::Limits::default()

@@ -36,10 +36,10 @@ impl Program {
         Self { child, output }
     }
 
-    /// Its process id.
+    /// Returns the program's process id.
     ///
     /// # Panics
-    /// It has ended.
+    /// Panics if the program has exited.
     pub fn pid(&self) -> i32 {
         self.child.id().expect("a running program").cast_signed()
     }
@@ -49,10 +49,10 @@ impl Program {
         std::fs::read_to_string(&self.output).unwrap_or_default()
     }
 
-    /// Waits for its end.
+    /// Waits until the program exits, and returns its exit status.
     ///
     /// # Panics
-    /// It does not end.
+    /// Panics if the program does not exit in time.
     pub async fn ended(&mut self) -> ExitStatus {
         let output = &self.output;
         let wait = wait::Wait::new("the program exits").context(|| std::fs::read_to_string(output).unwrap_or_default());

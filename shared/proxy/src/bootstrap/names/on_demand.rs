@@ -1,6 +1,6 @@
-//! Implements on-demand destinations in the sidecar. The sidecar asks the zone control plane to resolve names that are not in its table
-//! (`POST /names/lookup`). It also tells Envoy when the zone is unreachable, so that Envoy stops collecting destination addresses to
-//! request from the zone.
+//! The sidecar's part of on-demand destinations, which a proxy gets only when its application first uses them. The sidecar asks the zone
+//! control plane to resolve hostnames that are not in its DNS table (`POST /names/lookup`). It also tells Envoy when the control plane is
+//! unreachable, so that Envoy stops collecting addresses to request on demand.
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::readiness::Phase;
 const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
 /// Time limit of a lookup. glibc and musl wait 5 s for an answer.
 const LOOKUP: Duration = Duration::from_secs(3);
-/// Time limit of one request on an open connection, which a firewall may have dropped silently.
+/// Timeout of one request on an open connection. It detects a connection that a firewall has dropped silently.
 const REQUEST: Duration = Duration::from_secs(1);
 /// Shortest and longest pause after all control planes have failed.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(500));
@@ -28,9 +28,9 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_
 /// before each call.
 const CACHED: Duration = Duration::from_secs(1);
 const MAX_CACHED: usize = 1024;
-/// Maximum number of hostnames of failed lookups that are reported to the zone.
+/// Maximum number of failed hostname lookups that are remembered, to be reported when the zone control plane is reachable again.
 const MAX_MISSED: usize = 20;
-/// Largest answer, in bytes. It has one record.
+/// Maximum size of a lookup response, in bytes. A response has only one DNS record.
 const MAX_ANSWER: usize = 64 * 1024;
 
 /// The state of all lookups of a proxy. Lookups run one at a time on one connection, which also limits their rate.
@@ -101,7 +101,8 @@ impl NamesFeed {
         Some((session, serde_json::from_slice(&body).ok()?))
     }
 
-    /// Tells Envoy when the zone becomes unreachable or reachable again. Once the zone is reachable, reports the failed lookups to it. Runs until `cancel`.
+    /// Tells Envoy when the zone control plane becomes unreachable or reachable again. When it is reachable again, also sends it the
+    /// hostnames whose lookups failed. Runs until `cancel` fires.
     pub(crate) async fn watch_zone(self, phases: watch::Receiver<Phase>, cancel: CancellationToken) {
         let mut changes = self.is_away.subscribe();
         while let Some(Ok(())) = cancel.run_until_cancelled(changes.changed()).await {
