@@ -1,4 +1,5 @@
-//! The settings of `install`, from flags or a file, and how they resolve on this machine.
+//! The settings of the `install` command, from flags or a file. This module also combines them with this machine's users, nameservers and
+//! SSH ports.
 //!
 //! Flags are named as in `kumactl install transparent-proxy`. Keys in the file use underscores instead of dashes. Source: Kuma,
 //! `app/kumactl/cmd/install/install_transparent_proxy.go`.
@@ -56,7 +57,7 @@ pub struct Config {
     pub redirect_dns: bool,
     /// Redirect all DNS queries. Default false.
     pub redirect_all_dns_traffic: bool,
-    /// The resolver's port. Default 15053.
+    /// The port of the sidecar's DNS resolver. Default 15053.
     pub redirect_dns_port: u16,
     /// The IP families to redirect. Default `dualstack`.
     pub ip_family_mode: IpFamilyMode,
@@ -274,7 +275,7 @@ impl Config {
         Ok(narrowed.collect())
     }
 
-    /// The ports of this machine at which sidecars get connections.
+    /// Returns the local ports on which all sidecars receive redirected connections, inbound and outbound.
     pub(crate) fn sidecars(&self) -> BTreeSet<u16> {
         let others = self.other_sidecars.iter();
         let ports = others.flat_map(|other| [other.redirect_inbound_port, other.redirect_outbound_port]);
@@ -297,13 +298,14 @@ impl Config {
         Dns {
             port: self.redirect_dns_port,
             capture,
-            // In a Pod, redirect DNS from the start. The containers lack the capability to turn it on later.
+            // In a Pod, redirect DNS from the start. The Pod's containers lack the Linux capability that is needed to turn on DNS
+            // redirection later.
             at_once: machine.listens(Protocol::Udp, self.redirect_dns_port) || self.capture_all && !machine.has_systemd(),
         }
     }
 
-    /// Returns the users that are exempt from redirection: systemd's resolver, which queries the nameservers for applications. Without systemd, as in
-    /// a container, nobody is exempt, because that user id may belong to an application.
+    /// Returns the users whose traffic is not redirected. The only such user is that of systemd-resolved, which queries the nameservers for
+    /// applications. Without systemd, as in a container, the set is empty, because the same user id may belong to an application.
     fn free_users(&self, machine: &Machine) -> BTreeSet<u32> {
         let resolver = machine.has_systemd().then(|| machine.local_user(SYSTEM_RESOLVER));
         resolver.flatten().into_iter().collect()

@@ -46,7 +46,7 @@ enum Effect {
     Block,
 }
 
-/// One firewall.
+/// The rules of one firewall, which is one nftables or iptables table.
 #[derive(Clone, Debug, Default)]
 struct Firewall {
     /// Rules by their chain.
@@ -360,7 +360,7 @@ mod tests {
         for (rule, left) in [
             (json!([port(json!(15006)), accept]), vec![5678]),
             (json!([about(json!({"ct": {"key": "status"}}), json!("dnat")), accept]), vec![5678]),
-            // A private network is accepted at every port.
+            // If a rule accepts a private source address on all ports, no port is reported as blocked.
             (
                 json!([
                     about(json!({"payload": {"protocol": "ip", "field": "saddr"}}), json!("10.0.0.1")),

@@ -32,7 +32,7 @@ pub enum Error {
 /// The result of an `uninstall`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UninstallResult {
-    /// The table and the routes were removed.
+    /// The nftables table and the routes were removed.
     Removed,
     /// New connections are no longer redirected, but the nftables table stays for the connections that are still open through the sidecar.
     /// Contains the number of these connections.
@@ -73,8 +73,8 @@ impl Host {
         let mut steps = Vec::new();
         if let Some(program) = program {
             let mut config = config.clone();
-            // Resolve the SSH ports and the users of a directory service now, and save the results. At boot, the unit runs before the SSH
-            // server and the network are up.
+            // Detect the SSH ports now, and look up the sidecar's user id if it comes from a directory service such as LDAP. Save both in
+            // the settings file, because at boot the systemd unit runs before the SSH server and the network are up.
             config.ssh_ports.clone_from(&settings.ssh_ports);
             let is_remote = |user: &User| user.id().is_none() && self.machine.local_user(user.name()).is_none();
             if config.kuma_dp_user.as_ref().is_some_and(is_remote) {
@@ -136,8 +136,9 @@ impl Host {
         Ok(objects.map(|objects| Table::read(&objects)))
     }
 
-    /// Returns the steps that add routes for the virtual IPs. Without a route, `connect()` fails before any rule applies. The routes use loopback, so
-    /// no call leaves the machine, even when the table is missing. If `source` is `None`, calls come from the machine's current address.
+    /// Returns the steps that add routes for the virtual IPs. Without a route, `connect()` fails before any nftables rule applies. The
+    /// routes use loopback, so no packet for a virtual IP leaves the machine, even when the nftables table is missing. `source` is the
+    /// source address of the routes; `None` means the machine's current address.
     fn add_routes(&self, settings: &Settings, source: Option<Ipv4Addr>) -> Vec<Step> {
         let routed = self.machine.routed();
         let source = source.map(|source| source.to_string());
@@ -235,7 +236,7 @@ impl Host {
         Ok(UninstallResult::Removed)
     }
 
-    /// Redirects DNS queries to the resolver. Returns whether its port has a listener.
+    /// Redirects DNS queries to the sidecar's resolver. Returns whether a socket listens on the resolver's port.
     ///
     /// # Errors
     /// The table is missing, or cannot be changed.
@@ -251,7 +252,7 @@ impl Host {
         Ok(ports.all(|port| self.machine.listens(Protocol::Udp, port)))
     }
 
-    /// Stops redirecting DNS queries. Does nothing without a table.
+    /// Stops redirecting DNS queries. Does nothing if Ursa's nftables table is not installed.
     ///
     /// # Errors
     /// The table cannot be changed.

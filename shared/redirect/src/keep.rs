@@ -13,7 +13,7 @@ use crate::tools;
 
 /// An nft script that creates and deletes a table, to test whether `nft monitor` reports events.
 const PROBE: &str = "add table inet ursa_watch\ndelete table inet ursa_watch\n";
-/// Timeout for an event. `nft monitor` starts within milliseconds, but does not report when it is listening.
+/// How long to wait for an event from `nft monitor`. The program starts within milliseconds, but does not report when it is listening.
 const ANSWER: Duration = Duration::from_millis(500);
 /// Capacity of the event queue. When the queue is full, the reader blocks and the kernel may drop events. nft then reports the lost events,
 /// and that report also triggers a check of the table.

@@ -6,7 +6,7 @@
 //! Invariants, each with a test in `tests/it`:
 //! - A change is applied completely or not at all, and can be repeated.
 //! - Open connections survive a change, and an uninstall.
-//! - The ports of the SSH server are never captured.
+//! - The ports of the SSH server are never redirected.
 //! - DNS is only redirected while a resolver runs.
 
 mod command;

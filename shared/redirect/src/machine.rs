@@ -17,7 +17,8 @@ pub use sockets::Protocol;
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// The bit of CAP_NET_ADMIN in a set of capabilities (`linux/capability.h`).
 const NET_ADMIN: u32 = 12;
-/// The IPv6 source address of Kuma's inbound passthrough. For IPv4 it is 127.0.0.6.
+/// The IPv6 source address from which the sidecar forwards inbound connections to the application (Kuma's "inbound passthrough"). For IPv4
+/// it is 127.0.0.6.
 pub const PASSTHROUGH6: &str = "::6";
 
 /// Read access to a machine's state, through its files.
@@ -120,7 +121,8 @@ impl Machine {
         self.addresses6().any(|(_, interface)| interface == "lo")
     }
 
-    /// Whether the sidecar can call applications over IPv6 from its own address.
+    /// Whether the loopback interface has the address `::6`. The sidecar uses it as source address when it connects to the application over
+    /// IPv6.
     pub fn has_passthrough6(&self) -> bool {
         let mut addresses = self.addresses6();
         addresses.any(|(address, interface)| interface == "lo" && address == 6)
@@ -134,7 +136,7 @@ impl Machine {
         !interfaces.any(|name| name != "lo") && self.addresses6().any(|(address, name)| name != "lo" && is_global(address))
     }
 
-    /// Addresses of IPv6 and their interfaces. Source: `if6_seq_show` in Linux, `net/ipv6/addrconf.c`.
+    /// Returns this machine's IPv6 addresses, each with the name of its interface. Source: `if6_seq_show` in Linux, `net/ipv6/addrconf.c`.
     fn addresses6(&self) -> impl Iterator<Item = (u128, String)> {
         let text = self.read("proc/net/if_inet6");
         let lines: Vec<_> = text
@@ -184,7 +186,7 @@ impl Machine {
         sockets.iter().any(|socket| socket.port == port && socket.is_listening(protocol))
     }
 
-    /// How many connections end at one of these ports of this machine.
+    /// Counts the open TCP connections whose local port is in `ports`.
     pub fn connections(&self, ports: &BTreeSet<u16>) -> usize {
         let sockets = sockets::all(self, Protocol::Tcp);
         let open = sockets

@@ -15,19 +15,19 @@ const UNITS: &str = "etc/systemd/system";
 const WANTS: &str = "sysinit.target.wants";
 const SETTINGS: &str = "etc/ursa/redirect.yaml";
 
-/// The unit and settings files, below `/` or below another root such as a machine image.
+/// The systemd unit file and the settings file. Their paths are below `/`, or below another root folder such as a machine image.
 #[derive(Clone, Debug)]
 pub struct Files {
     root: PathBuf,
 }
 
 impl Files {
-    /// The files below this folder.
+    /// Locates the systemd unit file and the settings file below the folder `root`.
     pub fn below(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// Path of the unit.
+    /// Path of the systemd unit file.
     pub fn unit(&self) -> PathBuf {
         self.root.join(UNITS).join(UNIT)
     }
@@ -110,7 +110,8 @@ fn settings(config: &Config) -> String {
     text
 }
 
-/// Returns the unit's text. It runs after `nftables.service`, which flushes all rules on Debian. `keep` restores rules that are removed later.
+/// Returns the text of the systemd unit. The unit runs after `nftables.service`, because that service flushes all rules on Debian. The
+/// unit's `keep` command restores rules that are removed later.
 fn unit(program: &Path) -> String {
     // Escape percent signs, because they begin a specifier in a systemd unit.
     let program = program.display().to_string().replace('%', "%%");

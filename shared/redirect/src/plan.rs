@@ -8,7 +8,7 @@ use ursa_runtime::fs::{PUBLIC, create_dir, write_atomic};
 
 use crate::tools::{self, Call};
 
-/// Delimiter of here-documents in a script. No input has this line.
+/// The delimiter of here-documents in generated shell scripts. No text that is put into a here-document contains this line.
 const END: &str = "END_OF_INPUT";
 
 /// A step failed, and the earlier ones were rolled back.
@@ -20,7 +20,7 @@ pub enum Error {
     File { path: PathBuf, source: std::io::Error },
 }
 
-/// One step.
+/// One step of a plan that changes the machine.
 #[derive(Clone, Debug)]
 pub enum Step {
     /// Run a program. `undo` rolls its effect back.

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use crate::values::{Addresses, Exclusion, Interface, Network, PROTOCOLS, Ports, Span, subtract, union};
 
-/// The table, in family `inet`.
+/// The name of Ursa's nftables table, in the family `inet`.
 pub const TABLE: &str = "ursa";
 /// Kuma's ranges of virtual IPs, for MeshService, MeshExternalService and MeshMultiZoneService, in this order.
 pub const VIRTUAL_IPS: [&str; 3] = ["241.0.0.0/8", "242.0.0.0/8", "243.0.0.0/8"];
@@ -19,13 +19,14 @@ const REFUSE: &str = include_str!("refuse.nft");
 
 /// Marker strings that this program stores in the nftables set `notes`, to record its own state.
 pub(crate) mod note {
-    /// DNS is to be redirected once a resolver runs.
+    /// Marks that DNS queries must be redirected as soon as the sidecar's resolver runs.
     pub(crate) const DNS: &str = "dns";
     /// DNS queries to every address are redirected, not only those to the nameservers.
     pub(crate) const ALL_DNS: &str = "dns-all";
     /// Redirection has ended; the table only serves connections that are still open.
     pub(crate) const OFF: &str = "off";
-    /// Prefixes of two notes: the checksum of the table as installed, and the version of nft that listed it.
+    /// Prefixes of two marker strings in the nftables set `notes`. `SUM` precedes the checksum of the table as it was installed. `VERSION`
+    /// precedes the version of nft whose listing was checksummed.
     pub(crate) const SUM: &str = "sum-";
     pub(crate) const VERSION: &str = "nft-";
 }
@@ -33,17 +34,17 @@ pub(crate) mod note {
 /// The settings for the nftables table: which traffic is redirected, to which ports, and the exceptions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The users that the sidecar and its resolver run as. Their own traffic is never captured.
+    /// The user ids that the sidecar and its DNS resolver run as. Traffic from these users is never redirected.
     pub proxies: BTreeSet<u32>,
     /// The sidecar's port for outbound connections.
     pub outbound_port: u16,
     /// Outbound ports of additional sidecars on this machine, by the user id of their application.
     pub outbound_ports_of_users: BTreeMap<u32, u16>,
-    /// Captured inbound ports, without overlaps, and the port of the sidecar that gets them.
+    /// The inbound port ranges to redirect, without overlaps. Each range comes with the sidecar port that receives its connections.
     pub inbound: Vec<(Ports, u16)>,
-    /// Whether all outbound connections are captured, and not only those to virtual IPs.
+    /// Whether all outbound connections are redirected, and not only those to virtual IPs.
     pub capture_all: bool,
-    /// Whether IPv6 is captured.
+    /// Whether IPv6 traffic is redirected.
     pub ipv6: bool,
     /// The redirection of DNS queries.
     pub dns: Dns,
@@ -66,7 +67,7 @@ pub struct Settings {
 /// The settings for DNS queries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dns {
-    /// The port of the resolver.
+    /// The port of the sidecar's DNS resolver.
     pub port: u16,
     /// The queries that the resolver receives once it runs. `None` if DNS is not redirected.
     pub capture: Option<Queries>,
@@ -152,7 +153,8 @@ pub fn ruleset(settings: &Settings) -> String {
     text
 }
 
-/// Converts the exclusions to set elements without overlaps. The kernel rejects overlapping ones.
+/// Converts the port exclusions of users to elements of an nftables set. The elements do not overlap, because the kernel rejects
+/// overlapping elements.
 fn concatenations(exclusions: &[Exclusion]) -> Vec<String> {
     let users = exclusions.iter().map(|rule| rule.users);
     // Split the user ids into ranges at the exclusions' bounds. Within one such range, the same exclusions apply to every user.
@@ -194,8 +196,8 @@ fn fill_dns(text: &mut String, queries: &Queries) {
     fill(text, "dns6", queries.destinations(false));
 }
 
-/// Returns the nft script that stops redirecting new connections. Open connections to the ports in `sidecars` continue. With `refuse`, connections to
-/// virtual IPs are rejected at once, which needs one more kernel module.
+/// Returns the nft script that stops redirecting new connections. Open connections to the ports in `sidecars` continue. If `refuse` is set,
+/// new connections to virtual IPs are rejected at once; that needs the kernel's reject module.
 pub fn off(sidecars: &BTreeSet<u16>, refuse: bool) -> String {
     let mut text = OFF.to_owned();
     fill(&mut text, "sidecars", texts(sidecars));
@@ -210,7 +212,7 @@ pub fn delete() -> String {
     format!("table inet {TABLE}\ndelete table inet {TABLE}\n")
 }
 
-/// Returns the nft script that adds notes to the table.
+/// Returns the nft script that adds marker strings to the set `notes` of Ursa's table.
 pub(crate) fn add_notes(notes: &[String]) -> String {
     let mut text = String::new();
     fill(&mut text, "notes", notes.iter().map(|note| format!("\"{note}\"")).collect());

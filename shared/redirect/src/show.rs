@@ -32,19 +32,19 @@ pub struct Report {
     pub state: State,
     /// The redirected inbound ports, each with the sidecar port that receives its connections.
     pub inbound: BTreeMap<String, u16>,
-    /// Captured destinations of outbound connections.
+    /// The destination networks whose outbound connections are redirected.
     pub outbound: Vec<String>,
     /// The sidecar's port for outbound connections.
     pub outbound_port: Option<u16>,
     /// Outbound ports of additional sidecars, by the user id of their application.
     pub outbound_port_of_users: BTreeMap<String, u16>,
-    /// Nameservers whose queries the resolver gets.
+    /// The nameservers whose DNS queries are redirected to the sidecar's resolver.
     pub dns: Vec<String>,
-    /// The resolver's port.
+    /// The port of the sidecar's DNS resolver.
     pub dns_port: Option<u16>,
     /// Whether DNS will be redirected once the resolver runs.
     pub dns_wanted: bool,
-    /// The exceptions from the redirection, by the names of their settings.
+    /// The traffic that is excluded from the redirection. Each key is the name of the setting that excludes it.
     pub left_alone: BTreeMap<&'static str, Vec<String>>,
     /// Whether the redirection survives a reboot.
     pub persistent: bool,
@@ -52,7 +52,8 @@ pub struct Report {
     pub problems: Vec<String>,
 }
 
-/// For each set of exceptions: its name, the setting that fills it, and its description.
+/// The nftables sets that exclude traffic from the redirection. Each entry has the set's name, the setting that fills the set, and a
+/// description for the report.
 const LEFT_ALONE: [(&str, &str, &str); 10] = [
     ("ssh", "ssh_ports", "inbound to SSH, port"),
     ("free_from4", "exclude_inbound_ips", "inbound from"),

@@ -1,11 +1,12 @@
-//! The table as the kernel has it, read from nft's JSON. Source: `libnftables-json(5)`.
+//! Reads Ursa's nftables table, as it is in the kernel, from the JSON output of nft. Source: `libnftables-json(5)`.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
 use crate::ruleset::{Queries, note};
 
-/// Sets that the checksum ignores: those that `dns on` and `dns off` change, and the notes.
+/// The nftables sets that the table's checksum ignores: the two sets that the commands `dns on` and `dns off` change, and `notes`, which
+/// stores the checksum itself.
 const CHANGING: [&str; 3] = ["dns4", "dns6", "notes"];
 
 /// Ursa's nftables table, as read from the kernel.
@@ -63,12 +64,12 @@ impl Table {
         entries.filter_map(|(key, value)| Some((key, value.parse().ok()?)))
     }
 
-    /// Whether this program stored this note in the table.
+    /// Whether the table's set `notes` contains this marker string.
     pub(crate) fn has_note(&self, note: &str) -> bool {
         self.set("notes").iter().any(|there| there == note)
     }
 
-    /// Returns the notes with the current checksum and nft version.
+    /// Returns two marker strings for the table's set `notes`: the table's current checksum, and the version of nft.
     pub(crate) fn notes(&self) -> Vec<String> {
         vec![
             format!("{}{:08x}", note::SUM, self.sum),
@@ -88,7 +89,7 @@ impl Table {
         self.has_note(note::OFF)
     }
 
-    /// The ports of this machine at which the sidecars get connections.
+    /// Returns the local ports on which the sidecars receive redirected connections.
     pub(crate) fn sidecars(&self) -> BTreeSet<u16> {
         let maps = ["outbound", "users", "ports"].into_iter().flat_map(|name| self.map(name));
         let noted = self.set("sidecars").iter().filter_map(|port| port.parse().ok());
@@ -146,14 +147,14 @@ impl Sum {
         }
     }
 
-    /// Adds a rule or a chain to the checksum, without the numbers that the kernel assigns.
+    /// Adds an nftables rule or chain to the checksum. Its `handle` is left out, because the kernel assigns that number.
     fn add_object(&mut self, object: &Value) {
         let entries = object.as_object().into_iter().flatten();
         let mut entries: Vec<_> = entries
             .filter(|(key, _)| *key != "handle")
             .map(|(key, value)| format!("{key}={value}"))
             .collect();
-        // serde_json's key order depends on the features that other crates enable.
+        // Sort the entries, because serde_json's key order depends on the features that other crates enable.
         entries.sort_unstable();
         entries.iter().for_each(|entry| self.add(entry));
     }

@@ -1,4 +1,4 @@
-//! Runs `nft`, `ip` and the like, and says what to do when they fail.
+//! Runs external programs such as `nft` and `ip`. When a program fails, the error tells the user how to fix the problem.
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -155,7 +155,7 @@ impl Call {
 }
 
 impl Tools {
-    /// The call that loads this text in one transaction.
+    /// Returns the `nft` call that loads `ruleset` in one transaction.
     pub fn load(&self, ruleset: &str) -> Call {
         Call {
             input: ruleset.to_owned(),
@@ -163,7 +163,7 @@ impl Tools {
         }
     }
 
-    /// Loads this text in one transaction.
+    /// Runs `nft` to load `ruleset` in one transaction.
     ///
     /// # Errors
     /// nft is missing or too old, the kernel lacks a module, or this process lacks permission. Nothing was changed.

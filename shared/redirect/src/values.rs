@@ -332,7 +332,7 @@ pub struct Exclusion {
     pub users: Users,
 }
 
-/// The transport protocols whose ports can be captured.
+/// The transport protocols whose ports can be redirected.
 pub const PROTOCOLS: [&str; 2] = ["tcp", "udp"];
 const EVERY_PORT: Ports = Span { first: 1, last: u16::MAX };
 

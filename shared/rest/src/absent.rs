@@ -1,12 +1,12 @@
-//! Explains requests for Kuma 2 kinds, and for subresources that a kind does not have, instead of returning a plain 404. Pure. Ursa has all kinds of
-//! Kuma 3.0.
+//! Builds a helpful error, instead of a plain 404, for two cases: a request for a resource kind that only Kuma 2 has, and a request for a
+//! subresource that a kind does not have. Ursa has all kinds of Kuma 3.0. This module does no I/O.
 
 use ursa_model::Violations;
 
 use crate::error::Error;
 
-/// Kinds of Kuma 2 that Kuma 3.0 has removed, by path, and what replaced them. Source: the descriptors of Kuma 2.14 in
-/// `pkg/core/resources/apis/mesh`.
+/// The resource kinds of Kuma 2 that Kuma 3.0 has removed. Each entry has the kind's URL path, its name, and its replacement. Source: the
+/// descriptors of Kuma 2.14 in `pkg/core/resources/apis/mesh`.
 const KUMA_2: [(&str, &str, &str); 18] = [
     ("circuit-breakers", "CircuitBreaker", "MeshCircuitBreaker"),
     ("external-services", "ExternalService", "MeshExternalService"),
@@ -30,7 +30,7 @@ const KUMA_2: [(&str, &str, &str); 18] = [
 
 /// Paths of the kinds whose resources have hostnames. Source: Kuma, `pkg/api-server/inspect_mesh_service.go`.
 const WITH_HOSTNAMES: [&str; 3] = ["meshservices", "meshexternalservices", "meshmultizoneservices"];
-/// Title of the answer for the hostnames of any other kind, as in Kuma.
+/// The error title for a `_hostnames` request on a kind that has no hostnames. The text is the same as in Kuma.
 const NO_HOSTNAMES: &str = r#"only "meshservices,meshexternalservices,meshmultizoneservices" are available for inspection"#;
 
 /// Builds the error for a path that has no route.
@@ -80,7 +80,7 @@ mod tests {
                 "{path}: {error}"
             );
         }
-        // No existing kind is listed as missing.
+        // `KUMA_2` must not list a kind that this API still serves.
         assert!(KUMA_2.iter().all(|(p, ..)| Kind::by_path(p).is_none()));
     }
 }

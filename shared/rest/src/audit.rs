@@ -12,7 +12,7 @@ use ursa_state::{
 
 use crate::auth::Caller;
 
-/// Target of all events here.
+/// The tracing target of all audit log events.
 pub(crate) const TARGET: &str = "audit";
 
 struct Address(Option<SocketAddr>);
@@ -41,7 +41,7 @@ pub(crate) fn token_refused(peer: Option<SocketAddr>, method: &Method, path: &st
 /// Logs that the caller lacks permission, and records an event.
 pub(crate) fn denied(caller: &Caller, method: &Method, path: &str, what: &dyn fmt::Display, events: &Recorder) {
     info!(target: TARGET, event = "denied", user = %caller.user.name, peer = %Address(caller.peer), %method, path, %what);
-    // Omit the path: a client that tries many paths would otherwise flood the events.
+    // Leave the request path out of the event. Otherwise a client that tries many paths would flood the event log.
     let message = format!("cannot access {what}");
     events.record(Report::new(Reason::AccessDenied, Subject::user(&caller.user.name), message));
 }

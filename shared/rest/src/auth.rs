@@ -62,7 +62,7 @@ pub struct Caller {
 pub struct Access {
     pub admin_users: BTreeSet<String>,
     pub admin_groups: BTreeSet<String>,
-    /// Whether requests without a token may read. Some things need a token regardless.
+    /// Whether requests without a token may read. Even then, some reads need a token, such as those of secrets and of `/config`.
     pub anonymous_reads: bool,
 }
 

@@ -1,4 +1,4 @@
-//! One request as the handlers see it: the caller, the view of the state to answer from, and the parts of the path.
+//! One request as the handlers see it: the caller, the store view that serves the request, and the path parameters.
 
 use std::{
     borrow::Cow,
@@ -39,7 +39,8 @@ use ursa_backend::Freshness;
 
 /// The response header with the store revision: the one that a read saw, or that a write created.
 pub const REVISION_HEADER: &str = "ursa-revision";
-/// The response header with the store's history id. A revision number is meaningful only within one history.
+/// The response header with the store's history id, which identifies one sequence of revisions. Two revision numbers can be compared only
+/// if their history ids are equal.
 pub const HISTORY_HEADER: &str = "ursa-history";
 /// The header with a write's request id, which is 32 hexadecimal digits that the client chooses. A retry with the same id, method, path and body gets the
 /// result of the first request. The response to every write includes the id.
@@ -47,8 +48,8 @@ pub const REQUEST_ID_HEADER: &str = "ursa-request-id";
 /// An alternative to the request id header. Its value is any text of 1 to 255 visible characters, from which the request id is derived. Source: IETF
 /// draft-ietf-httpapi-idempotency-key-header.
 pub const IDEMPOTENCY_HEADER: &str = "idempotency-key";
-/// The request header for stale reads. With `true`, the node answers from its own view, without asking the leader. The query parameter `stale` has the same
-/// effect.
+/// The request header for stale reads. With `true`, this Raft node responds from its local copy of the store, without asking the leader.
+/// The query parameter `stale` has the same effect.
 pub const STALE_HEADER: &str = "ursa-stale";
 
 /// Maximum length of an idempotency key. The value is the largest length found in the IETF draft's examples and in the APIs of large
@@ -60,21 +61,23 @@ const MAX_IDEMPOTENCY_KEY: usize = 255;
 #[derive(Clone)]
 pub(crate) struct Context {
     pub(crate) catalog: Catalog,
-    /// The leader's term, if the view is provisional. Such a view may be used only for a write that is committed in this term.
+    /// The Raft leader's term, if `catalog` is a provisional view, that is, one that no quorum has confirmed. Such a view may be used only
+    /// for a write that is committed in this term.
     pub(crate) term: Option<u64>,
     pub(crate) caller: Caller,
     pub(crate) https: bool,
 }
 
-/// Extracts a request whose store view may be provisional, which means that no quorum has confirmed it. Use it only in write handlers that
-/// plan the write again if it is not committed in the view's Raft term.
+/// An axum extractor for a request whose store view may be provisional, which means that no Raft quorum has confirmed the view. Use it only
+/// in write handlers. If the write is not committed in the view's Raft term, the handler must plan the write again.
 pub(crate) struct ProvisionalCall(pub(crate) Call);
 
 /// One request as the handlers see it.
 pub(crate) struct Call {
     pub(crate) shared: Arc<Shared>,
     pub(crate) catalog: Catalog,
-    /// The term of a provisional view, see [`Context::term`]. It is set only if the call was extracted as [`ProvisionalCall`].
+    /// The Raft term of a store view that no quorum has confirmed, see [`Context::term`]. It is set only if the call was extracted as
+    /// [`ProvisionalCall`].
     pub(crate) term: Option<u64>,
     pub(crate) caller: Caller,
     pub(crate) query: Query,
@@ -142,7 +145,8 @@ impl Call {
         &self.shared.api
     }
 
-    /// Replaces a provisional view by the newest one, and authenticates the caller again.
+    /// If the request's store view is provisional (not confirmed by a Raft quorum), replaces it with a linearizable view and authenticates
+    /// the caller again.
     pub(crate) async fn refresh(&mut self) -> Result<(), Error> {
         if self.term.is_none() {
             return Ok(());
@@ -165,12 +169,12 @@ impl Call {
         }
     }
 
-    /// A permit to wait for zones; `None` when too many requests wait already.
+    /// Takes a permit for a request that waits until zones have received a change. `None` if too many requests are waiting already.
     pub(crate) fn waiter_permit(&self) -> Option<OwnedSemaphorePermit> {
         self.shared.waiters.clone().try_acquire_owned().ok()
     }
 
-    /// A permit to follow the events; `None` when too many clients follow them already.
+    /// Takes a permit to stream the event log. `None` if too many clients are streaming it already.
     pub(crate) fn follower_permit(&self) -> Option<OwnedSemaphorePermit> {
         self.shared.followers.clone().try_acquire_owned().ok()
     }
@@ -296,7 +300,7 @@ impl Call {
         self.require(&[Action::on(access, key, &specs)], of_kind(key.kind()))
     }
 
-    /// An action on the resources that the path names.
+    /// Builds the action for a role check: `access` to the resources of `kind` that the request's path selects by mesh and name.
     pub(crate) fn on_path(&self, access: Access, kind: Kind) -> Action<'_> {
         Action::Resource {
             access,
@@ -307,7 +311,8 @@ impl Call {
         }
     }
 
-    /// This request's URL with another offset: absolute if the request names its host. Forwarded headers are ignored.
+    /// Returns the link to another page of a list: this request's URL with a new `offset`. The URL is absolute if the request names its
+    /// host. Forwarded headers are ignored.
     pub(crate) fn next_link(&self, offset: usize) -> String {
         self.link_with(&[("offset", &offset.to_string())])
     }
@@ -374,7 +379,7 @@ fn of_kind(kind: Kind) -> String {
     format!("the resource of type \"{kind}\"")
 }
 
-/// A JSON answer.
+/// Builds a JSON response.
 pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
     match serde_json::to_vec(body) {
         Ok(bytes) => (

@@ -7,7 +7,7 @@ use ursa_state::Catalog;
 use crate::rules::{self, Document};
 use ursa_backend::Site;
 
-/// Titles of errors about a new resource and about an existing one.
+/// The error titles for a failed create and for a failed update of a resource.
 pub(crate) const CREATE: &str = "Failed to create a resource";
 pub(crate) const UPDATE: &str = "Failed to update a resource";
 const UPDATE_LABELS: &str = "Could not update a resource";
@@ -39,8 +39,8 @@ impl Checks {
     }
 }
 
-/// Checks a document that is to replace `existing`, or to create the resource. `credentials` is the result of [`rules::check_credentials`], which is
-/// slow. Returns the labels to store.
+/// Validates a document that replaces `existing`, or that creates the resource. Returns the labels to store. The caller runs the slow
+/// [`rules::check_credentials`] first, and passes its result as `credentials`.
 pub(crate) fn document(
     site: &Site,
     kind: Kind,

@@ -45,7 +45,8 @@ pub(crate) struct Computed<'a, T> {
     pub(crate) spec: T,
 }
 
-/// Returns a kind's insight kind, the type name of its overview, and the overview's field names for the resource and the insight.
+/// For Zone and Dataplane, returns four things: the matching insight kind, the type name of the overview, the overview's field for the
+/// resource, and the overview's field for the insight. `None` for other kinds.
 pub(crate) fn insight_of(kind: Kind) -> Option<(Kind, &'static str, &'static str, &'static str)> {
     match kind {
         Kind::Zone => Some((Kind::ZoneInsight, "ZoneOverview", "zone", "zoneInsight")),

@@ -1,4 +1,4 @@
-//! Errors as HTTP answers, with one constructor for each kind of error that Kuma has. Handlers pass the title.
+//! The API's HTTP error responses, with one constructor for each kind of error that Kuma has. Handlers pass the error's title.
 //!
 //! The body is always Kuma's error JSON, and reveals nothing about the program's internals. Source: Kuma, `pkg/core/rest/errors`. Unlike in Kuma, errors of
 //! the router (404, 405, 406, 413, 415) have the JSON body too.
@@ -16,14 +16,14 @@ use ursa_backend::Unavailable;
 
 /// Maximum length of request text that an error quotes, in bytes.
 const MAX_TEXT: usize = 512;
-/// Maximum number of violations in one answer. If there are more, the client sees them after it has corrected these.
+/// Maximum number of violations in one error response. The client sees further violations after it has corrected these.
 pub(crate) const MAX_VIOLATIONS: usize = 100;
 /// The `Retry-After` value, in seconds. A new leader is usually elected within this time.
 const RETRY_AFTER: u32 = 1;
 
 type Text = Cow<'static, str>;
 
-/// An error answer.
+/// An HTTP error response.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Error(Box<Problem>);
 
@@ -95,7 +95,7 @@ impl Error {
         Self::new(StatusCode::BAD_REQUEST, "Bad Request", format!("bad request: {detail}"))
     }
 
-    /// The body is not a resource of the kind.
+    /// 400: the request body cannot be parsed as a resource of `kind`.
     pub fn unparsable(kind: impl fmt::Display, reason: impl AsRef<str>) -> Self {
         Self::new(
             StatusCode::BAD_REQUEST,
@@ -104,7 +104,7 @@ impl Error {
         )
     }
 
-    /// The body is not a resource of the kind, because these fields cannot be parsed.
+    /// 400: the request body cannot be parsed as a resource of `kind`. `violations` lists the fields that failed.
     pub fn unreadable(kind: impl fmt::Display, violations: Violations) -> Self {
         Self::unparsable(kind, violations.to_string()).with(violations)
     }
@@ -139,7 +139,7 @@ impl Error {
         Self::new(StatusCode::BAD_REQUEST, title, format!("invalid: {reason}"))
     }
 
-    /// `size` is out of range.
+    /// The query parameter `size`, the page size of a list, is out of range.
     pub fn page_size(title: &'static str, reason: impl Into<String>) -> Self {
         let violation = Violation {
             field: "size".into(),
@@ -158,7 +158,7 @@ impl Error {
         Self::new(StatusCode::CONFLICT, "Signing Key unusable", detail)
     }
 
-    /// The kind cannot be written here.
+    /// 405: resources of this kind are read-only on this control plane.
     pub fn read_only(detail: &'static str) -> Self {
         Self::new(StatusCode::METHOD_NOT_ALLOWED, "Method not allowed", detail)
     }
@@ -224,7 +224,7 @@ impl Error {
         error
     }
 
-    /// A proxy, or its zone, did not answer. Source of status and title: Kuma.
+    /// A proxy, or the control plane of its zone, did not respond. The status code and title are the same as in Kuma.
     pub(crate) fn no_answer(why: &NoAnswer) -> Self {
         let status = match why {
             NoAnswer::Unanswered(_) => StatusCode::BAD_REQUEST,
@@ -235,7 +235,7 @@ impl Error {
         error
     }
 
-    /// Too many requests are waiting for zones already; nothing was changed.
+    /// Too many requests are already waiting until zones have received a change. Nothing was changed.
     pub(crate) fn too_many_waiters() -> Self {
         let detail = "too many requests wait for zones at the moment, try again later or without wait";
         let mut error = Self::new(StatusCode::SERVICE_UNAVAILABLE, "Service unavailable", detail);
@@ -243,7 +243,7 @@ impl Error {
         error
     }
 
-    /// Too many clients follow the events already.
+    /// Too many clients are streaming the event log already.
     pub(crate) fn too_many_followers() -> Self {
         let detail =
             "too many clients follow the events of this node at the moment: ask another one, try again later, or read them without follow";
@@ -335,7 +335,7 @@ impl Error {
         Self::new(StatusCode::NOT_FOUND, "Not Found", detail)
     }
 
-    /// Kuma supports this request, and this API does not yet.
+    /// 501: Kuma supports this request, but Ursa does not support it yet.
     pub fn not_yet(detail: &'static str) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, "Not yet in this version", detail)
     }

@@ -91,7 +91,8 @@ struct Named<'a> {
 /// One change, with its messages serialized on first use.
 pub(crate) struct FeedEntry {
     change: Change,
-    /// The revision and the id to resume from. `None` for the observed tier, which cannot be resumed.
+    /// The change's revision, and the stream id from which a client can resume after this change. `None` for observed state, which is not
+    /// in the replicated store and has no history to resume from.
     at: Option<(Revision, String)>,
     put: [OnceLock<Bytes>; 2],
     delete: [OnceLock<Bytes>; 2],
@@ -107,8 +108,8 @@ impl FeedEntry {
         }
     }
 
-    /// The message for a client whose filter is `wants`, or `None` if the change does not concern it. A resource that stops matching the filter is
-    /// reported as deleted.
+    /// Returns the message for one client, whose filter is `wants`. `None` if the change does not concern that client. A resource that
+    /// stops matching the filter is reported as deleted.
     pub(crate) fn message(&self, api: &Api, form: Form, wants: impl Fn(&Resource) -> bool) -> Option<Bytes> {
         let (id, revision) = self.at.as_ref().map(|(revision, id)| (id.as_str(), *revision)).unzip();
         if let Some(after) = self.change.after.as_deref().filter(|after| wants(after)) {
@@ -151,7 +152,8 @@ impl FeedEntry {
 
 /// The changes to one kind that happened together. Never empty.
 pub(crate) struct Batch {
-    /// A revision of the store, or the number of a view of the observed tier.
+    /// The batch's place in the stream. For a kind in the replicated store, it is the store revision. For observed state, which has no
+    /// revisions, it is the sequence number of the view.
     pub(crate) position: u64,
     pub(crate) changes: Vec<FeedEntry>,
 }
@@ -187,11 +189,11 @@ impl Batch {
 /// The result of asking for the changes after a position.
 pub(crate) enum Next {
     Changed(Arc<Batch>),
-    /// There are no changes up to this position.
+    /// The watched kind has no changes between the requested position and this one.
     NothingUpTo(u64),
 }
 
-/// The changes after a position are not available any more.
+/// The error for a client that asks for changes that are neither in the feed's buffer nor in the store's history any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gone;
 
@@ -200,13 +202,13 @@ pub(crate) struct Feed {
     kind: Kind,
     tier: Tier,
     log: Mutex<Log>,
-    /// Counts the updates of the log. Closed when the feed's task has ended.
+    /// A counter that increases when the feed has new changes. Clients wait on it. The channel is closed when the feed's task has ended.
     newest: watch::Receiver<u64>,
 }
 
 struct Log {
     state: Catalog,
-    /// `batches` holds all changes after this position.
+    /// The start of the buffer: `batches` holds all changes after this stream position.
     floor: u64,
     batches: VecDeque<(u64, Arc<Batch>)>,
     bytes: u64,
@@ -231,7 +233,8 @@ impl Log {
         let history = view.history_id();
         let changes = view.changes_since(older.revision()).ok().filter(|_| history == older.history_id());
         let Some(changes) = changes else {
-            // The changes since the previous view are unknown, because the history has changed or this node was far behind. Drop the buffer.
+            // Drop the buffered batches, because the changes since the previous view are unknown. Either the store has a new history id, or
+            // this node was far behind.
             self.floor = view.revision();
             self.batches.clear();
             self.bytes = 0;
@@ -243,7 +246,8 @@ impl Log {
         news
     }
 
-    /// Adds the changes of a newer view of the observed tier. Returns whether there were any.
+    /// Buffers the changes of a newer view of the observed state, which is the state that is kept in memory and not in the Raft log.
+    /// Returns whether there were any changes.
     fn take_observed(&mut self, kind: Kind, view: ObservedView) -> bool {
         let older = std::mem::replace(&mut self.state.observed, view);
         let changes = self.state.observed.changes(&older, kind);
@@ -264,7 +268,7 @@ impl Feed {
     }
 
     /// Returns the start position for a new client, and the view from which to list the existing resources. For a kind in the replicated
-    /// store, that view is `read`. For an observed kind, it is the feed's own view, because observed state has no history.
+    /// store, that view is `read`. A kind in the in-memory `Observed` tier has no history, so the feed's own view is returned instead.
     pub(crate) fn begin(&self, read: &Catalog) -> (u64, Catalog) {
         match self.tier {
             Tier::Durable => (read.durable.revision(), read.clone()),
@@ -312,7 +316,7 @@ impl Feed {
     }
 }
 
-/// The feeds of the kinds that are watched.
+/// The change feeds of all resource kinds that clients currently watch.
 #[derive(Default)]
 pub(crate) struct Feeds(Mutex<HashMap<Kind, Weak<Feed>>>);
 

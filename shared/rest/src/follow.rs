@@ -44,7 +44,7 @@ const QUEUE: usize = 8;
 /// A client that does not read a message within this time is disconnected.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The end reason for a client that does not read.
+/// The reason that the stream's last message gives when a client is disconnected for not reading.
 pub(crate) const SLOW: &str = "the messages were not read in time";
 const STOPPING: &str = "the control plane is stopping: ask another node, or try again";
 
@@ -54,16 +54,17 @@ pub(crate) struct Permission {
     pub(crate) role: Role,
     /// The request's Authorization header, if it had one.
     pub(crate) headers: HeaderMap,
-    /// The kind that the stream reads, if it is admin-only.
+    /// The resource kind that the stream reads, if that kind is admin-only, such as Secret. Otherwise `None`.
     pub(crate) secret: Option<Kind>,
-    /// The mesh in which `secret` is read. Empty for all meshes.
+    /// The mesh in which the stream reads the admin-only kind `secret`. Empty for all meshes.
     pub(crate) mesh: String,
 }
 
 impl Permission {
     fn check(&self) -> Result<(), WhyEnded> {
         let api = &self.shared.api;
-        // If the backend provides no store updates, the keys and roles cannot change. So there is nothing to check again.
+        // If the backend provides no store updates, the signing keys and roles cannot change. So the client's credentials need no new
+        // check.
         let Some((views, _)) = api.backend.views() else { return Ok(()) };
         let catalog = Catalog {
             role: self.role,
@@ -106,7 +107,7 @@ pub(crate) trait Source: Send + 'static {
     /// A keep-alive message for an idle stream.
     fn alive(&mut self) -> Bytes;
 
-    /// The last message.
+    /// Builds the last message of the stream, which tells the client why the stream ends.
     fn end(&self, reason: &str) -> Bytes;
 }
 
@@ -156,7 +157,7 @@ impl Follower {
     }
 }
 
-/// Sends until the client disconnects, is too slow, or the control plane ends. Returns the reason.
+/// Sends the source's messages until the client disconnects or is too slow, or the control plane shuts down. Returns why the stream ended.
 async fn send<S: Source>(source: &mut S, permission: &Permission, messages: &mpsc::Sender<Bytes>, cancel: &CancellationToken) -> WhyEnded {
     const GONE: &str = "the client is gone";
     let mut ticker = heartbeat::every(S::ALIVE, cancel);

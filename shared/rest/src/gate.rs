@@ -51,7 +51,8 @@ pub(crate) async fn gate(State(shared): State<Arc<Shared>>, request: Request, ne
         Ok(catalog) => catalog,
         Err(unavailable) => {
             let mut response = Error::unavailable(&unavailable).into_response();
-            // The revision tells the client whether another node is more up to date.
+            // Add this node's store revision to the error. The client can compare it with that of other nodes, to find a more up-to-date
+            // one.
             if let Ok(stale) = shared.api.backend.catalog(Freshness::Stale).await {
                 set_revision(response.headers_mut(), &stale, stale.durable.revision());
             }
@@ -82,8 +83,9 @@ fn refuse_write(shared: &Shared, request: &Request, catalog: &Catalog, why: Stri
     }
 }
 
-/// Like [`gate`], but may pass a provisional view. The handlers must switch to the newest view where they need it; extracting a [`crate::call::Call`]
-/// does so. A caller who is rejected on the provisional view is checked again on the newest one.
+/// Like [`gate`], but a write may get a provisional store view, which no Raft quorum has confirmed yet. A handler that needs a confirmed
+/// view must switch to one; extracting a [`crate::call::Call`] does so. If authentication fails on the provisional view, it is repeated on
+/// a confirmed view.
 pub(crate) async fn gate_early(State(shared): State<Arc<Shared>>, request: Request, next: Next) -> Response {
     if changes_one(&request)
         && freshness(&request).is_ok()
@@ -177,12 +179,13 @@ fn identify(shared: &Shared, request: &Request, catalog: &Catalog) -> Result<Con
     })
 }
 
-/// The paths that describe this node. They never wait for a leader, because operators need them when there is none.
+/// The API paths that describe this Raft node. Requests for them never wait for a leader, because operators need these paths when there is
+/// no leader.
 const OF_THIS_NODE: [&str; 4] = ["/", "/cluster", "/encryption", EVENTS];
 const EVENTS: &str = "/events";
 
-/// Returns how fresh the store view for a request must be. A read may ask for a stale view. A write uses the newest view, or a provisional
-/// view that is confirmed when the write commits.
+/// Returns how fresh the store view for a request must be. A read may ask for a stale view. A write needs the newest view, or a view that
+/// the Raft quorum confirms when the write commits.
 fn freshness(request: &Request) -> Result<Freshness, Error> {
     if OF_THIS_NODE.contains(&request.uri().path()) {
         return Ok(Freshness::Stale);
@@ -201,7 +204,8 @@ fn freshness(request: &Request) -> Result<Freshness, Error> {
     }
 }
 
-/// Whether the Accept headers allow JSON (or, for a token, plain text). No header allows everything.
+/// Whether the Accept headers allow JSON. If `text_too` is set, as for a response with a token, plain text is enough too. A request without
+/// an Accept header accepts everything.
 fn accepts_json(headers: &HeaderMap, text_too: bool) -> bool {
     let mut any = false;
     for value in headers.get_all(header::ACCEPT) {

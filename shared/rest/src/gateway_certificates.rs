@@ -37,13 +37,13 @@ pub(crate) fn check_renewal(new: &Resource, old: Option<&Resource>, catalog: &Ca
     found
 }
 
-/// Warns about each listener whose certificates are all for other hosts.
+/// Returns a warning for each gateway listener that has certificates, but none for its own hostname.
 pub(crate) fn warnings(gateway: &Resource, catalog: &Catalog) -> Vec<String> {
     let listeners = gateway.spec::<MeshGateway>().map(|spec| spec.listeners).unwrap_or_default();
     let mut found = Vec::new();
     for (i, listener) in listeners.iter().enumerate() {
         let secret = |name| catalog.get(&ResourceKey::new(Kind::Secret, gateway.mesh(), name).ok()?);
-        // Skip the listener if a Secret is missing here, because it may exist in the zone.
+        // Skip the listener if this control plane lacks one of its Secrets, because that Secret may exist only in a zone.
         let Some(secrets) = listener.secrets().map(secret).collect::<Option<Vec<_>>>() else {
             continue;
         };

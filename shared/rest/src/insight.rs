@@ -16,7 +16,7 @@ use ursa_state::Catalog;
 use ursa_backend::Site;
 use ursa_diagnosis::connected::Connections;
 
-/// Counts in protobuf's JSON form, which omits zeros.
+/// The number of proxies or services by status. Zero counts are left out of the JSON, as protobuf's JSON form does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Stat {
@@ -145,7 +145,7 @@ pub(crate) fn of_mesh(catalog: &Catalog, mesh: &str) -> MeshInsight {
     found
 }
 
-/// Counts whose JSON includes zeros.
+/// The number of proxies or services by status. Unlike in `Stat`, zero counts are included in the JSON.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct FullStatus {
@@ -296,7 +296,7 @@ fn gateway_services(catalog: &Catalog) -> BTreeMap<(String, u8, String), (u32, u
     services
 }
 
-/// The older form of the statistics: the number of resources of each kind with global scope.
+/// The response in Kuma's older `GlobalInsights` format. It has the number of resources of each kind that belongs to no mesh.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct GlobalInsights {

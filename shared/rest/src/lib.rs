@@ -1,12 +1,13 @@
 //! The REST API of resources: one axum router for global and zone control planes, which differ by [`Site`].
 //!
-//! Input: HTTP requests. Output: Kuma's answers, changesets to a [`Backend`], audit events (tracing target `audit`), latency stages.
+//! Input: HTTP requests. Output: Kuma-compatible responses, changesets to a [`Backend`], audit events (tracing target `audit`), and
+//! timestamps for latency measurements.
 //!
 //! Invariants:
 //! - Writes, and reads of Secret, GlobalSecret and `/config`, need an administrator's token, or one whose user has a role that allows it. No address is
 //!   trusted, not even loopback.
 //! - Every body, list and query is bounded.
-//! - Every answer names the revision that it shows.
+//! - Every response has a header with the store revision that it is based on.
 //!
 //! Source: Kuma, `pkg/api-server`. TLS and connections are in ursa-runtime, the state in ursa-store.
 #![cfg_attr(
@@ -75,7 +76,7 @@ pub struct Info {
     pub hostname: String,
     /// The version to report. kumactl prints a warning unless it equals kumactl's own version or contains `preview`.
     pub version: String,
-    /// Names this process among the replicas of its control plane.
+    /// The id that distinguishes this process from the other replicas of its control plane.
     pub instance_id: String,
     /// The version of Kuma with whose APIs this program is compatible.
     pub based_on_kuma: Option<String>,

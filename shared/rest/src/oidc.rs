@@ -30,7 +30,8 @@ use ursa_backend::ADMIN;
 const REFRESH: Duration = Duration::from_secs(10 * 60);
 /// Minimum interval between requests to the provider, even if tokens name unknown keys.
 const PAUSE: Duration = Duration::from_secs(10);
-/// Maximum number of users for whom a missing groups claim is logged between two fetches of the provider's keys.
+/// Limits the log messages about a missing groups claim. At most this many users are logged between two fetches of the OIDC provider's
+/// keys.
 const MAX_LOGGED_USERS: usize = 1024;
 /// Prefix for an email address that the provider has not verified.
 const UNVERIFIED: &str = "unverified:";
@@ -96,7 +97,7 @@ pub struct Provider {
 
 #[derive(Debug)]
 struct Next {
-    /// The earliest time for a fetch caused by an unknown key.
+    /// The earliest time at which a token with an unknown signing key may trigger a fetch of the provider's keys.
     early: Deadline,
     regular: Deadline,
 }
@@ -148,7 +149,8 @@ impl Provider {
         ))
     }
 
-    /// Fetches the keys if the request's token needs an unknown one, or if they are old. Meanwhile other requests use the known keys.
+    /// Fetches the provider's signing keys if the request's token names an unknown key, or if the cached keys are old. During the fetch,
+    /// other requests use the cached keys.
     pub(crate) async fn prepare(&self, headers: &HeaderMap) {
         let Some(token) = bearer(headers).filter(|token| self.issued(token)) else {
             return;
@@ -161,7 +163,7 @@ impl Provider {
         let Some(mut next) = next else { return };
         let is_due = match is_known {
             true => next.regular.has_passed(),
-            // The previous holder of the lock may have fetched the key.
+            // Check the key again. Another request may have fetched it while this one waited for the lock.
             false => next.early.has_passed() && !self.keys.read().know(token),
         };
         if !is_due {
@@ -239,7 +241,7 @@ fn without_groups(settings: &Settings, claims: &Map<String, Value>) -> Option<St
     if claim(claims, name).is_some() {
         return None;
     }
-    // For a user in more than 200 groups, Entra ID sends one of these claims instead of the groups.
+    // For a user in more than 200 groups, Entra ID sends the claim `_claim_names` or `hasgroups` instead of the groups.
     let is_elsewhere = claims.get("_claim_names").is_some_and(|names| names.get(name).is_some());
     Some(if is_elsewhere || claims.get("hasgroups").is_some() {
         "the user is in more groups than the token has room for: let the provider send only those that are assigned to this application"

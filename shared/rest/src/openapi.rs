@@ -15,7 +15,7 @@ mod operations;
 
 use operations::{Content, OPERATIONS, Operation, PARAMETERS};
 
-/// The query parameters of a list. `OF_ONE` has those of a single resource.
+/// The query parameters of a list request. The constant `OF_ONE` has the parameters of a request for a single resource.
 const OF_LISTS: [&str; 10] = [
     "size", "offset", "after", "name", "filter", "zone", "watch", "revision", "history", "stale",
 ];

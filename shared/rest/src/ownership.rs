@@ -14,9 +14,10 @@ pub(crate) fn owner(stored: &Resource) -> Option<&str> {
     stored.label(CLUSTER).filter(|_| stored.origin() == Some(Origin::Global))
 }
 
-/// Fails with 409 if an op changes a resource of another owner and the request lacks `force=true`. Returns a warning for each forced change.
+/// Protects resources that a Kubernetes cluster owns from other writers. Fails with 409 if an operation in `ops` changes such a resource
+/// and the request lacks `force=true`. With `force=true`, returns a warning for each such change.
 pub(crate) fn check(call: &Call, ops: &[Op]) -> Result<Vec<String>, Error> {
-    // The changes of a rollout were checked when it started.
+    // Skip writes of a Rollout, because the ownership of its resources was checked when the rollout started.
     if !call.api().site.is_global() || ops.first().is_some_and(|op| op.key().kind() == Kind::Rollout) {
         return Ok(Vec::new());
     }

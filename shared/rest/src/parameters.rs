@@ -58,7 +58,8 @@ const OWN_ROUTES: [(&str, &[&str]); 29] = [
     ("/meshes/{mesh}/_why/{caller}/{service}", &["statistics", "stale"]),
 ];
 
-/// Parameters of all other routes: first those that Ursa added, then Kuma's. Source: Kuma, `pkg/api-server`.
+/// The known query parameters of the routes that are not in `OWN_ROUTES`: first those that Ursa added, then Kuma's. Source: Kuma,
+/// `pkg/api-server`.
 const OTHER_ROUTES: [&str; 21] = [
     "wait",
     "force",

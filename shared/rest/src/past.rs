@@ -16,7 +16,7 @@ use crate::{call::Call, error::Error};
 pub(crate) const MAX_HISTORY_READERS: usize = 2;
 const TITLE: &str = "Could not read the history";
 
-/// A revision as a request names it.
+/// An earlier point in the store's history, which a request gives as a revision number or as a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Point {
     Revision(Revision),
@@ -77,7 +77,7 @@ impl PointText {
     }
 }
 
-/// Converts an error into an answer that says what the caller can do.
+/// Converts an error from reading the store's history into an error response that tells the client what to do.
 pub(crate) fn failed(field: &str, error: PastError) -> Error {
     match error {
         PastError::Compacted { .. } => Error::compacted(field, error.to_string()),
@@ -125,7 +125,7 @@ pub(crate) fn require_history(call: &Call, asked: &str) -> Result<(), Error> {
     Err(Error::invalid_field(TITLE, "history", reason))
 }
 
-/// Refuses kinds of the observed tier, which have no history.
+/// Rejects the request if the kind has no history. Such kinds are kept in memory (the `Observed` tier) and are not in the Raft log.
 pub(crate) fn require_kept(call: &Call, kind: Kind, field: &str) -> Result<(), Error> {
     match call.catalog.role.tier(kind) {
         Tier::Durable => Ok(()),
@@ -136,7 +136,7 @@ pub(crate) fn require_kept(call: &Call, kind: Kind, field: &str) -> Result<(), E
     }
 }
 
-/// Runs `work` on a blocking thread, if a permit is free.
+/// Runs `work` on a blocking thread. Fails if too many other requests are reading history already.
 pub(crate) async fn read_blocking<T, F>(call: &Call, work: F) -> Result<T, Error>
 where
     T: Send + 'static,
@@ -154,7 +154,7 @@ where
     })?
 }
 
-/// The resources that a request is about.
+/// The resources that a history or rollback request selects, by kind, mesh and name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Selection {
     kind: Option<Kind>,
@@ -206,7 +206,7 @@ impl Selection {
             && self.kinds.contains(&key.kind())
     }
 
-    /// The key, if the selection can match only a single resource.
+    /// Returns the key of the selected resource, if the selection can match only a single resource.
     pub(crate) fn key(&self) -> Option<ResourceKey> {
         let kind = self.kind.filter(|_| !self.name.is_empty())?;
         ResourceKey::new(kind, &self.mesh, &self.name).ok()

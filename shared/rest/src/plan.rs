@@ -30,7 +30,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Computes the plan by asking the zones. The caller needs permission to view the configuration of proxies.
+    /// Computes the effect of `changes` on the proxies, by asking the zones. The caller needs permission to view the configuration of
+    /// proxies.
     pub(crate) async fn of(call: &Call, changes: &[Change]) -> Result<Self, Error> {
         for change in changes {
             let view = Action::Resource {
@@ -73,7 +74,8 @@ impl Plan {
         Ok(Self { hash, survey })
     }
 
-    /// Why a write that requires the plan hash `wanted` must be rejected. `None` if the plan is still current.
+    /// Computes the plan again, and compares its hash with `wanted`. Returns `None` if they are equal, and otherwise the message with which
+    /// to reject the write.
     pub(crate) async fn differs(call: &Call, changes: &[Change], wanted: &str) -> Result<Option<String>, Error> {
         let now = Self::of(call, changes).await?;
         Ok((!now.hash.eq_ignore_ascii_case(wanted.trim())).then(|| {

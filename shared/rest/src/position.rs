@@ -7,7 +7,7 @@ use ursa_state::{HistoryId, Revision};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
-    /// The id of the store history that the revision belongs to. The default value means the control plane's current history.
+    /// The id of the store history that the revision belongs to. `HistoryId::default()` means the control plane's current history.
     pub(crate) history: HistoryId,
     pub(crate) revision: Revision,
     /// The number of this revision's changes that the client has already received. `None` means all of them.

@@ -19,7 +19,7 @@ const MAX_SIZE: usize = 1000;
 /// Maximum number of parameters per request. Each filter costs a comparison per resource.
 const MAX_PARAMETERS: usize = 64;
 
-/// Decoded parameters, in their order.
+/// The decoded query parameters, in the order of the URL.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Query(Vec<(String, String)>);
 
@@ -240,14 +240,14 @@ impl DataplaneFilter {
     }
 }
 
-/// How a single resource is shown.
+/// The format of a response with a single resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Universal,
     Kubernetes,
 }
 
-/// The `format` of a single resource.
+/// Parses the query parameter `format` of a request for a single resource.
 pub(crate) fn format(query: &Query) -> Result<Format, Error> {
     const TITLE: &str = "Could not retrieve a resource";
     match query.first("format") {

@@ -1,4 +1,4 @@
-//! The AccessRoles of a user who is not an administrator. They are read from the same view of the state as the rest of the request.
+//! The AccessRoles of a user who is not an administrator. They are read from the same store view that serves the request.
 
 use ursa_model::{
     Kind,

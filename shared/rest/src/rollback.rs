@@ -29,7 +29,7 @@ pub(crate) struct Plan {
     /// The change that the operations make to each resource, from its current state to its earlier state.
     pub(crate) changes: Vec<Change>,
     pub(crate) skipped: Vec<Skipped>,
-    /// All violations. If there are any, no op may be carried out.
+    /// All validation errors of the rollback. If there are any, none of its operations may be applied.
     pub(crate) found: Violations,
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn plan(api: &Api, catalog: &Catalog, unknown_zones: &[ZoneName], dif
     {
         let its_mesh_returns = now.is_none() && returning.contains(key.mesh());
         if let Some(reason) = skip_reason(api, &key, then.as_deref(), now.as_deref(), named || its_mesh_returns) {
-            // Resources that are deleted with their mesh need no op of their own.
+            // Resources that are deleted together with their mesh need no delete operation of their own.
             match (named, leaving.contains(key.mesh())) {
                 (_, true) => plan.changes.push(Change {
                     key,
@@ -156,7 +156,7 @@ fn is_credential(key: &ResourceKey) -> bool {
         || (key.kind() == Kind::GlobalSecret && key.name() == ADMIN_TOKEN)
 }
 
-/// The put that restores a resource, if it would be valid today.
+/// Builds the write that restores a resource to its earlier state `then`. Fails if that state does not pass the current validation.
 fn put(api: &Api, then: &Resource, now: Option<&Resource>) -> Result<Put, Violations> {
     let (kind, mesh, name) = (then.kind(), then.mesh(), then.name());
     let document = Document::of(then);

@@ -1,8 +1,8 @@
 //! Checks who may control a rollout, and protects the resources of a running rollout from conflicting writes.
 //!
-//! While a rollout runs, the store has the old versions of its resources, and zones have the new versions. So even a write that changes
-//! nothing in the store conflicts with the rollout. To detect this conflict, a write must include an op for each resource of a rollout that
-//! the request names, even if that op changes nothing.
+//! While a rollout runs, the store has the old versions of the rollout's resources, and zones have the new versions. So even a write that
+//! changes nothing in the store can conflict with the rollout. Conflicts are detected from the operations of a write. Therefore, if a
+//! request names a resource of a rollout, the write must include an operation for that resource, even one that changes nothing.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ pub(crate) fn is_in_rollout(catalog: &Catalog, key: &ResourceKey) -> bool {
     Active::all(&catalog.durable).any(|rollout| rollout.changes(key))
 }
 
-/// Builds an op that changes nothing: it writes the stored resource again, or deletes a resource that is absent.
+/// Builds a store operation that changes nothing: it writes the stored resource again, or deletes a resource that is absent.
 pub(crate) fn keep(catalog: &Catalog, key: ResourceKey) -> Op {
     match catalog.get(&key) {
         Some(stored) => Op::Put(Put {
@@ -78,7 +78,7 @@ impl Aborts {
         rollouts.map(|stored| format!("{}/{}", stored.mesh(), stored.name())).collect()
     }
 
-    /// One warning for each rollout, for the answer to the write or to its dry run.
+    /// Returns one warning for each aborted rollout. The warnings go into the response to the write or to its dry run.
     pub(crate) fn warnings(&self, dry_run: bool) -> Vec<String> {
         let verb = if dry_run { "would be" } else { "is" };
         let warning = |(rollout, key): &(Active, ResourceKey)| {
@@ -88,8 +88,8 @@ impl Aborts {
         self.0.iter().map(warning).collect()
     }
 
-    /// Returns the changes that the zones will see. These are `changes`, plus the other resources of the aborted rollouts, which the zones
-    /// revert to the stored versions.
+    /// Returns the changes that the zones will see. These are `changes`, plus one change for each other resource of an aborted rollout,
+    /// because the zones revert those resources to their stored versions.
     pub(crate) fn at_zones(&self, catalog: &Catalog, mut changes: Vec<Change>) -> Vec<Change> {
         let mut keys: BTreeSet<ResourceKey> = self.0.iter().flat_map(|(rollout, _)| rollout.keys()).collect();
         for change in &changes {
@@ -116,7 +116,7 @@ impl Aborts {
     }
 }
 
-/// The 409 error for an op on a resource of a rollout. It tells the user how to proceed.
+/// Builds the 409 error for a write to a resource that a running rollout also changes. The error tells the user how to proceed.
 fn refusal(rollout: &Active, op: &Op) -> Error {
     let (mesh, name) = (rollout.resource.mesh(), rollout.resource.name());
     let mut changes = rollout.spec.changes.iter();

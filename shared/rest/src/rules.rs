@@ -1,4 +1,4 @@
-//! Rules for writes: reads the document of a PUT, and checks its names, labels and origin. Pure.
+//! The validation rules for writes. This module parses the document of a PUT, and checks its names, labels and origin. It does no I/O.
 //!
 //! Source: Kuma, `pkg/api-server/resource_crud_endpoints.go`. Stricter than Kuma: unknown fields are refused, and a resource that another control
 //! plane owns can be neither updated nor deleted, whatever labels the request has.
@@ -29,7 +29,7 @@ use ursa_model::ownership::SCOPE;
 
 /// Title of errors in the request itself.
 pub(crate) const PROCESS: &str = "Could not process a resource";
-/// The mesh of a document with a `spec` that names no mesh. It is the default in Kuma's schemas.
+/// The default mesh, as in Kuma's schemas. It applies if a document names no mesh and its kind has a `spec` field.
 const DEFAULT_MESH: &str = "default";
 /// Maximum length of `<zone>.<name>`. A zone's resource may be synced to the global control plane under a name of that form.
 const MAX_GLOBAL_NAME: usize = 253;
@@ -46,7 +46,7 @@ pub(crate) struct Document {
     pub(crate) name: String,
     pub(crate) labels: Labels,
     pub(crate) spec: Value,
-    /// Errors in the spec, and unknown fields beside it. The fields are paths within the document.
+    /// The violations in the spec, and unknown top-level fields. Each violation names its field by its path from the root of the document.
     pub(crate) found: Violations,
     /// Warnings about fields that have no effect.
     pub(crate) warnings: Vec<String>,
@@ -136,7 +136,7 @@ impl Document {
         }
     }
 
-    /// Adds violations whose fields are within the spec.
+    /// Adds violations that were found in the spec. Their field paths get the prefix `at`, which is the path of the spec in the document.
     fn add(&mut self, at: &str, found: Violations) {
         self.found.0.extend(found.0.into_iter().map(|mut violation| {
             violation.field = below(at, &violation.field);
@@ -186,7 +186,7 @@ fn label_field(key: &str) -> String {
     format!("labels[\"{key}\"]")
 }
 
-/// Checks the identity and labels of a document against the URL and the rules of this control plane (step 4 of a PUT in Kuma).
+/// Checks the kind, mesh, name and labels of a document against the URL and the rules of this control plane (step 4 of a PUT in Kuma).
 pub(crate) fn check_request(site: &Site, kind: Kind, mesh: &str, name: &str, document: &Document) -> Violations {
     let descriptor = kind.descriptor();
     let mut found = Violations::default();
@@ -329,7 +329,7 @@ pub(crate) fn check_workload(kind: Kind, document: &Document) -> Violations {
     found
 }
 
-/// Checks a secret that signs or revokes tokens. Takes a millisecond for a key.
+/// Validates a secret that holds a token signing key or a token revocation list. Validating a key takes about a millisecond.
 pub(crate) fn check_token_secret(kind: Kind, mesh: &str, name: &str, spec: &Value) -> Violations {
     let mut found = Violations::default();
     if let Some(family) = token_family(kind, mesh, name)
@@ -374,7 +374,7 @@ pub(crate) fn check_credentials(kind: Kind, mesh: &str, name: &str, spec: &Value
     found
 }
 
-/// The family of tokens to which a secret belongs.
+/// If the secret is used to sign or revoke tokens, returns which tokens it is for.
 pub(crate) fn token_family(kind: Kind, mesh: &str, name: &str) -> Option<Family> {
     match kind {
         Kind::Secret => Family::of_mesh(mesh, name),

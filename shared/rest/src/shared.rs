@@ -19,9 +19,9 @@ use crate::{
 pub(crate) struct Shared {
     pub(crate) api: Api,
     pub(crate) authenticator: Authenticator,
-    /// One permit for each request that may wait for zones.
+    /// One permit for each request that may wait until the zones have stored a change.
     pub(crate) waiters: Arc<Semaphore>,
-    /// One permit for each client that may follow the events.
+    /// One permit for each client that may stream the event log.
     pub(crate) followers: Arc<Semaphore>,
     /// Permits for clients that watch lists: one set for users, one for administrators.
     pub(crate) watchers: [Arc<Semaphore>; 2],
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// The user who sends a request, and the id of the token if this control plane issued it.
+    /// Authenticates a request. Returns the user, and the token's id if this control plane issued the token.
     pub(crate) fn authenticate(
         &self,
         catalog: &Catalog,

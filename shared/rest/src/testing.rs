@@ -170,7 +170,7 @@ impl Memory {
         id
     }
 
-    /// Changes the observed tier.
+    /// Applies observations to the in-memory state that is not written to the Raft log, such as insights.
     pub fn observe(&self, batch: impl IntoIterator<Item = Observation>) {
         self.observed.apply(Timestamp(1), batch);
     }
@@ -211,7 +211,7 @@ impl Memory {
     }
 }
 
-/// A test respondent that returns each question as its answer. Questions about a proxy named `offline` fail.
+/// A fake for queries to proxies. It responds with the query itself, as JSON. Queries about a proxy named `offline` fail.
 struct Echo;
 
 impl Respondent for Echo {

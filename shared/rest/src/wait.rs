@@ -1,7 +1,7 @@
 //! Reports which revision each zone has stored, and waits until all connected zones have stored a given revision.
 //!
-//! Progress comes only from a zone's own reports. A zone that is offline or does not report progress (such as a Kuma zone) is listed, but never waited for.
-//! Every node of a global can answer, from the ZoneInsights in the observed tier.
+//! A zone's progress is known only from its own reports. A zone that is offline or does not report progress (such as a Kuma zone) is
+//! listed, but never waited for. Every node of a global control plane can respond, because each has the ZoneInsights in memory.
 
 use std::{sync::Arc, time::Duration};
 
@@ -36,7 +36,8 @@ pub(crate) struct Wait {
     _place: Arc<OwnedSemaphorePermit>,
 }
 
-/// Parses the wait that a request asks for, and takes a permit. Only administrators and users with a role may wait.
+/// Parses the request's `ursa-wait` header or `wait` parameter, and takes a concurrency permit. Returns `None` if the request does not ask
+/// to wait for the zones. Only administrators and users with a role may wait.
 pub(crate) fn asked(call: &Call) -> Result<Option<Wait>, Error> {
     let text = match call.headers.get(WAIT_HEADER) {
         Some(value) => value.to_str().unwrap_or("?"),
@@ -63,21 +64,21 @@ pub(crate) fn asked(call: &Call) -> Result<Option<Wait>, Error> {
     }))
 }
 
-/// Progress of all zones towards `wanted`.
+/// Returns the state of each zone, including whether it has stored the revision `wanted`.
 pub(crate) fn zones(catalog: &Catalog, observed: &ObservedView, wanted: GlobalRevision) -> Vec<ZoneState> {
     let all = catalog.durable.list(Kind::Zone);
     all.map(|zone| {
         let insight: ZoneInsight = insight(observed, zone.name()).and_then(|i| i.spec().ok()).unwrap_or_default();
         let enabled = zone.spec::<Zone>().is_ok_and(|z| z.is_enabled());
-        // Ignore progress from another history, whose revisions are not comparable.
+        // Ignore progress that refers to another history id of the store, because those revision numbers are not comparable.
         let progress = insight.ursa_progress.as_ref().filter(|p| p.history == wanted.history.to_string());
         let number = |text: &Option<String>| text.as_deref().and_then(|t| t.parse::<u64>().ok());
         let stored = progress.and_then(|p| number(&p.stored));
         ZoneState {
             name: zone.name().to_owned(),
             online: enabled && insight.is_online(),
-            // A zone that supports progress reports sets this field, even before it has stored anything. The presence of an instance id
-            // cannot be used for this check, because zones that run Kuma also send one.
+            // A zone that supports progress reports sets `ursa_progress`, even before it has stored anything. Do not test for an instance
+            // id instead, because zones that run Kuma also send one.
             reports: insight.ursa_progress.is_some(),
             sent: progress.and_then(|p| number(&p.sent)),
             stored,
@@ -88,7 +89,8 @@ pub(crate) fn zones(catalog: &Catalog, observed: &ObservedView, wanted: GlobalRe
 }
 
 impl Wait {
-    /// Waits until no zone is pending, for at most its time limit, and not beyond the server's shutdown. Cancel-safe.
+    /// Waits until every connected zone that reports progress has stored the revision `wanted`. The wait also ends at the request's
+    /// timeout, or when the server shuts down. Cancel-safe.
     pub(crate) async fn until_applied(self, call: &Call, wanted: GlobalRevision) -> Vec<ZoneState> {
         let mut observed = call.api().backend.observed();
         let look = |now: &ObservedView| zones(&call.catalog, now, wanted);
@@ -97,7 +99,8 @@ impl Wait {
         let applied = async {
             while zones.iter().any(ZoneState::is_pending) && observed.changed().await.is_ok() {
                 let now = observed.borrow_and_update().clone();
-                // Recompute only if a ZoneInsight has changed. Most changes of the observed tier are about proxies.
+                // Recompute the zones' states only if a ZoneInsight has changed. Most updates of the observed state are about proxies, not
+                // zones.
                 let insights = insights(&call.catalog, &now);
                 if !is_same(&seen, &insights) {
                     (seen, zones) = (insights, look(&now));

@@ -45,7 +45,8 @@ pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     found
 }
 
-/// Warns about zones that run Kuma or an older Ursa. They cannot authorize individual requests, so they get a stricter form of the policy.
+/// Warns if a policy authorizes individual HTTP requests while some zones run Kuma or an older Ursa. Those zones lack this feature, so they
+/// get a stricter form of the policy.
 fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
     let effect = match resource.kind() {
         _ if resource.zone().is_some() => return None,
@@ -65,7 +66,8 @@ fn about_older_zones(resource: &Resource, catalog: &Catalog) -> Option<String> {
     ))
 }
 
-/// Warns about zones that run Kuma or an older Ursa, if the Mesh is closed by its outbound label. These zones ignore that label.
+/// Warns if the label `ursa.io/outbound` restricts the outbound calls of a Mesh, while some zones run Kuma or an older Ursa. Those zones
+/// ignore the label.
 fn about_mesh(mesh: &Resource, catalog: &Catalog) -> Option<String> {
     let zones = is_closed(&mesh.labels).then(|| older_zones(catalog))??;
     Some(format!(
@@ -73,7 +75,8 @@ fn about_mesh(mesh: &Resource, catalog: &Catalog) -> Option<String> {
     ))
 }
 
-/// Lists the zones that run Kuma, or an Ursa that lacks request rules and closed meshes. `None` if there are none.
+/// Lists the zones that run Kuma or an older Ursa. Such zones support neither the authorization of individual requests nor the Mesh label
+/// `ursa.io/outbound`. `None` if there are no such zones.
 fn older_zones(catalog: &Catalog) -> Option<String> {
     let is_older = |insight: &ZoneInsight| !insight.subscriptions.is_empty() && !insight.ursa_request_rules;
     let insights = catalog.list_in(Kind::ZoneInsight, "");
@@ -84,7 +87,7 @@ fn older_zones(catalog: &Catalog) -> Option<String> {
     (!zones.is_empty()).then(|| zones.join(", "))
 }
 
-/// Warns about each destination of a policy that does not exist, so that its configuration has no effect.
+/// Warns about each entry in a policy's `to` list whose destination does not exist. Such an entry has no effect.
 fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     if !resource.kind().descriptor().policy.is_some_and(|policy| policy.to) {
         return Vec::new();
@@ -103,7 +106,8 @@ fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     items.enumerate().take(MAX_VIOLATIONS).filter_map(about).collect()
 }
 
-/// Returns the warnings that a write of a stored policy, HostnameGenerator or MeshIdentity would get now. Other kinds get none.
+/// Returns the warnings that a stored policy, HostnameGenerator or MeshIdentity would get if it were written again now. Other kinds get
+/// none.
 pub fn of_stored(stored: &Resource, catalog: &Catalog) -> Vec<String> {
     let kind = stored.kind();
     if kind.descriptor().policy.is_none() && !matches!(kind, Kind::HostnameGenerator | Kind::MeshIdentity) {

@@ -1,5 +1,5 @@
-//! Proposes a change and responds with its outcome. The status comes from what was applied, not from what was expected, so a retried request gets the
-//! same response as the first one.
+//! Proposes a change to the store, and responds with the outcome. The HTTP status depends on what the store applied, not on what the
+//! handler expected. So a retried request gets the same response as the first one.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -23,7 +23,7 @@ use crate::{
 };
 use ursa_backend::{Freshness, ProposeError, ProvisionalProposeError};
 
-/// Answer to a write.
+/// The response body of a successful write.
 #[derive(Serialize)]
 struct Success {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -39,7 +39,7 @@ pub(crate) struct Write {
     /// When the request had been read completely, in nanoseconds since 1970.
     pub(crate) received_ns: u64,
     pub(crate) id: WriteId,
-    /// Set if the answer has to wait for the zones.
+    /// Set if the response must wait until the zones have stored the write.
     pub(crate) wait: Option<Wait>,
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn now_ns() -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Identity of a write, for the client and for the store.
+/// The two request ids of a write: the one that the client sees, and the one by which the store detects retries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteId {
     pub(crate) client: RequestId,
@@ -84,7 +84,7 @@ impl WriteId {
     }
 }
 
-/// The write planned for one resource. The first op changes that resource; `title` is used in error responses.
+/// The planned write for one resource. Its first operation changes that resource. `title` is the title of error responses.
 pub(crate) struct Decision {
     pub(crate) write: Write,
     pub(crate) subject: ResourceKey,
@@ -97,16 +97,16 @@ pub(crate) trait PlanWrite: Sync {
     fn decide(&self, call: &Call, repeat: bool) -> impl Future<Output = Result<Decision, Error>> + Send;
 }
 
-/// The error that says that a write was planned on a possibly outdated view, and must be planned again.
+/// The error for a write that was planned on a possibly outdated store view. The caller must plan the write again.
 pub(crate) struct Replan {
-    /// Whether the first proposal may still be committed.
+    /// Whether the outcome of the write's first proposal is unknown, so that it may still be committed.
     doubt: bool,
 }
 
-/// Plans a write, proposes it, and builds the response. If it was planned on a provisional view and not committed in that term, it is planned again on the
-/// newest view.
+/// Plans a write, proposes it, and builds the response. The first plan may use the leader's local view, which no quorum has confirmed. If
+/// that plan is not committed in the leader's Raft term, the write is planned again on the newest view.
 pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl PlanWrite) -> Result<Response, Error> {
-    // The subject of an earlier proposal whose outcome is unknown, if there was one.
+    // If the first proposal ends with an unknown outcome, this holds the name of its resource, for the audit log.
     let mut doubtful: Option<String> = None;
     if call.term.is_some() {
         if let Ok(decision) = asked.decide(call, id.chosen).await {
@@ -127,7 +127,8 @@ pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl
             Ok(response) => return Ok(response),
             Err(again) => again,
         },
-        // The first proposal may have been committed, and so may have caused this error.
+        // The second attempt to plan the write failed. The first proposal may have been committed and caused this failure, so report that
+        // the outcome is unknown.
         Err(_) if let Some(subject) = &doubtful => return Err(unknown(call, subject, id)),
         Err(error) => {
             let mut response = error.into_response();
@@ -139,7 +140,7 @@ pub(crate) async fn decide_and_commit(call: &mut Call, id: WriteId, asked: &impl
     Err(Error::outcome_unknown(id.client))
 }
 
-/// Writes the unknown outcome to the audit log and returns the error for it.
+/// Records in the audit log that the outcome of a write is unknown, and returns the matching 504 error.
 fn unknown(call: &Call, subject: &str, id: WriteId) -> Error {
     audit::write_failed(&call.caller, &call.method, subject, &ProposeError::Unknown, &id.client);
     Error::outcome_unknown(id.client)
@@ -183,7 +184,8 @@ async fn try_commit(
     } = write;
     let (forced, aborts) = match ownership::check(call, &ops).and_then(|forced| Ok((forced, Aborts::of(call, &ops)?))) {
         Ok(checked) => checked,
-        // Try again on the newest view, in which the conflicting rollout may have ended.
+        // The check failed on a store view that may be outdated. Plan the write again on the newest view, in which a conflicting rollout
+        // may have ended.
         Err(_) if call.term.is_some() => return Err(Replan { doubt: false }),
         Err(_) if doubt => return Ok(unknown(call, &subject, id).into_response()),
         Err(error) => return Ok(error.into_response()),
@@ -246,7 +248,7 @@ async fn wait_for_zones(call: &Call, applied: &Applied, wait: Wait, warnings: &m
     all_applied
 }
 
-/// The answer to the client when a proposal fails.
+/// Converts a failed proposal to the error response for the client.
 pub(crate) fn propose_error(reason: &ProposeError, id: RequestId) -> Error {
     match reason {
         ProposeError::Unavailable(why) => Error::unavailable(why),
@@ -256,7 +258,8 @@ pub(crate) fn propose_error(reason: &ProposeError, id: RequestId) -> Error {
     }
 }
 
-/// Records the timing stages of a write. Skips writes that changed nothing, because they have no revision of their own.
+/// Records when a write was received and committed, for latency measurements. Skips writes that changed nothing, because they have no
+/// revision of their own.
 fn record_stages(call: &Call, applied: &Applied, subject: &str, received_ns: u64, committed_ns: u64) {
     let changed = applied.rejected.is_none() && applied.results.iter().any(|r| *r != OpResult::Unchanged);
     if !call.api().site.is_global() || !changed {

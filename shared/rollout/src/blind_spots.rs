@@ -40,8 +40,8 @@ fn protocols(catalog: &Catalog, mesh: &str) -> BTreeMap<Callee, String> {
     protocols
 }
 
-/// Looks for calls that the current wave may break without any sign in the traffic statistics. Returns the first case, as a sentence for
-/// the user.
+/// Looks for calls that the rollout's current wave may break without any sign in the traffic statistics. Returns a sentence for the user
+/// about the first such case.
 pub(crate) fn find(rollout: &Active, scope: &Scope, sample: &Sample, catalog: &Catalog) -> Option<String> {
     let changes = |kinds: &[Kind]| rollout.spec.changes.iter().any(|change| kinds.contains(&change.kind));
     let edges = || sample.edges.iter().filter(|(edge, _)| scope.of_edge(edge) == Exposure::Now);

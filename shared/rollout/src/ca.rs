@@ -1,7 +1,8 @@
 //! Decides the steps of a CA rotation from what the zones report. No step depends on time.
 //!
-//! Invariants: a zone issues with a new CA only after every proxy of every zone has accepted its root. Old roots are removed only after every proxy
-//! has accepted a certificate of a new CA. A zone that does not respond blocks the rotation, unless a user has excluded it.
+//! Invariants: A zone issues certificates with a new CA only after every proxy in every zone has accepted that CA's root certificate. Old
+//! roots are removed only after every proxy has accepted its own certificate from a new CA. A zone that does not respond blocks the
+//! rotation, unless a user has excluded that zone.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use ursa_state::{
     survey::{Authority, IdentityAuthority, Survey, ZoneAuthorities},
 };
 
-/// The rotations that have not ended.
+/// Returns the CA rotations that have not ended.
 pub fn active(view: &View) -> impl Iterator<Item = (&Arc<Resource>, CaRotation)> {
     let all = view
         .list(Kind::CaRotation)
@@ -35,8 +36,8 @@ pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &View) -> Op {
     })
 }
 
-/// Lists the zones and proxies that block the rotation because they would miss a step. Each message names the flag that lets the rotation
-/// continue anyway.
+/// Returns one message for each zone that blocks the CA rotation, because the zone does not respond or has proxies that are offline or
+/// reject their configuration. Each message names the flag that lets the rotation continue anyway.
 pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Vec<String> {
     let missing = survey.missing.iter().filter(|missing| !rotation.without.contains(&missing.zone));
     let zones = missing.map(|missing| {
@@ -75,7 +76,7 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
                 zone.behind
             ));
         }
-        // Skip a zone that has not received the identity yet. It has no old CA, and will create its first one later.
+        // Skip a zone that has not received the MeshIdentity yet. That zone has no old CA to replace, and will create its first CA later.
         let Some(facts) = zone.identities.iter().find(|facts| facts.identity == identity && !facts.is_local) else {
             continue;
         };
@@ -91,7 +92,7 @@ pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthoriti
         next.step = if rotation.step == Step::Retire { Step::Done } else { Step::Retire };
         return Ok(next);
     }
-    // Start with one zone, then double the number of zones at each step.
+    // Switch one zone to its new CA first. Each later step at most doubles the number of zones that have switched.
     waiting.truncate(rotation.issuing.len().max(1));
     for (name, ca) in waiting {
         if let Some(zone) = taking_part(rotation, survey).find(|zone| !zone.trusted.contains(&ca.fingerprint)) {
@@ -120,7 +121,8 @@ fn new_ca<'a>(rotation: &CaRotation, facts: &'a IdentityAuthority) -> Result<Opt
         )),
         Some(_) if rotation.step == Step::Retire && facts.has_old_roots => Err("has not removed its old root yet".to_owned()),
         Some(_) => Ok(None),
-        // The zone joined after all other zones had switched.
+        // This zone has no CA from this rotation, because it joined after all other zones had switched to their new CAs. It has nothing to
+        // do.
         None if rotation.step == Step::Retire => Ok(None),
         None => facts
             .next

@@ -138,7 +138,7 @@ async fn an_answer_that_is_no_bootstrap_says_so() {
     assert!(told.ends_with("it is not the JSON of a bootstrap answer"), "{told}");
 }
 
-/// The zone sync port speaks only HTTP/2.
+/// The client is pointed at a server that speaks only HTTP/2, as the zone sync port does. The error must say that the port is wrong.
 #[tokio::test]
 async fn the_port_of_another_server_is_told_as_such() {
     let fixture = Fixture::new([]).await;

@@ -33,7 +33,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Creates a supervisor that serves its readiness, and has not been started.
+    /// Creates a supervisor without starting it. Its readiness endpoint is already served.
     async fn new(envoy: PathBuf, bootstrap: impl FnOnce(&std::path::Path) -> String, drain: Duration) -> (Self, Supervisor) {
         let (tasks, dir) = (Tasks::new(), tempfile::tempdir().unwrap());
         let work_dir = dir.path().join("w");

@@ -1,4 +1,4 @@
-//! The names of the mesh, from a control plane over real TLS.
+//! Tests how the proxy fetches the mesh's DNS names from a control plane, over real TLS.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl Fixture {
         }
     }
 
-    /// Starts a fake control plane. All of them share one CA.
+    /// Starts a fake control plane. All control planes of this fixture share one CA.
     async fn control_plane(&self, tasks: &Tasks) -> FakeControlPlane {
         FakeControlPlane::start(tasks, self.dir.path(), [Reply::new(503, "")]).await
     }
@@ -55,7 +55,7 @@ impl Fixture {
         });
     }
 
-    /// Addresses of the first name in each table so far.
+    /// Returns one IP address for each DNS table received so far: the first address of its first record.
     fn addresses(&self) -> Vec<String> {
         let tables = self.tables.lock();
         tables.iter().map(|names| names.records[0].ips[0].to_string()).collect()
@@ -180,7 +180,8 @@ async fn another_control_plane_is_asked_when_one_refuses() {
     fixture.until(&["241.0.0.1"]).await;
 }
 
-/// Envoy connects only to the control plane that returned its bootstrap. So the proxy must request the names from that same control plane.
+/// Envoy connects only to the control plane that returned its bootstrap. So the proxy must request the mesh's DNS names from that same
+/// control plane.
 #[tokio::test]
 async fn the_control_plane_that_gave_the_bootstrap_is_asked() {
     let fixture = Fixture::new();

@@ -37,7 +37,7 @@ impl Socket {
             }
     }
 
-    /// Whether data may still pass.
+    /// Whether the socket has a connection that can still carry data.
     pub(super) fn is_connected(&self) -> bool {
         ![TIME_WAIT, CLOSE, LISTEN].contains(&self.state)
     }
@@ -54,7 +54,8 @@ impl Socket {
     }
 }
 
-/// Whether an address of `/proc/net` is a loopback address. It is written as words of 32 bits in this machine's byte order.
+/// Whether an address in `/proc/net` is a loopback address. The kernel prints an address as 32-bit hexadecimal words in this machine's byte
+/// order.
 fn is_loopback(address: &str) -> bool {
     let mut bytes = Vec::with_capacity(16);
     for at in (0..address.len()).step_by(8) {

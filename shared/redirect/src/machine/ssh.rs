@@ -68,7 +68,8 @@ fn port_of(address: &str) -> Option<u16> {
     port.parse().ok().filter(|_| !is_whole)
 }
 
-/// Returns the ports on which running SSH servers listen. Skips loopback ports, which are port forwardings.
+/// Returns the ports on which running SSH servers listen. Skips sockets on the loopback interface, because those belong to SSH port
+/// forwarding.
 fn listening(machine: &Machine) -> BTreeSet<u16> {
     let sockets = sockets::all(machine, Protocol::Tcp);
     let open = sockets

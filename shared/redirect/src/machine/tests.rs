@@ -38,7 +38,8 @@ fn ports_of_ssh_are_found_where_it_runs_and_where_it_is_configured() {
     for (fd, socket) in [("3", "socket:[501]"), ("4", "socket:[502]"), ("5", "/dev/null")] {
         std::os::unix::fs::symlink(socket, dir.path().join("proc/77/fd").join(fd)).unwrap();
     }
-    // Port 2222 has a listener. Port 6010 is left out, because it is a port forwarding on loopback.
+    // An SSH server listens on port 2222. Port 6010 is left out, because its socket is bound to loopback and so belongs to SSH port
+    // forwarding.
     assert_eq!(machine.ssh_ports(), BTreeSet::from([22, 2200, 2201, 2202, 2203, 2222]));
 }
 

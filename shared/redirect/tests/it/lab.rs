@@ -172,7 +172,7 @@ impl Lab {
         self.start(self.agent(machine, user, &task));
     }
 
-    /// Starts a server on the machine with the sidecar, as a program of this name.
+    /// Starts a server on the machine with the sidecar. The server's process gets the name `program`.
     pub fn serve_as(&mut self, program: &str, port: &str) {
         let path = self.dir().join(program);
         std::fs::copy(std::env::current_exe().unwrap(), &path).unwrap();
@@ -302,7 +302,7 @@ impl OpenConnection {
         self.again() == "still there"
     }
 
-    /// Sends once more, and returns the answer.
+    /// Sends one more line over the open socket, and returns the response.
     pub fn again(&mut self) -> String {
         self.input.as_ref().unwrap().write_all(b"still there\n").unwrap();
         self.line()

@@ -1,4 +1,4 @@
-//! Tests where each kind of connection arrives. Every rule of the table has a case.
+//! Tests which server receives each kind of connection. Every rule of Ursa's nftables table has a test case.
 use crate::lab::{APP, Lab, SIDECAR};
 
 /// A case: the calling machine and user, the protocol, the called address, and the server that must answer.
@@ -47,14 +47,14 @@ fn a_machine_captures_the_mesh_and_its_inbounds() {
             ("vm", SIDECAR, "tcp", "198.18.0.10:8080", "sidecar:15006"),
             ("vm", SIDECAR, "tcp", "[fd18::10]:8080", "sidecar:15006"),
             ("vm", SIDECAR, "tcp", "198.18.0.10:8081", "app:8081"),
-            // The sidecar's resolver calls this address to find out whether the table is in effect.
+            // The sidecar's DNS resolver connects to this address to test whether the nftables rules are active.
             ("vm", SIDECAR, "tcp", "243.255.255.254:53", "sidecar:15053"),
         ],
     );
-    // Inbound calls reach the application from these addresses.
+    // The sidecar forwards inbound connections from the source addresses 127.0.0.6 and ::6. These must reach the application directly.
     assert_eq!(lab.call_from("vm", SIDECAR, "127.0.0.6", ("198.18.0.10", 8080)), "app:8080");
     assert_eq!(lab.call_from("vm", SIDECAR, "::6", ("fd18::10", 8080)), "app:8080");
-    // Excluded callers.
+    // Connections from excluded source addresses reach the application directly.
     assert_eq!(lab.call_from("peer", 0, "198.18.0.22", ("198.18.0.10", 8080)), "app:8080");
     assert_eq!(lab.call_from("peer", 0, "fd18::22", ("fd18::10", 8080)), "app:8080");
 }
@@ -84,7 +84,7 @@ fn a_pod_captures_everything_but_what_is_excluded() {
             ("vm", APP, "tcp", "[fd18::20]:80", "sidecar:15001"),
             ("vm", APP, "tcp", "241.7.9.4:80", "sidecar:15001"),
             ("vm", SIDECAR, "tcp", "198.18.0.20:80", "peer:80"),
-            // Another sidecar's application.
+            // The connections of a second application go to that application's own sidecar.
             ("vm", 1001, "tcp", "198.18.0.20:80", "sidecar:16001"),
             ("vm", 1001, "tcp", "[fd18::20]:80", "sidecar:16001"),
             ("peer", 0, "tcp", "198.18.0.10:8082", "sidecar:16006"),
@@ -104,7 +104,8 @@ fn a_pod_captures_everything_but_what_is_excluded() {
             ("vm", APP, "udp", "198.18.0.21:53", "peer:53"),
             ("vm", 1002, "udp", "198.18.0.20:53", "peer:53"),
             ("vm", SIDECAR, "udp", "198.18.0.20:53", "peer:53"),
-            // Different users send from the same source port, which connection tracking still remembers.
+            // Different users send from the same source port. The connection tracking entry of the previous query still exists, but must
+            // not decide where the next query goes.
             ("vm", APP, "udp from one port", "198.18.0.20:53", "sidecar:15053"),
             ("vm", SIDECAR, "udp from one port", "198.18.0.20:53", "peer:53"),
             ("vm", APP, "udp from one port", "198.18.0.20:53", "sidecar:15053"),

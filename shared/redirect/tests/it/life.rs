@@ -85,7 +85,8 @@ fn a_dry_run_prints_what_would_be_done() {
     lab.vm(&format!("sh {}", lab.file("install.sh", script).display()));
     let by_script = state();
     lab.redirect(INSTALL);
-    // The script has the same result as the command, except for the note with the table's checksum.
+    // Running the script from `--dry-run` gives the same state as running `install`, except that the script stores no checksum in the
+    // table.
     assert_eq!(by_script, state());
     let script = lab.redirect("uninstall --dry-run");
     lab.vm(&format!("sh {}", lab.file("uninstall.sh", &script).display()));
@@ -118,7 +119,7 @@ fn dns_is_redirected_while_the_resolver_runs() {
     let (succeeded, text) = lab.redirect_as(0, "dns on");
     assert!(!succeeded && text.contains("install` first"), "{text}");
 
-    // The resolver runs.
+    // The sidecar's resolver is already running, so `install` redirects DNS at once.
     lab.redirect(&format!("{INSTALL} --redirect-dns"));
     assert_eq!(ask(&lab), "sidecar:15053");
     // Some applications use one socket for all their queries.
@@ -160,7 +161,7 @@ fn it_comes_back_when_somebody_removes_it() {
         wait(&lab);
         assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "sidecar:15006", "{removal}");
     }
-    // A later installation with other settings is not undone.
+    // If a later `install` changes the settings, the running `keep` command must not restore the old ones.
     lab.redirect("install --kuma-dp-user 5678 --inbound-ports 8081");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:8080"), "app:8080");
 }

@@ -16,7 +16,7 @@ fn ssh_is_never_captured() {
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:2200"), "sshd:2200");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:22"), "app:22");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:2222"), "sidecar:15006");
-    // SSH stays reachable even if the table captures every port.
+    // SSH stays reachable even if the nftables table redirects every port.
     lab.vm("nft flush map inet ursa ports; nft add element inet ursa ports { 1-65535 : 15006 }");
     assert_eq!(lab.call("peer", 0, "tcp", "198.18.0.10:2200"), "sshd:2200");
 }
@@ -75,7 +75,7 @@ fn a_changed_table_is_noticed() {
         report["state"].as_str().unwrap().to_owned()
     };
     assert_eq!(state(), "installed");
-    // An intended change does not count as an alteration.
+    // `dns on` changes the nftables table on purpose, so the report must not show the table as `altered`.
     lab.redirect("dns on");
     assert_eq!(state(), "installed");
     for change in [

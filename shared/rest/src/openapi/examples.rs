@@ -13,7 +13,7 @@ pub(super) fn of(kind: Kind) -> Option<Value> {
         .or_else(|| other(kind))
 }
 
-/// The example for a kind that the manual has no example of.
+/// Returns an example resource for a kind that has no example in the documentation.
 fn other(kind: Kind) -> Option<Value> {
     let (name, mut more) = match kind {
         Kind::Zone => ("east", json!({"enabled": true})),

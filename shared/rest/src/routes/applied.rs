@@ -1,5 +1,5 @@
-//! `GET /zones/_applied?revision=N&history=H&wait=5s`: shows which zones have stored a revision, by default the newest. Everyone may ask;
-//! only administrators and users with a role may wait.
+//! `GET /zones/_applied?revision=N&history=H&wait=5s`: shows which zones have stored a revision, by default the newest. Every caller may
+//! send this request, but only administrators and users with a role may use `wait`.
 
 use http::StatusCode;
 use ursa_api::applied::{Applied, ZoneState};

@@ -64,7 +64,8 @@ pub(super) async fn get(call: Call) -> Answer {
     let rotations = shown.collect();
     let mut warnings = Vec::new();
     for zone in &mut survey.zones {
-        // Omit the trusted roots: there is one per zone, and only rotations need them.
+        // Leave the trusted root certificates out of the response. Every zone lists one root per zone, and only CA rotations need this
+        // list.
         zone.trusted.clear();
         for facts in &zone.identities {
             let aging = facts.ca.iter().filter(|ca| ca.is_aging(Timestamp::now()));
@@ -94,7 +95,8 @@ struct Request {
     dry_run: bool,
 }
 
-/// Returns the key of the identity's CaRotation, the identity, and its active rotation if there is one. Fails if the caller may not change the identity.
+/// Looks up the MeshIdentity that the request's path names. Returns the key of its CaRotation, the MeshIdentity, and its active rotation if
+/// there is one. Fails if the caller may not change the MeshIdentity.
 fn subject(call: &Call) -> Result<(ResourceKey, MeshIdentity, Option<CaRotation>), Error> {
     if !call.api().site.is_global() || call.api().read_only {
         return Err(Error::bad_request(

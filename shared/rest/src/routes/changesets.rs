@@ -110,7 +110,7 @@ impl Request {
         Ok(Self { put, delete })
     }
 
-    /// Returns the ops and their warnings. `mesh` is the default for resources that name none.
+    /// Validates the request, and returns its store operations and warnings. `mesh` is the default for resources that name no mesh.
     pub(super) async fn plan(self, call: &Call, mesh: &str, title: &'static str) -> Result<(Vec<Op>, Vec<String>), Error> {
         let mut plan = Plan::default();
         plan.put(call, self.put, mesh).await?;
@@ -131,7 +131,8 @@ struct Plan {
 }
 
 impl Plan {
-    /// Plans the puts. Each resource is checked against the state after the previous ones.
+    /// Validates the resources to write, and adds their operations to the plan. Each resource is checked as if the previous ones were
+    /// already stored.
     async fn put(&mut self, call: &Call, documents: Vec<Value>, default_mesh: &str) -> Result<(), Error> {
         let mut all = Vec::with_capacity(documents.len());
         for (n, document) in documents.into_iter().enumerate() {
@@ -237,7 +238,8 @@ impl Plan {
     }
 }
 
-/// Returns a resource of `ops` that has changed since the revision `unchangedSince`. Returns `None` if none has, or if the parameter is absent.
+/// Returns the key of a resource in `ops` that has changed since the revision in the query parameter `unchangedSince`. Returns `None` if no
+/// such resource has changed, or if the parameter is absent.
 fn changed_since(call: &Call, ops: &[Op]) -> Result<Option<ResourceKey>, Error> {
     let asked = call.query.first("unchangedSince");
     if asked.is_empty() {
@@ -311,8 +313,9 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         outdated = plan::Plan::differs(&call, &changes, planned).await?;
     }
     if let Some(why) = &outdated {
-        // The request may be a retry whose first attempt already made the change. Only the store can detect that. So propose an op whose
-        // precondition always fails: the store returns the earlier result if it knows the request id, and otherwise rejects the op.
+        // The request may be a retry whose first attempt already made the change. Only the store can detect that. So propose an operation
+        // whose precondition always fails. If the store knows the request id, it returns the result of the first attempt. Otherwise it
+        // rejects the operation.
         let Some(op) = ops.first().filter(|_| id.chosen && !dry_run) else {
             return Err(Error::precondition_failed(why.clone()));
         };
@@ -329,7 +332,8 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
             false => None,
         };
         let shown = changes.iter().filter(|change| !change.key.kind().descriptor().internal);
-        // A caller who may delete a mesh or replace a secret may lack permission to read the secret.
+        // Show a resource's content only if the caller may read it. A caller who may delete a mesh or replace a secret may lack permission
+        // to read the secret.
         let shown = shown.map(|change| valued(change, call.may_read(&change.key)));
         let revision = call.catalog.durable.revision();
         warnings.extend(aborts.warnings(true));

@@ -109,7 +109,7 @@ pub(super) async fn put(kind: Kind, ProvisionalCall(mut call): ProvisionalCall, 
     decide_and_commit(&mut call, id, &Replacement { request, document }).await
 }
 
-/// The parts of a write that stay the same if it must be planned again on a newer view.
+/// The parts of a write request that stay the same if the write must be planned again on a newer store view.
 struct Request {
     kind: Kind,
     wait: Option<Wait>,
@@ -169,9 +169,10 @@ async fn decide_put(call: &Call, request: &Request, document: &Document, repeat:
     })
 }
 
-/// Checks `If-Match` and `If-None-Match`. Returns `None` if the headers are absent or their conditions are met. A condition may fail only
-/// because the request is a retry. So if `repeat` is set, a failed condition gives a precondition that the store rejects unless it knows
-/// the request id. Source: RFC 9110, section 13.1.
+/// Checks `If-Match` and `If-None-Match`. Returns `None` if the headers are absent or their conditions are met. A failed condition is an
+/// error, unless `repeat` says that the request may be a retry. The first attempt may be the reason why the condition fails now, so this
+/// function then returns a store precondition that cannot be met. The store returns the first attempt's result if it knows the request id,
+/// and otherwise rejects the write. Source: RFC 9110, section 13.1.
 fn requested_precondition(call: &Call, subject: &ResourceKey, repeat: bool) -> Result<Option<Expect>, Error> {
     let present = call.catalog.get(subject).map(|resource| tag(resource));
     let names = |header: HeaderName| {
@@ -200,12 +201,12 @@ pub(super) struct Plan {
     pub(super) subject: ResourceKey,
     /// The title for error responses.
     pub(super) title: &'static str,
-    /// The first op writes the resource itself.
+    /// The store operations. The first one writes the resource `subject` itself.
     pub(super) ops: Vec<Op>,
     pub(super) warnings: Vec<String>,
 }
 
-/// Plans to create or replace a resource of a mesh that exists.
+/// Plans the creation or replacement of a resource. The resource's mesh must exist.
 pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Plan, Error> {
     let existing = key(kind, mesh, name).and_then(|k| catalog.get(&k).cloned());
     if let Some(stored) = existing.as_ref().filter(|stored| is_zone_export(&api.site, stored, document)) {
@@ -268,8 +269,8 @@ fn is_zone_export(site: &Site, stored: &Resource, document: &Document) -> bool {
         && document.spec == stored.spec
 }
 
-/// Builds a plan that changes nothing and returns a warning. It is used instead of an error, which would stop `kumactl apply` in the middle
-/// of a file.
+/// Builds a plan that leaves a zone's resource unchanged and only returns a warning. An error would stop `kumactl apply` in the middle of a
+/// file.
 fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
     let zone = stored.zone().unwrap_or_default();
     Plan {
@@ -326,7 +327,7 @@ pub(super) async fn delete(kind: Kind, ProvisionalCall(mut call): ProvisionalCal
     decide_and_commit(&mut call, id, &Removal(request)).await
 }
 
-/// Refuses to delete what belongs to another control plane, or is in use.
+/// Fails if the resource may not be deleted, because another control plane owns it or because it is in use.
 pub(super) fn may_delete(api: &Api, catalog: &Catalog, existing: &Resource) -> Result<(), Error> {
     refuse(DELETE, rules::check_owned(&api.site, existing))?;
     refuse(DELETE, check::unused(catalog, &api.backend.unknown_zones(), &existing.key))
@@ -339,9 +340,10 @@ fn decide_delete(call: &Call, request: &Request, repeat: bool) -> Result<Decisio
     call.require_change(&subject, None)?;
     let expect = match call.catalog.get(&subject) {
         Some(existing) => may_delete(call.api(), &call.catalog, existing).map(|()| Expect::Present)?,
-        // An active rollout creates this resource. Zones have it, although it is not stored.
+        // The resource is not in the store, but an active rollout creates it, so zones already have it. Do not respond with 404.
         None if is_in_rollout(&call.catalog, &subject) => Expect::Absent,
-        // A retried delete finds the resource already gone. Propose it anyway, so that the store returns the first request's result.
+        // The request may be a retry whose first attempt already deleted the resource. Propose the delete anyway, so that the store can
+        // return the first attempt's result.
         None if repeat => Expect::Present,
         None => return Err(Error::not_found(DELETE)),
     };

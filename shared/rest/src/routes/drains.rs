@@ -104,8 +104,8 @@ async fn change(call: Call, body: Body, goal: Goal) -> Answer {
     let (op, conflict) = match next {
         Ok(None) => return Ok(success(catalog, Vec::new())),
         Ok(Some(record)) => (record.put(zone, &catalog.durable), None),
-        // An earlier attempt of this request may have caused the conflict. So propose an op whose precondition always fails: the store
-        // returns the earlier result if it knows the request id, and otherwise rejects the op.
+        // An earlier attempt of this request may have caused the conflict. So propose an operation whose precondition always fails. If the
+        // store knows the request id, it returns the earlier attempt's result. Otherwise it rejects the operation.
         Err(Refusal::Conflict(why)) if id.chosen => {
             let expect = Expect::Version(NO_VERSION);
             (ursa_model::drain::key(zone).map(|key| Op::Delete { key, expect }), Some(why))

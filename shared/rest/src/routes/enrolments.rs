@@ -1,4 +1,5 @@
-//! Enrols machines. A user who may generate zone or dataplane tokens creates an enrolment token. One machine, or each machine of a [`fleet`], exchanges it for its credential.
+//! Enrols machines. A user who may generate zone or dataplane tokens creates an enrolment token. A machine exchanges that token for its own
+//! credential. All machines of a [`fleet`] use the same enrolment token.
 //!
 //! A global control plane enrols zones; a zone control plane enrols workloads. The token contains what the machine needs to find and verify the
 //! control plane: its addresses, and the CA of its certificate.
@@ -102,7 +103,7 @@ struct EnrolmentRequest {
 }
 
 impl EnrolmentRequest {
-    /// Reads the request, if the caller may make it.
+    /// Parses and validates the request body. Fails if the caller lacks permission to create this enrolment.
     async fn read(call: &Call, body: Body) -> Result<Self, Error> {
         let mut fields = Fields::read(call, body).await?;
         let (kind, name, mesh) = (fields.text("kind"), fields.text("name"), fields.text("mesh"));
@@ -202,7 +203,8 @@ fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
         stored.is_ok_and(|stored| stored.has_ended(Timestamp(now.0.saturating_sub(KEPT))))
     };
     let all = call.catalog.list(Kind::Enrolment);
-    // Skip the Enrolments that record the slots of a fleet's machines. A slot is kept as long as its machine exists.
+    // Skip the Enrolments that record which machines have joined with a shared (fleet) token. Such a record is kept as long as its machine
+    // exists.
     let old = all
         .iter()
         .filter(|resource| resource.owner.is_none() && resource.label(ursa_backend::fleet::MACHINE).is_none())
@@ -215,7 +217,7 @@ fn remove_old(call: &Call, now: Timestamp) -> Vec<Op> {
     old.collect()
 }
 
-/// `POST /enrolments`: makes a token.
+/// `POST /enrolments`: creates an enrolment token.
 pub(super) async fn post(call: Call, body: Body) -> Answer {
     call.require_role(ACCESS)?;
     let entrance = entrance(&call)?;
@@ -342,7 +344,8 @@ pub(super) async fn redeem(call: Call, body: Body) -> Answer {
     .await)
 }
 
-/// Signs the credential of an enrolled machine, and returns the answer that contains it. `machine` names a machine of a fleet.
+/// Signs the credential of an enrolled machine, and returns the response body that contains it. `machine` is the machine's name if it
+/// joined with a token that several machines share.
 async fn credential(call: &Call, enrolment: &Enrolment, machine: Option<String>) -> Result<Value, Error> {
     let (entrance, name) = (entrance(call)?, &enrolment.name);
     let mesh = enrolment.mesh.clone().unwrap_or_default();

@@ -98,7 +98,7 @@ fn filter(call: &Call) -> Result<Filter, Error> {
     })
 }
 
-/// Parses `<kind>`, `<kind>/<name>`, or `<kind>/<mesh>/<name>`, as the log names resources.
+/// Parses the `subject` filter: `<kind>`, `<kind>/<name>`, or `<kind>/<mesh>/<name>`. The log names resources in the same way.
 fn subject(text: &str) -> Result<Subject, Error> {
     if text.is_empty() {
         return Ok(Subject::default());
@@ -228,13 +228,13 @@ struct Recorded {
 
 impl Source for Recorded {
     const NAME: &'static str = "events-follower";
-    /// Interval of keep-alives. It is short, so that the GUI quickly notices a node that hangs. This is cheap, because there are at most
-    /// [`MAX_FOLLOWERS`] streams.
+    /// Interval of keep-alive messages. It is short, so that the GUI quickly notices when the control plane hangs. This is cheap, because
+    /// there are at most [`MAX_FOLLOWERS`] streams.
     const ALIVE: Duration = Duration::from_secs(1);
 
     async fn next(&mut self) -> Result<Option<Bytes>, WhyEnded> {
         if !std::mem::replace(&mut self.greeted, true) {
-            // Sent at once, so that the client sees that it is connected.
+            // Send a keep-alive message first, so that the client sees at once that it is connected.
             return Ok(Some(self.alive()));
         }
         // Mark the receiver as seen before reading, so that an event recorded during the read triggers another read.

@@ -1,5 +1,5 @@
-//! `GET /_health`: the checks of zones, proxies, calls and rollouts. `GET /_health/services`: the state of each service. Both take `mesh`. This module gathers
-//! the evidence, and [`ursa_diagnosis`] evaluates it.
+//! `GET /_health` returns the health checks of zones, proxies, traffic and rollouts. `GET /_health/services` returns the state of each
+//! service. Both accept the parameter `mesh`. This module gathers the input data, and [`ursa_diagnosis`] evaluates it.
 
 use futures::future::join;
 use http::StatusCode;
@@ -14,7 +14,8 @@ use crate::{
     error::Error,
 };
 
-/// The maximum age of a relevant `ClockDiffers` event, in milliseconds. While a clock is wrong, its zone repeats the event within this time.
+/// The health check ignores `ClockDiffers` events that are older than this, in milliseconds. A zone whose clock is still wrong repeats the
+/// event within this time.
 const CLOCK_EVENTS: u64 = 5 * 60 * 1000;
 /// Maximum number of `ClockDiffers` events that are read.
 const MAX_CLOCK_EVENTS: usize = 100;
@@ -40,8 +41,8 @@ pub(super) async fn judge<T: Send + 'static>(diagnosis: impl FnOnce() -> T + Sen
     verdict.map_err(|_| Error::internal("Could not judge the health"))
 }
 
-/// Collects the evidence for a diagnosis. It asks the zones for their findings and, if `calls` is set, for the matching traffic data. It
-/// also reads the events that explain failures.
+/// Collects the input data for a health diagnosis. It asks the zones for their traffic alarms and, if `calls` is set, for the traffic data
+/// that matches this query. It also reads the events that explain failures.
 pub(super) async fn gather(call: &Call, mesh: Option<&str>, calls: Option<Query>) -> Result<Evidence, Error> {
     let mut evidence = Evidence::new(call.catalog.clone(), call.api().site.zone_name(), mesh, Timestamp::now());
     if call.api().backend.respondent().is_some() {

@@ -71,7 +71,7 @@ pub(super) async fn openapi(call: Call) -> Answer {
 struct WhoAmI<'a> {
     name: &'a str,
     groups: &'a [String],
-    /// Explains why the token has no groups, if it lacks the claim.
+    /// A warning that the caller's token lacks the configured groups claim. `None` otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
     warnings: Option<[String; 1]>,
 }
@@ -104,8 +104,9 @@ struct MyAccess<'a> {
     allowed: Option<bool>,
 }
 
-/// `GET /who-am-i/access`: the caller's permissions beyond public reads. With `access`, `type`, `mesh` and `name`, it also checks that action.
-/// Conditions on a resource's content are ignored.
+/// `GET /who-am-i/access`: lists what the caller may do, in addition to the reads that everyone may do. If the query parameters `access`,
+/// `type`, `mesh` and `name` describe an action, the response also says whether that action is allowed. This check ignores role conditions
+/// on a resource's content.
 pub(super) async fn my_access(call: Call) -> Answer {
     let admin = call.api().access.is_admin(&call.caller.user);
     let rules = call.roles().0.iter().flat_map(|role| &role.rules).collect();

@@ -1,8 +1,8 @@
-//! The inspect endpoints of kumactl and Kuma's GUI: which policies apply to which proxy, and which proxies a policy selects. Lists of policies are ordered in
-//! rising precedence.
+//! The inspect endpoints of kumactl and Kuma's GUI: which policies apply to which proxy, and which proxies a policy selects. Lists of
+//! policies are ordered from lowest to highest precedence.
 //!
-//! Source: Kuma, `pkg/api-server/{inspect_endpoints,inspect_mesh_service,resource_inspect_endpoints,dataplane_layout_endpoint}.go`; the answers:
-//! `api/openapi/specs/api.yaml`.
+//! Source: Kuma, `pkg/api-server/{inspect_endpoints,inspect_mesh_service,resource_inspect_endpoints,dataplane_layout_endpoint}.go`, and
+//! `api/openapi/specs/api.yaml` for the responses.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -43,7 +43,7 @@ pub(super) fn routes(mut router: Routes) -> Routes {
     for kind in ALL.iter().copied().filter(|k| k.descriptor().policy.is_some()) {
         let item = format!("/meshes/{{mesh}}/{}/{{name}}", kind.descriptor().path);
         router = router.route(&format!("{item}/dataplanes"), get(async move |call: Call| attachments(kind, &call)));
-        // kumactl uses the spelling with a hyphen.
+        // Serve both spellings of the path, because kumactl requests `-resources`.
         for resources in ["_resources", "-resources"] {
             router = router.route(
                 &format!("{item}/{resources}/dataplanes"),
@@ -109,7 +109,7 @@ fn kri_of(call: &Call, part: &str) -> Result<Kri, Error> {
     call.param(part).parse().map_err(Error::bad_request)
 }
 
-/// The Dataplanes that meet a condition, as a page.
+/// Responds with one page of the Dataplanes for which `wanted` returns true.
 fn page_of(call: &Call, wanted: impl Fn(&Parsed<Dataplane>) -> bool) -> Answer {
     let size = call.query.size()?;
     let filter = Filter::by_name(&call.query);

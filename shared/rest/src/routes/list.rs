@@ -31,7 +31,7 @@ pub(super) struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// Cuts a page out of everything that matches.
+    /// Builds one page from the full list `all`. The page starts at the request's `offset` and has at most `size` items.
     pub(super) fn cut(call: &Call, size: usize, all: Vec<T>) -> Result<Self, Error> {
         let offset = call.query.offset()?;
         let total = all.len();

@@ -39,7 +39,8 @@ pub(super) async fn find(call: &Call, mesh: &str) -> Result<Vec<LostProxy>, Erro
             let is_back = ResourceKey::new(Kind::Dataplane, &subject.mesh, &subject.name).is_ok_and(|key| call.catalog.get(&key).is_some());
             !is_back && seen.insert((subject.mesh.clone(), subject.name.clone()))
         });
-        // A proxy that reconnected and then shut down cleanly has no Dataplane either, but is not lost.
+        // Remove the proxies that connected again after they were lost. Such a proxy may have shut down cleanly since, so a missing
+        // Dataplane does not prove that it is still lost.
         if let Some(first) = lost.iter().map(|event| event.time).min() {
             let connections = read(&*events, mesh, Reason::ProxyConnected, first, MAX_CONNECTIONS).await?;
             let newest: HashMap<_, _> = connections.iter().rev().map(|event| (&event.subject, event.id)).collect();
@@ -56,7 +57,7 @@ pub(super) async fn find(call: &Call, mesh: &str) -> Result<Vec<LostProxy>, Erro
     Ok(lost.into_iter().map(item).collect())
 }
 
-/// Events of one reason, newest first.
+/// Reads the events that have this `reason`, newest first.
 pub(super) async fn read(events: &dyn Events, mesh: &str, reason: Reason, since: Timestamp, limit: usize) -> Result<Vec<Event>, Error> {
     let filter = Filter {
         mesh: mesh.to_owned(),

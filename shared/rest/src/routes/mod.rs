@@ -150,7 +150,8 @@ pub fn router_with(api: Api, more: Router) -> Router {
     }
     let no_method = async || Error::no_method();
     let gui = gui::router(shared.api.gui);
-    // Use the ordinary gate for the additional routes, because their handlers cannot work with provisional views.
+    // Use the middleware `gate` instead of `gate_early` for the additional routes. Their handlers cannot work with a store view that no
+    // Raft quorum has confirmed.
     let more = more
         .method_not_allowed_fallback(no_method)
         .layer(middleware::from_fn_with_state(shared.clone(), gate::gate));
@@ -211,7 +212,7 @@ fn overview_routes(mut router: Routes, kind: Kind, collection: &str, items: bool
     router
 }
 
-/// Answers PUT and DELETE with the reason why the kind is read-only.
+/// Adds PUT and DELETE handlers that reject the request and say why the kind is read-only.
 fn read_only(why: &'static str, item: MethodRouter<Arc<Shared>>) -> MethodRouter<Arc<Shared>> {
     item.put(async move || Error::read_only(why))
         .delete(async move || Error::read_only(why))
@@ -223,7 +224,7 @@ type Answer = Result<Response, Error>;
 /// State extractor of handlers that need nothing else.
 type SharedState = State<Arc<Shared>>;
 
-/// A plain-text answer, for tokens.
+/// Builds a plain-text response. The token endpoints use it.
 fn text(body: String) -> Response {
     ([(http::header::CONTENT_TYPE, "text/plain")], body).into_response()
 }

@@ -1,8 +1,8 @@
 //! `POST /_rollback`: restores resources to their state at a revision, in one new changeset. For administrators.
 //!
-//! Body: `{"to": revision or time, "type", "mesh", "name", "history", "dryRun"}`. Only `to` is required; `type`, `mesh` and `name` narrow the rollback. The
-//! answer lists what was changed and what was skipped. A rollback takes the same path as other writes ([`crate::write`]): request ids, preconditions, the
-//! audit log, latency stages, the wait for zones.
+//! Body: `{"to": revision or time, "type", "mesh", "name", "history", "dryRun"}`. Only `to` is required; `type`, `mesh` and `name` narrow
+//! the rollback. The response lists what was changed and what was skipped. A rollback runs through the same code as other writes
+//! ([`crate::write`]). So it has request ids, preconditions, audit logging and latency measurements, and it can wait for zones.
 
 use axum::{
     body::Body,
@@ -108,19 +108,21 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         id,
         wait,
     };
-    // Propose even if there is nothing to do: only the store knows whether this is a retry.
+    // Propose the write even if it changes nothing. The request may be a retry, and only the store can detect that and return the first
+    // attempt's result.
     let answer = |applied: &Applied, after: Option<&Catalog>, warnings| answer(&call, to, applied, after, &skipped, warnings);
     Ok(commit_with(&call, write, answer).await)
 }
 
-/// Adds an op for each rollout that began after revision `to` and changes a selected resource. Such a resource needs a rollback even if its
-/// stored version is unchanged, because the zones already have the rollout's version.
+/// Makes the rollback conflict with each active rollout that began after revision `to` and changes a selected resource. If the plan has no
+/// operation on the rollout's resources, this adds one that changes nothing. The stored resource may be unchanged, but the zones already
+/// have the rollout's version, so it needs a rollback too.
 fn undo_rollouts(plan: &mut Plan, catalog: &Catalog, selection: &Selection, to: u64) {
     for rollout in Active::all(&catalog.durable).filter(|rollout| rollout.resource.create_revision > to) {
         let Some(key) = rollout.keys().find(|key| selection.has(key)) else {
             continue;
         };
-        // Do not list the rollout as skipped: the rollback either aborts it or is refused.
+        // Do not list the Rollout resource as skipped. Either the rollback aborts the rollout, or the rollback is rejected.
         plan.skipped.retain(|skipped| skipped.key != rollout.resource.key);
         if !plan.ops.iter().map(Op::key).any(|key| rollout.changes(key)) {
             plan.ops.insert(0, keep(catalog, key));
@@ -128,7 +130,7 @@ fn undo_rollouts(plan: &mut Plan, catalog: &Catalog, selection: &Selection, to: 
     }
 }
 
-/// The differences between now and `to`, as far as the caller may read them.
+/// Returns the differences between revision `to` and the newest revision, for the resources in `selection`.
 fn differences(catalog: &Catalog, selection: &Selection, to: u64) -> Result<Vec<Change>, Error> {
     let (has, one) = (|key: &ResourceKey| selection.has(key), selection.key());
     let wanted = one.as_ref().map_or(KeyFilter::Matching(&has), KeyFilter::Key);

@@ -42,7 +42,8 @@ use ursa_backend::Freshness;
 
 const START: &str = "Could not start the rollout";
 const FIND: &str = "Could not find the rollout";
-/// Maximum number of attempts for a user's action on a rollout. An attempt fails if the leader advances the rollout at the same moment.
+/// Maximum number of attempts for a user's action on a rollout, such as pause or abort. An attempt fails if the Raft leader advances the
+/// rollout at the same moment.
 const ATTEMPTS: u128 = 3;
 
 pub(super) fn routes(router: Routes) -> Routes {
@@ -82,7 +83,7 @@ struct Request {
     put: Vec<Value>,
     #[serde(default)]
     delete: Vec<Reference>,
-    /// The hash of a plan that must still be current.
+    /// The plan hash from an earlier dry run. If it is set, the rollout starts only if the plan still has this hash.
     plan: Option<String>,
 }
 
@@ -116,7 +117,8 @@ async fn create(call: Call, body: Body) -> Answer {
         Err(start::Error::Invalid(found)) => return Err(Error::invalid(START, found)),
         Err(start::Error::Conflict(why)) => (ResourceKey::mesh_itself(mesh).map_err(Error::bad_request)?, Err(why)),
     };
-    // A new rollout replaces an ended one of the same name. That deletes the old record, so the caller needs permission for the old rollout too.
+    // A new rollout replaces a finished rollout of the same name. That deletes the old Rollout resource, so the caller needs permission for
+    // the old rollout too.
     if let Some(ended) = call.catalog.get(&key).filter(|_| ops.is_ok())
         && require_all(&call, ended).is_err()
     {
@@ -175,7 +177,7 @@ async fn steer(mut call: Call, action: Action) -> Answer {
     }
 }
 
-/// Returns the step that performs an action, or the reason why the rollout cannot take that step now.
+/// Converts a user's action, such as pause or abort, to the rollout's next step. The inner `Err` says why the action is not possible now.
 fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(Active, Step), String>, Error> {
     let all = call.query.flag("all")?;
     let Some(rollout) = Active::of(stored) else {
@@ -199,8 +201,9 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
     Ok(step.map(|step| (rollout, step)))
 }
 
-/// Commits `ops`, and responds with the rollout's name and status. An `Err` in `ops` is a conflict, which an earlier attempt of the same
-/// request may have caused. For a conflict, this function proposes an op that the store rejects unless it knows the request id.
+/// Commits `ops`, and responds with the rollout's name and status. If `ops` is an `Err`, the request has a conflict, which its own earlier
+/// attempt may have caused. This function then proposes an operation that cannot succeed. The store returns the earlier attempt's result if
+/// it knows the request id, and otherwise rejects the operation.
 async fn commit(
     call: &Call,
     id: WriteId,

@@ -33,7 +33,7 @@ async fn answer(call: Call, suggest: fn(&MeshState<'_>, &[Flow]) -> Suggestions)
         mesh: Some(mesh.clone()),
         ..traffic::query(&call, Query::MAX_WINDOW)?
     };
-    // A suggestion is as much work as reading the history, so it has the same limit.
+    // Computing a suggestion costs about as much as reading the store's history, so both share one concurrency limit.
     let permit = call.history_permit().ok_or_else(Error::too_many_history_readers)?;
     let (windows, missing) = traffic::asked(&call, wanted).await?;
     let seconds = windows.iter().map(|window| window.seconds).min().unwrap_or(0);

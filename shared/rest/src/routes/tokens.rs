@@ -227,7 +227,7 @@ async fn issue<C: Claims + Send + 'static>(
     Ok(text(sign(call, family, mesh, claims, life, subject).await?.token))
 }
 
-/// Issues a token, signed with the newest key of its family.
+/// Issues a token, signed with the newest signing key for tokens of this `family`.
 pub(super) async fn sign<C: Claims + Send + 'static>(
     call: &Call,
     family: Family,
@@ -290,9 +290,9 @@ fn no_key(call: &Call, tokens: token::Kind, why: &NoKey, mesh: &str) -> Error {
     }
 }
 
-/// Explains what to do if a signing key is missing. The key for zone tokens never leaves the global: a federated zone has only its public
-/// half. Source: Kuma, `EnsureZoneTokenSigningKeyExists` in `pkg/defaults/components.go`, `MapZoneTokenSigningKeyGlobalToPublicKey` in
-/// `pkg/kds/context/context.go`.
+/// Explains what to do if a signing key is missing. The private key for zone tokens never leaves the global control plane; a federated zone
+/// has only the public key. Source: Kuma, `EnsureZoneTokenSigningKeyExists` in `pkg/defaults/components.go`,
+/// `MapZoneTokenSigningKeyGlobalToPublicKey` in `pkg/kds/context/context.go`.
 fn without_key(call: &Call, tokens: token::Kind, mesh: &str) -> &'static str {
     let of_the_global = call.api().site.is_federated();
     match tokens {

@@ -1,9 +1,11 @@
-//! `GET /traffic`: call rates, results and latency between workloads and services. The window is the last minute by default, and at most a week.
+//! `GET /traffic`: call rates, results and latency between workloads and services. The time window is the last minute by default, and at
+//! most a week.
 //!
-//! The filters `mesh`, `zone` and `service` match either side of a call. `from` is a workload, and `to` is a service's name or KRI. `sort` is `worst`, `calls`
-//! or `slowest`. `size` limits the number of edges and services. A global control plane asks its zones; those that do not answer are named in `missing`.
+//! The filters `mesh`, `zone` and `service` match either side of a call. `from` is a workload, and `to` is a service's name or KRI. `sort`
+//! is `worst`, `calls` or `slowest`. `size` limits the number of services and of edges (pairs of caller and service). A global control
+//! plane asks its zones for the data. The response field `missing` names the zones that did not respond.
 //!
-//! `GET /traffic/history`: the sum of the matching edges for each `step` of the window.
+//! `GET /traffic/history`: the total traffic that matches the filters, for each interval of length `step` in the time window.
 //!
 //! `GET /traffic/alarms`: the services whose incoming calls have degraded, each with the most likely cause.
 
@@ -51,7 +53,8 @@ pub(super) async fn history(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &History { step, steps, missing }))
 }
 
-/// Parses the `step` of a history, in seconds. The default depends on the window, and gives at most 170 steps.
+/// Parses the `step` parameter of `/traffic/history`, which is the interval between data points, into seconds. The default depends on the
+/// length of the time window, and gives at most 170 data points.
 fn step(text: &str, window: u64) -> Result<u64, Error> {
     let (minute, hour) = (Tier::Minutes.length(), Tier::Hours.length());
     let step = match text {
@@ -95,7 +98,7 @@ fn no_proxies() -> Error {
     Error::no_kind("this control plane has no proxies to ask".to_owned())
 }
 
-/// Queries the zones. Returns their windows, and the zones that did not answer.
+/// Asks the zones for their traffic statistics. Returns the statistics of each zone that responded, and a list of the zones that did not.
 pub(super) async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Vec<Missing>), Error> {
     let respondent = call.api().backend.respondent();
     let respondent = respondent.ok_or_else(no_proxies)?;
@@ -109,7 +112,7 @@ pub(super) async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Ve
     Ok((windows, missing))
 }
 
-/// Parses the filters and the window of a request. `window` is the default, in seconds.
+/// Parses the filters and the time window of a traffic request. `window` is the default length of the time window, in seconds.
 pub(super) fn query(call: &Call, window: u64) -> Result<Query, Error> {
     let text = |name: &str| Some(call.query.first(name).to_owned()).filter(|text| !text.is_empty());
     let window = text("window").map_or(Some(window), |text| seconds(&text));

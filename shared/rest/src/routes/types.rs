@@ -81,8 +81,8 @@ struct Types {
     resources: Vec<Type>,
 }
 
-/// `GET /_resources`. As in Kuma, `readOnly` does not reflect that Dataplanes cannot be written at the global control plane (Kuma,
-/// `pkg/api-server/mappers/resource_type_description.go`).
+/// `GET /_resources`: lists the resource kinds. Dataplanes cannot be written at the global control plane, but the field `readOnly` does not
+/// show this, as in Kuma (`pkg/api-server/mappers/resource_type_description.go`).
 ///
 /// The response to kumactl omits the kinds that Kuma does not have. Otherwise `kumactl export` would list those kinds in a second comment
 /// at the top of its output, and `kumactl apply` cannot read such a file (Kuma, `app/kumactl/cmd/export/export.go`).

@@ -88,7 +88,7 @@ fn before(position: Position) -> Revision {
     position.revision.saturating_sub(u64::from(position.part.is_some()))
 }
 
-/// Answers a list with `?watch`.
+/// Starts the streaming response to a list request that has `?watch`.
 pub(super) fn start(kind: Kind, overview: bool, call: &Call) -> Answer {
     if overview {
         let reason = "an overview cannot be watched: watch the list without _overview, and that of the insights";
@@ -175,11 +175,11 @@ struct Watcher {
     filter: Filter,
     form: Form,
     history: HistoryId,
-    /// The client has everything up to this position.
+    /// The stream position up to which the client has received all changes.
     at: u64,
-    /// The position that the client resumed from. Cleared at the first read of the feed.
+    /// The stream position that the client asked to resume from. It is cleared after the first read of the change feed.
     resumed: Option<Position>,
-    /// A partly sent batch, and how many of its changes are done.
+    /// The batch of changes that is being sent to the client. The field `done` counts how many of its changes are already handled.
     batch: Option<Arc<Batch>>,
     done: usize,
     /// Whether the client has fallen so far behind that its next changes are no longer available.
@@ -239,7 +239,8 @@ impl Watcher {
         self.form.message(id.as_deref(), &mark)
     }
 
-    /// The next chunk of the initial list. It is empty if no examined resource matches, and `None` at the end of the list.
+    /// Returns the next chunk of the initial list. The chunk is empty if none of the resources examined in this call matches the filter.
+    /// Returns `None` at the end of the list.
     fn listed(&mut self) -> Option<Bytes> {
         let Stage::Listing(listing) = &mut self.stage else {
             return None;
@@ -352,7 +353,7 @@ impl Source for Watcher {
     }
 
     fn alive(&mut self) -> Bytes {
-        // Advance the resume position, even though none of the client's resources has changed.
+        // Advance the position from which the client can resume, even though none of the resources that it watches has changed.
         if let Ok(Next::NothingUpTo(reached)) = self.feed.after(self.history, self.at) {
             self.at = reached;
         }

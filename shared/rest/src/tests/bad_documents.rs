@@ -200,7 +200,7 @@ async fn a_broken_key_in_the_store_is_named() {
     }
     t.check().await;
 
-    // The invalid key does not prevent a control plane from starting, with or without an administrator's token.
+    // The invalid signing key must not prevent a control plane from starting, whether or not an administrator's token is already stored.
     let made = bootstrap::ensure_defaults(&server.memory, &Site::Global, &bootstrap::Options::default()).await;
     assert_eq!(made.unwrap().admin_token.unwrap(), server.admin);
     let bare = Memory::new(&Site::Global);

@@ -115,7 +115,7 @@ async fn what_somebody_else_has_changed_meanwhile_stays() {
     server.put(path, mine.clone()).await.is(201);
     let read = server.get(path).await.is(200);
     let since = format!("?unchangedSince={}&history={}", read.revision(), read.header("ursa-history"));
-    // A change of another resource does not count as a change of this one.
+    // A change of another resource must not make the `unchangedSince` condition fail.
     server
         .put("/meshes/default/meshtrafficpermissions/two", a_permission("default", "two"))
         .await

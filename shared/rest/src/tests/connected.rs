@@ -1,4 +1,4 @@
-//! How many proxies of a service are connected, in its status.
+//! Tests the count of connected proxies in the status of a service.
 
 use ursa_model::Labels;
 use ursa_state::observed::Observation;

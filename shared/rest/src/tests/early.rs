@@ -1,4 +1,5 @@
-//! Tests writes that the leader plans on its own provisional view, without first confirming with a quorum that this view is the newest.
+//! Tests writes that the Raft leader plans on a provisional view. That is the leader's local state, used without first confirming with a
+//! quorum that it is the newest.
 
 use super::*;
 use crate::Info;
@@ -8,7 +9,7 @@ use ursa_state::{Applied, Catalog};
 
 const PATH: &str = "/meshes/default/meshtrafficpermissions/p";
 
-/// Outcome of a proposal in the provisional term.
+/// The outcome that the fake leader gives to a write that was planned on its local, unconfirmed view.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Outcome {
     Committed,
@@ -17,15 +18,16 @@ enum Outcome {
     Unknown(bool),
 }
 
-/// A node that believes it is the leader.
+/// A fake backend: a Raft node that believes it is the leader.
 struct Leader {
     memory: Memory,
     /// The node's outdated view, if it has one.
     old: Option<Catalog>,
     outcome: Outcome,
-    /// The error for proposals after a read barrier, if they should fail.
+    /// If set, a proposal that follows a read barrier (a linearizable read) fails with this error.
     later: Option<ProposeError>,
-    /// A record of the backend calls, in order: proposals on a provisional view, read barriers, and normal proposals.
+    /// A record of the backend calls, in order: `early` for a proposal that was planned on an unconfirmed view, `barrier` for a
+    /// linearizable read, and `propose` for a normal proposal.
     seen: Mutex<Vec<&'static str>>,
 }
 
@@ -108,7 +110,7 @@ async fn a_leader_that_commits_asks_nobody_first() {
     server.put(PATH, a_permission("default", "p")).await.is(200);
     server.delete(PATH).await.is(200);
     assert_eq!(seen(&leader), ["early", "early", "early"]);
-    // Only the write of a single resource may skip the read barrier.
+    // Only a write of a single resource may skip the read barrier (the leader's check with a quorum). A GET must not skip it.
     server.get(PATH).await.is(404);
     assert_eq!(seen(&leader), ["barrier"]);
 }
@@ -145,13 +147,13 @@ async fn a_refusal_is_decided_on_the_newest() {
     server.put(PATH, a_permission("default", "p")).await.is(201);
     let now = server.memory.now();
     let (server, leader) = led(&server, Some(old), Outcome::Committed);
-    // In the old view neither the mesh nor the resource exists.
+    // The leader's outdated view has neither the mesh `new` nor the resource at `PATH`. Both requests must still succeed.
     let path = "/meshes/new/meshtrafficpermissions/q";
     server.put(path, a_permission("new", "q")).await.is(201);
     assert_eq!(seen(&leader), ["barrier", "propose"]);
     server.delete(PATH).await.is(200);
     assert_eq!(seen(&leader), ["barrier", "propose"]);
-    // If a rejection is confirmed on the newest view, the response carries the revision of that view.
+    // The 404 is confirmed on the newest view, so the response must carry the revision of that view, not of the outdated one.
     let got = server.delete(PATH).await.is(404);
     assert_eq!(got.revision(), server.memory.now().durable.revision());
     assert!(got.revision() > now.durable.revision());
@@ -189,7 +191,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
         let created = late.memory.now();
         assert_eq!(created.durable.get(&key()).unwrap().version, 1, "{committed}");
         assert!(created.durable.revision() > before);
-        // The first delete was committed, so the second attempt finds nothing. The answer must still be a success.
+        // The first delete was committed, so the second attempt finds nothing. The response must still be a success.
         late.delete(PATH).await.is(200);
         assert_eq!(seen(&leader), ["early", "barrier", "propose"]);
         assert!(late.memory.now().get(&key()).is_none());
@@ -212,7 +214,7 @@ async fn what_may_be_committed_is_neither_done_twice_nor_denied() {
         let (never, _) = led_until(&server, None, Outcome::Deposed, Some(later));
         never.put(PATH, a_permission("default", "p")).await.is(status);
     }
-    // The write may have been committed before its mesh was deleted. So the only correct answer is that the outcome is unknown.
+    // The write may have been committed before its mesh was deleted. So the only correct response is 504, outcome unknown.
     let server = Server::global().await;
     server.put("/meshes/m", json!({"type": "Mesh", "name": "m"})).await.is(201);
     let old = server.memory.now();

@@ -35,7 +35,7 @@ async fn one_machine_becomes_a_zone() {
     let got = redeem(&server, &token, "vm-1").await.is(200).json();
     assert_eq!(got["addresses"], json!(["grpcs://a.example.com:5685", "grpcs://[fd00::1]:5685"]));
     assert_eq!(got["token"].as_str().unwrap().split('.').count(), 3);
-    // A machine may repeat its request, because the answer may have been lost.
+    // A machine may repeat its request, because the response may have been lost.
     redeem(&server, &token, "vm-1").await.is(200);
     let refused = redeem(&server, &token, "vm-2").await.is(403).json();
     assert!(refused["detail"].as_str().unwrap().contains("was used"), "{refused}");
@@ -150,7 +150,7 @@ async fn a_fleet_joins_at_once_up_to_its_limit() {
     renew(&server, &admitted[1].1.json()).await.is(200);
 }
 
-/// A zone with a token for this many machines.
+/// Returns a zone control plane, and an enrolment token with which `machines` machines may join.
 async fn fleet(machines: u32) -> (Server, Value) {
     let server = Server::zone().await;
     let token = token(
@@ -165,7 +165,7 @@ async fn renew(server: &Server, credential: &Value) -> Got {
     server.post("/tokens/renew", json!({"token": credential["token"]})).await
 }
 
-/// The machine that a credential names.
+/// Returns the name of the machine that a credential was issued for.
 fn machine(credential: &Value) -> String {
     let payload = URL_SAFE_NO_PAD.decode(credential["token"].as_str().unwrap().split('.').nth(1).unwrap());
     let claims: Value = serde_json::from_slice(&payload.unwrap()).unwrap();
@@ -194,7 +194,8 @@ fn disconnect(server: &Server, name: &str) {
     );
 }
 
-/// Runs the zone's periodic maintenance of fleet slots, with the clock set to `minutes_ago` minutes in the past.
+/// Runs the zone's periodic maintenance of the records of machines that joined with a shared token. The clock is set to `minutes_ago`
+/// minutes in the past.
 fn upkeep(server: &Server, minutes_ago: u64) {
     let then = Timestamp(Timestamp::now().0 - minutes_ago * 60_000);
     apply(server, ursa_backend::fleet::upkeep(&server.memory.now().durable, then));

@@ -113,8 +113,8 @@ async fn events_come_newest_first_in_pages_and_by_filter() {
     }
 }
 
-/// Tests that events are found by a resource's original name, although syncing adds a suffix to that name. The suffix is added to a zone's
-/// proxies at the global control plane, and to global identities in a zone.
+/// Tests that events are found by a resource's original name, although syncing adds a suffix to that name. A zone's proxies get a suffix at
+/// the global control plane, and global MeshIdentities get one in a zone.
 #[tokio::test]
 async fn a_subject_is_found_by_the_name_that_it_has_where_it_was_made() {
     let server = Server::global().await;

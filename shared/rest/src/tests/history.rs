@@ -4,7 +4,7 @@ use super::*;
 
 pub(super) const P: &str = "/meshes/default/meshtrafficpermissions/p";
 
-/// A permission that can be identified by its value.
+/// Builds a MeshTrafficPermission that allows the SPIFFE id `spiffe://{value}`. Tests use `value` to tell versions of the policy apart.
 pub(super) fn permission(name: &str, value: &str) -> Value {
     let mut document = a_permission("default", name);
     document["spec"]["rules"][0]["default"]["allow"][0]["spiffeID"]["value"] = json!(format!("spiffe://{value}"));
@@ -16,7 +16,7 @@ fn value(document: &Value) -> &Value {
 }
 
 impl Server {
-    /// Writes `p` and returns the revision.
+    /// Writes the MeshTrafficPermission named `p`, and returns the new revision.
     pub(super) async fn put_p(&self, value: &str) -> u64 {
         self.put(P, permission("p", value)).await.revision()
     }

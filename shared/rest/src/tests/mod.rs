@@ -96,7 +96,8 @@ fn zone_site(federated: bool) -> Site {
     }
 }
 
-/// The default resources of each site, which tests copy.
+/// Cached backends with the default resources, each with its administrator's token. Tests copy them. `GLOBAL` is for a global control
+/// plane, `FEDERATED` for a federated zone.
 static GLOBAL: OnceCell<(Memory, String)> = OnceCell::const_new();
 static FEDERATED: OnceCell<(Memory, String)> = OnceCell::const_new();
 
@@ -180,7 +181,7 @@ impl Server {
         }
     }
 
-    /// Stores a resource without the API, as the sync does.
+    /// Stores a resource directly, bypassing the API, as zone sync does.
     fn store(&self, kind: Kind, mesh: &str, name: &str, labels: &[(&str, &str)], spec: Value) {
         let put = Put {
             key: ResourceKey::new(kind, mesh, name).unwrap(),

@@ -18,7 +18,7 @@ fn operations(document: &Value) -> impl Iterator<Item = (&str, &str, &Value)> {
     })
 }
 
-/// The texts of all routes in the sources.
+/// Scans the source files, and returns the path patterns of all routes that they register.
 fn routes_in_sources() -> BTreeSet<String> {
     let crates = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
     let mut files = vec![

@@ -166,7 +166,7 @@ proptest! {
         });
     }
 
-    /// Every endpoint that takes an identifier answers properly, whatever the identifier is.
+    /// Every endpoint that takes an identifier must respond without a server error, whatever the identifier is.
     #[test]
     fn any_part_of_an_inspection(part in "[ -~]{0,40}", query in "(size|offset|name|wait|revision|history|format|namespace|stale)=[ -~]{0,20}") {
         let safe = |text: &str| text.replace([' ', '"', '<', '>', '`', '{', '}', '\\', '^', '|', '#', '/', '?', '%'], "_");

@@ -272,7 +272,7 @@ async fn secrets_are_for_administrators() {
 async fn the_demo_s_resources_are_accepted() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/demo");
     let (global, zone) = (Server::global().await, Server::zone().await);
-    // Store the services that the demo's zones have at this point.
+    // Store the MeshServices that the demo's zones would have synced to the global control plane before the user sends the demo's files.
     for zone in ["east", "west"] {
         let labels = [("kuma.io/display-name", "backend"), ("kuma.io/zone", zone)];
         let ports = json!([{"port": 8080, "name": "http", "appProtocol": "http"}]);

@@ -65,7 +65,7 @@ async fn whoever_may_delete_a_mesh_does_not_read_its_secrets_by_a_dry_run() {
     assert!(secret(&shown)["before"]["data"].is_string(), "an administrator may");
 }
 
-/// Each Envoy query needs its own access, which has the same name as in Kong Mesh.
+/// Each kind of Envoy query needs its own permission, such as `VIEW_STATS`. The permissions have the same names as in Kong Mesh.
 #[tokio::test]
 async fn a_role_may_allow_one_of_the_questions_to_a_proxy() {
     let (server, jane) = with_rules(json!([{"access": ["VIEW_STATS", "VIEW_CLUSTERS"]}])).await;

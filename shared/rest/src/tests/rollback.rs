@@ -1,4 +1,4 @@
-//! Rollbacks: what is changed, skipped or refused, and that a retry gets the answer of the first request.
+//! Tests rollbacks: what is changed, skipped or rejected, and that a retry gets the response of the first request.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::rollback;
 
-/// The actions and names of a list, sorted.
+/// Returns the items of the response field `list` as sorted strings of the form `operation type/name`.
 fn names(got: &Value, list: &str) -> Vec<String> {
     let text = |item: &Value, field: &str, default: &str| item[field].as_str().unwrap_or(default).to_owned();
     let name = |i: &Value| format!("{} {}/{}", text(i, "operation", "left"), text(i, "type", "?"), text(i, "name", "?"));
@@ -164,7 +164,7 @@ async fn everything_is_one_changeset_and_leaves_credentials_and_what_others_own_
         .json();
     assert_eq!(log["items"].as_array().unwrap().len(), 1);
 
-    // A resource that the request names is not skipped.
+    // A rollback normally skips the token revocation list, but restores it if the request names it.
     let named = json!({"to": to, "type": "GlobalSecret", "name": "user-token-revocations"});
     server.roll_back(named).await.is(200);
     let revoked = server.admin_get("/global-secrets/user-token-revocations").await.is(200).json();

@@ -12,7 +12,7 @@ fn slow(app: &str) -> Value {
     timeout("default", "slow", app)
 }
 
-/// A global with two zones and the policy `slow`.
+/// Adds two zones and the policy `slow` to a global control plane.
 async fn prepared(server: Server) -> Server {
     for zone in ["east", "west"] {
         server
@@ -271,7 +271,8 @@ async fn a_rollout_needs_the_right_to_change_all_its_resources() {
     by_jane("/changesets?force=true", slow("other")).await.is(403);
     server.steer("_abort").await.is(200);
     by_jane("/changesets?plan=true", slow("new")).await.is(403);
-    // Jane cannot reuse the name `slow`. That would replace the finished rollout, and she has no permission for the change that it records.
+    // Jane cannot start a rollout with the name `slow`. It would replace the finished rollout of that name, which records a change that
+    // Jane has no permission for.
     by_jane(ROLLOUTS, request()).await.is(409);
     let mut renamed = request();
     renamed["name"] = json!("mine");

@@ -89,21 +89,22 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Rows with any sender: `what, who, method, path, content type, body => status, title, part of the answer;`.
+/// Builds test cases in which each row names the sender of the request: `what, who, method, path, content type, body => status, title, part
+/// of the response;`.
 macro_rules! rows {
     ($table:ident; $($what:expr, $who:expr, $method:expr, $path:expr, $content:expr, $body:expr => $status:expr, $title:expr, $says:expr;)*) => {
         $($table.row($what, $who, $method, $path, $content, $body, $status, $title, $says);)*
     };
 }
 
-/// PUTs of JSON by the administrator: `what, path, body => status, title, part of the answer;`.
+/// Builds test cases in which the administrator sends a PUT with JSON: `what, path, body => status, title, part of the response;`.
 macro_rules! puts {
     ($table:ident; $($what:expr, $path:expr, $body:expr => $status:expr, $title:expr, $says:expr;)*) => {
         $($table.row($what, As::Admin, "PUT", $path, "application/json", $body, $status, $title, $says);)*
     };
 }
 
-/// GETs without a token: `what, path => status, title, part of the answer;`.
+/// Builds test cases that send a GET without a token: `what, path => status, title, part of the response;`.
 macro_rules! gets {
     ($table:ident; $($what:expr, $path:expr => $status:expr, $title:expr, $says:expr;)*) => {
         $($table.row($what, As::Nobody, "GET", $path, "", Body::empty(), $status, $title, $says);)*

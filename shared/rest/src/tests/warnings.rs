@@ -1,11 +1,11 @@
-//! Tests the warnings in the answer to a write that is accepted but does not work as it is written.
+//! Tests the warnings in the response to a write that is accepted but does not work as it is written.
 
 use super::{table::text, *};
 
 const ROUTE: &str = "/meshes/default/meshhttproutes/r";
 const NOWHERE: &str = "until such a service exists";
 
-/// A route for the requests to `backend`, with this default.
+/// Builds a MeshHTTPRoute for all requests to the service `backend`. `default` is the configuration of its only rule.
 fn a_route(default: &Value) -> Value {
     let target = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "backend"}});
     let matches = json!([{"path": {"type": "PathPrefix", "value": "/"}}]);
@@ -19,7 +19,7 @@ fn to(name: &str, more: &Value) -> Value {
     backend
 }
 
-/// A service of zone `west`, as the global has it.
+/// Stores a MeshService of zone `west`, in the form that it has after the sync to the global control plane.
 fn store_backend(server: &Server) {
     let ports = json!([{"port": 80, "name": "http", "appProtocol": "http"}, {"port": 81, "appProtocol": "tcp"}]);
     let labels = [

@@ -46,7 +46,8 @@ impl Stream {
         Self::open(server, path, "", "", "").await
     }
 
-    /// The next message; `None` at the end of the stream. Every id of a server-sent event is also in its data.
+    /// Returns the next message, or `None` at the end of the stream. For a server-sent event, it also asserts that the event's id is
+    /// repeated in its data.
     async fn next(&mut self) -> Option<Value> {
         while self.messages.is_empty() {
             let frame = tokio::time::timeout(Duration::from_secs(300), self.body.frame()).await;

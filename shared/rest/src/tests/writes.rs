@@ -1,4 +1,4 @@
-//! Writes: revisions, latency stages, retries, and errors of the store.
+//! Tests writes: revisions, the timestamps for latency measurements, retries, and errors of the store.
 
 use ursa_runtime::{serve::ShutdownSignal, stages};
 
@@ -42,7 +42,7 @@ async fn a_write_answers_its_own_revision_and_leaves_its_stages() {
     assert!(entries[0].at_unix_ns <= entries[1].at_unix_ns);
     assert_eq!(&*entries[0].history, created.header("ursa-history"));
 
-    // Writing the same content again changes nothing, so there is no new revision and no stage.
+    // Writing the same content again changes nothing, so there is no new revision and no new latency record.
     let same = server.put(PATH, a_permission("default", "p")).await.is(200);
     assert_eq!((same.revision(), server.stages.since(0).1.len()), (before + 1, 2));
     let deleted = server.delete(PATH).await.is(200);
@@ -66,7 +66,7 @@ async fn a_retry_gets_the_answer_of_the_first() {
     server.put("/zones/other", json!({"type": "Zone", "name": "other"})).await.is(201);
     let again = server.send(with_id(&server, "PUT", PATH, &body, id)).await.is(201);
     assert_eq!(again.revision(), first.revision());
-    // The same request id with another request is a different write.
+    // A request with the same request id but a different body is a new write, not a retry.
     let mut other = body.clone();
     other["labels"] = json!({"a": "b"});
     let second = server.send(with_id(&server, "PUT", PATH, &other, id)).await.is(200);
@@ -224,7 +224,8 @@ async fn a_write_that_was_overtaken_is_a_conflict() {
     other["labels"] = json!({"a": "c"});
     let got = late.put(PATH, other).await.is(409);
     assert_eq!(got.json()["title"], "Conflict");
-    // The resource is created, the resource is deleted, or its mesh is deleted in the meantime.
+    // Three more races. Between a request's read and its write, another client creates the resource, deletes the resource, or deletes its
+    // mesh.
     server.put("/zones/z", json!({"type": "Zone", "name": "z"})).await.is(201);
     late.put("/zones/z", json!({"type": "Zone", "name": "z", "enabled": false}))
         .await
@@ -286,7 +287,7 @@ async fn a_wait_ends_with_the_server_and_claims_nothing() {
     let got = waiting.await.is(201);
     assert_eq!(got.header("ursa-applied"), "false");
     assert!(got.json()["warnings"].to_string().contains("zone east has not stored revision"));
-    // A request that arrives after the shutdown has begun.
+    // A request that arrives after the shutdown has begun does not wait for the zones.
     let got = put_waiting_until(&server, "50s", "y", ending).await.is(200);
     assert_eq!(got.header("ursa-applied"), "false");
 }
@@ -432,7 +433,7 @@ async fn an_idempotency_key_makes_a_retry_safe() {
     let again = send("order 66/a", "", "1").await.is(201);
     assert_eq!(first.revision(), again.revision());
     assert_eq!(first.header("ursa-request-id"), again.header("ursa-request-id"));
-    // The same key with another request does not count as a retry.
+    // A request with the same idempotency key but a different body does not count as a retry.
     send("order 66/a", "", "2").await.is(200);
     for (key, id) in [("", ""), (&*"k".repeat(256), ""), ("k\u{e9}", ""), ("k", &*"1".repeat(32))] {
         send(key, id, "3").await.is(400);

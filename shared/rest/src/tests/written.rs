@@ -149,7 +149,7 @@ async fn a_secret_may_be_wrapped() {
     assert_eq!(server.admin_get(path).await.json()["data"], format!("{}QUI=", "QUJD".repeat(19)));
 }
 
-/// Documents of all kinds that can be written, with as many fields as can be combined.
+/// Returns a test document for each writable kind. Each document sets as many fields as can be used together.
 fn of_all_kinds() -> Vec<(Kind, Value)> {
     let to = |target: Value, more: Value| {
         let mut to = json!({"targetRef": target});
@@ -401,7 +401,7 @@ async fn what_was_read_can_be_written_back() {
     assert_eq!(seen.into_iter().collect::<Vec<_>>(), writable.copied().collect::<Vec<_>>());
 }
 
-/// The document includes the labels that the service's generator adds.
+/// A MeshService that a zone generated can be read and written back, including the labels that the generator added.
 #[tokio::test]
 async fn a_service_that_a_zone_derived_can_be_written_back() {
     let server = Server::zone().await;

@@ -68,7 +68,7 @@ fn backends_of(conf: &RuleConf) -> impl Iterator<Item = &BackendRef> {
     conf.backend_refs.iter().flatten().chain(others)
 }
 
-/// The resources of a kind that have one of these display names; all of them if no names are given.
+/// Returns the resources of `kind` whose display name is in `names`. If `names` is `None`, returns all resources of that kind in the mesh.
 fn called<T: Spec>(catalog: &Catalog, kind: Kind, mesh: &str, names: Option<&BTreeSet<String>>) -> Vec<Arc<Parsed<T>>> {
     let all = catalog.list_in(kind, mesh).into_iter();
     let called = all.filter(|resource| names.is_none_or(|names| names.contains(resource.display_name())));
@@ -126,7 +126,7 @@ impl<'a> Services<'a> {
             found.extend(self.about_backend(&at, &mirror.backend_ref, "no request is mirrored"));
         }
         let backends = conf.backend_refs.as_deref().unwrap_or_default();
-        // A redirect answers the request, so no backend is called.
+        // Skip a rule that has no backends or that redirects, because such a rule calls no backend.
         if backends.is_empty() || filters.iter().any(|filter| filter.kind == FilterType::RequestRedirect) {
             return found;
         }

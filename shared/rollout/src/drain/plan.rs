@@ -76,12 +76,13 @@ pub struct Taker {
     pub calls_per_second_after: f64,
 }
 
-/// Calls per second, by where they go.
+/// Call rates in calls per second, grouped by destination or by caller.
 #[derive(Default)]
 struct Rates {
-    /// Calls to multi-zone services. The key is the service's index in `Services::spanning`, and the zone that receives the calls.
+    /// The rates of calls to multi-zone services. The key has two parts: the service's index in `Services::spanning`, and the zone that
+    /// receives the calls.
     spanning: BTreeMap<(usize, String), f64>,
-    /// Calls that always go to one zone, by mesh and service.
+    /// The rates of calls that always go to the same zone, so that a drain cannot move them. The key is the mesh and the called service.
     fixed: BTreeMap<(String, Callee), f64>,
     /// The calls that the drained zone's proxies make, by mesh and workload.
     made: BTreeMap<(String, String), f64>,
@@ -99,8 +100,9 @@ impl Rates {
                 *rates.fixed.entry((edge.mesh.clone(), edge.to.without_port())).or_default() += rate(counts.calls());
                 continue;
             };
-            // A new sidecar starts to report attempts per zone later than it reports calls. So use the attempts only to split the calls
-            // among the zones. If there are no attempts, assume that the calls stay in the caller's zone.
+            // Take the rate from the number of calls, and use the per-zone attempt counters only to split that rate among the zones. The
+            // reason is that a new sidecar reports calls earlier than it reports attempts. If it has reported no attempts, assume that the
+            // calls stay in the caller's zone.
             let attempts: f64 = counts.zones.values().map(|tries| float(tries.calls)).sum();
             let shares = counts
                 .zones
@@ -119,7 +121,7 @@ impl Rates {
 }
 
 impl Plan {
-    /// Builds the plan. Without `respondent`, all rates are zero.
+    /// Predicts the effect of draining `zone`. `respondent` supplies the traffic statistics; without it, all call rates are zero.
     pub async fn of(zone: &str, catalog: &Catalog, respondent: Option<&dyn Respondent>) -> Self {
         let mut sample = Sample::default();
         if let Some(respondent) = respondent {

@@ -18,9 +18,9 @@ use ursa_state::{Catalog, Expect, Op, Put, View};
 
 use super::zones::{self, Lag};
 
-/// Per cent of the calls that have moved after each step, in either direction.
+/// The percentage of calls that have moved after each step. A drain and an undrain use the same steps.
 const STEPS: [u8; 3] = [10, 50, DRAINED];
-/// Maximum number of periods in a report. The first one and the newest ones are kept.
+/// Maximum number of entries in a drain's report of call statistics. If there are more, the first entry and the newest entries are kept.
 const MAX_PERIODS: usize = 16;
 
 /// The direction in which calls move.
@@ -39,7 +39,8 @@ impl Goal {
         if self == Self::Drain { DRAINED } else { 0 }
     }
 
-    /// The step after `percent`, or `None` if the goal is reached.
+    /// `percent` is the share of calls that now go to other zones. Returns that share for the next step, or `None` if the drain or undrain
+    /// is complete.
     fn step_after(self, percent: u8) -> Option<u8> {
         match self {
             Self::Drain => STEPS.into_iter().find(|step| *step > percent),
@@ -52,15 +53,15 @@ impl Goal {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     Draining,
-    /// The calls have left the zone. In a drill, they come back at a set time.
+    /// The calls have left the zone. If the drain is a drill (a timed test), they come back automatically at a set time.
     Drained,
     Undraining,
     /// The zone gets all its calls.
     #[default]
     Undrained,
-    /// No further step begins. A failed gate can still roll back the drain or undrain.
+    /// No further step begins. A failed health check (gate) can still roll back the drain or undrain.
     Paused,
-    /// A gate failed, so the calls are routed as they were before the drain or undrain began.
+    /// A health check (gate) failed, so the calls are routed as they were before the drain or undrain began.
     RolledBack,
 }
 
@@ -93,17 +94,19 @@ pub struct Record {
     pub phase: Phase,
     /// A sentence for users about the drain's last step and its reason.
     pub message: String,
-    /// When the drain or undrain began (RFC 3339). The gates use the calls before this time as their baseline.
+    /// When the drain or undrain began (RFC 3339). The health checks (gates) compare each step with the calls before this time.
     pub started: String,
     /// When the current step began (RFC 3339).
     pub step_started: String,
-    /// The percentage of moved calls when the drain or undrain began. If a gate fails, the rollback restores this value.
+    /// The percentage of calls that went to other zones when the drain or undrain began. If a health check (gate) fails, the rollback
+    /// restores this value.
     pub from: u8,
-    /// How long each step is watched.
+    /// How long the traffic is monitored after each step, before the next step begins.
     pub bake: GoDuration,
-    /// The latency that a call may gain before the gate for slow calls counts the call as slow.
+    /// How much additional latency is tolerated. The health check (gate) for slow calls counts a call as slow only if its latency has grown
+    /// by more than this.
     pub extra_latency: GoDuration,
-    /// Gates that do not stop the drain.
+    /// The health checks (gates) whose failure does not stop the drain.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ignore: BTreeSet<Gate>,
     /// Whether the user forced the drain. A forced drain may finish even if no other zone can take the calls of a multi-zone service.
@@ -112,10 +115,10 @@ pub struct Record {
     /// Zones that were offline or did not support drains when the user forced the drain. The drain does not wait for them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub without: BTreeSet<String>,
-    /// In a drill, how long the zone stays drained.
+    /// Set if the drain is a drill, which is a test that undrains the zone automatically. The value is how long the zone stays drained.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<GoDuration>,
-    /// Why a drill has failed.
+    /// Why the drill failed, if this drain is a drill (a test drain that ends automatically) and it failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     /// Call statistics for the time before the first step, and for each finished step.
@@ -141,12 +144,14 @@ impl Record {
         Timestamp::parse_rfc3339(&self.step_started).unwrap_or_default()
     }
 
-    /// Sets a new goal. The calls before `now` become the baseline.
+    /// Starts a drain or an undrain at `now`, from the current percentage of moved calls. The health checks will compare its steps with the
+    /// calls before `now`.
     pub(super) fn turn(&mut self, goal: Goal, now: Timestamp) {
         (self.goal, self.from, self.started) = (goal, self.shift.percent, now.rfc3339());
     }
 
-    /// Begins a step, or watches the current one again.
+    /// Begins a step in which `percent` of the zone's calls go to other zones. If that is the current step, its monitoring time starts
+    /// again.
     pub(super) fn begin_step(&mut self, percent: u8, why: &str, now: Timestamp) {
         (self.shift.percent, self.step_started) = (percent, now.rfc3339());
         (self.phase, self.message) = match self.goal {
@@ -270,7 +275,8 @@ impl Status {
             (status.zone, status.record.message) = (zone.to_owned(), "it has never been drained".to_owned());
             return status;
         };
-        // After the drain has ended, do not report a zone that is only behind. Every connected zone needs a moment to store the last step.
+        // After the drain has ended, do not report a zone that is connected and has only not stored the last step yet. Every zone needs a
+        // moment for that.
         let is_relevant = |lag: Lag| drain.record.is_active() || (drain.record.shift.percent > 0 && lag != Lag::Behind);
         let lagging = zones::lagging(catalog, drain.resource.mod_revision).filter(|(_, lag)| is_relevant(*lag));
         Self {

@@ -23,11 +23,13 @@ use crate::{
     write::{WriteId, commit_with},
 };
 
-/// Maximum number of slots that a machine tries. It needs several, because another machine may take a slot at the same moment.
+/// Maximum number of slots that a joining machine tries to take. (A token for N machines has N slots.) One try is not enough, because
+/// another machine may take the same slot at the same moment.
 const TRIES: usize = 64;
 
-/// Returns the slots that a machine may take. The first choice is the slot that it already has, if it has not connected yet. The second
-/// choice is a free slot. The last choice is the slot of a machine that has disappeared.
+/// Returns the slots that a joining machine may take; a token for `limit` machines has `limit` slots. The first choice is a slot that this
+/// machine took earlier without ever connecting. The second choice is a free slot. The last choice is the slot of a machine that has
+/// disappeared.
 fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(String, Expect)> {
     let prefix = format!("{id}-");
     let places = view.list(Kind::Enrolment).filter(|place| place.name().starts_with(&prefix));
@@ -58,7 +60,8 @@ fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(Str
 /// Assigns one of the `limit` slots of the token `id` to a machine, and responds with the machine's credential. Any earlier credential for
 /// that slot stops working.
 pub(super) async fn admit(call: &Call, id: &str, limit: u32, token: &Enrolment, used: Used) -> Answer {
-    // Store only a digest of the installation id. Otherwise anybody who can read the slot's Enrolment could replay the machine's request.
+    // Store only a digest of the machine's installation id. Otherwise anybody who can read the stored Enrolment could replay the machine's
+    // request.
     let installation: String = digest(&used.installation).chars().take(32).collect();
     let places = candidates(&call.catalog.durable, id, limit, &installation);
     if places.is_empty() {
@@ -69,7 +72,7 @@ pub(super) async fn admit(call: &Call, id: &str, limit: u32, token: &Enrolment, 
     }
     let life = u64::try_from(MACHINE_LIFE.as_millis()).unwrap_or(u64::MAX);
     let record = Enrolment {
-        // Use a digest that no secret has, so that nobody can redeem this record as a token.
+        // Store an all-zero digest, which matches no secret. So nobody can redeem this machine's record as if it were an enrolment token.
         digest: "0".repeat(token.digest.len()),
         expires: Timestamp(Timestamp::now().0.saturating_add(life)).rfc3339(),
         used: Some(Used {

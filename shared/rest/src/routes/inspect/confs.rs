@@ -1,5 +1,5 @@
-//! The policies for one inbound, one destination or one route: `dataplanes/{name}/…/_policies` and `…/_routes`. `origins` names each policy once, in rising
-//! precedence.
+//! Serves `dataplanes/{name}/…/_policies` and `…/_routes`: the policies for one inbound, one destination or one route. The response field
+//! `origins` names each policy once, from lowest to highest precedence.
 //!
 //! Source: Kuma, the functions `matchedPoliciesTo…` in `pkg/api-server/resource_inspect_endpoints.go`. Unlike in Kuma, the `kri` of a rule contains the rule's
 //! index in its policy, as section `rule-<index>`.
@@ -31,12 +31,12 @@ fn rule_kri(policy: &Kri, index: usize) -> String {
     policy.clone().with_section(format!("rule-{index}")).to_string()
 }
 
-/// A rule of an inbound.
+/// Converts a policy rule of an inbound to its JSON form.
 fn shown(rule: &InboundRule) -> Value {
     json!({"kri": rule_kri(&rule.origin.policy, rule.origin.rule_index), "conf": rule.conf})
 }
 
-/// `_inbounds/{kri}/_policies`: inbounds and listeners.
+/// Serves `_inbounds/{kri}/_policies`: the policies that apply to one inbound or listener of a proxy.
 pub(super) async fn of_inbound(call: Call) -> Answer {
     let dataplane = dataplane(&call)?;
     let kri = kri_of(&call, "kri")?;
@@ -63,7 +63,8 @@ pub(super) async fn of_inbound(call: Call) -> Answer {
     Ok(answer(StatusCode::OK, &json!({"policies": policies})))
 }
 
-/// The policies of these origins in rising precedence. A policy with several rules is listed once, at the position of its highest-precedence rule.
+/// Lists the policies that the rules in `origins` come from, from lowest to highest precedence. A policy with several rules is listed once,
+/// at the position of its highest-precedence rule.
 fn policies_of(origins: &[RuleOrigin]) -> Vec<Value> {
     let mut seen = BTreeSet::new();
     let from_the_strongest = origins.iter().rev().filter(|o| seen.insert(&o.policy));
@@ -91,7 +92,7 @@ pub(super) async fn of_outbound(call: Call) -> Answer {
         _ => Some(kri_of(&call, "route")?),
     };
     let out = picture.matched(&dataplane).outbound;
-    // Routes have their own endpoint.
+    // Skip route policies such as MeshHTTPRoute, because the endpoint `_routes` serves them.
     let kinds = out
         .iter()
         .filter(|(kind, _)| kind.descriptor().policy.is_some_and(|policy| !policy.routes));
@@ -101,7 +102,7 @@ pub(super) async fn of_outbound(call: Call) -> Answer {
     Ok(answer(StatusCode::OK, &json!({"policies": policies})))
 }
 
-/// The merged configuration of a kind for a destination, or for a route to it.
+/// Returns the merged configuration of all policies of `kind` for a destination, or for one route to that destination.
 fn conf(kind: Kind, rules: &ResourceRules, destination: &Kri, route: Option<&Kri>) -> Option<Value> {
     let rule = match route {
         Some(route) => rules.get_for_route(route, destination),

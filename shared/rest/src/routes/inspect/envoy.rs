@@ -71,7 +71,7 @@ async fn ask(call: &Call, question: Question) -> Answer {
     let is_config = matches!(question, Question::Config { .. });
     let answer = respondent.ask(&dataplane.resource, question).await;
     let mut bytes = answer.map_err(|why| Error::no_answer(&why))?;
-    // Indent the configuration, because kumactl prints it unchanged. Envoy's own answers have line breaks already.
+    // Indent the configuration, because kumactl prints it unchanged. The responses that come from Envoy have line breaks already.
     if is_config && let Ok(config) = serde_json::from_slice::<serde_json::Value>(&bytes) {
         bytes = serde_json::to_vec_pretty(&config).map_or(bytes, Into::into);
     }

@@ -1,7 +1,7 @@
 //! `_hostnames`: the host names of a service, and the zones in which each is valid.
 //!
-//! A zone answers for itself. The global control plane reports what its own HostnameGenerators produce in each zone. It does not know a zone's local
-//! generators.
+//! A zone control plane reports only the host names in its own zone. The global control plane reports what the global HostnameGenerators
+//! produce in each zone; it does not know the generators that were created in a zone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) fn get(kind: Kind, call: &Call) -> Answer {
         json!({"hostname": hostname, "zones": zones})
     };
     let items: Vec<Value> = names.iter().map(shown).collect();
-    // Kuma writes null for no items.
+    // Write `null` instead of an empty list, as Kuma does.
     Ok(answer(
         StatusCode::OK,
         &json!({"total": items.len(), "items": Some(items).filter(|items| !items.is_empty())}),
@@ -45,8 +45,8 @@ fn in_zone(service: &Resource, zone: &str) -> Names {
 fn in_other_zones(call: &Call, service: &Resource) -> Names {
     let generators = call.catalog.list(Kind::HostnameGenerator);
     let generators: Vec<HostnameGenerator> = generators.iter().filter_map(|generator| generator.spec().ok()).collect();
-    // Set the origin label as another zone would see it. A resource that is synced from the global control plane has the origin `global`
-    // there, wherever it was created.
+    // Give the copy the origin label that the service has in other zones. Those zones receive it from the global control plane, so its
+    // origin there is `global`, wherever it was created.
     let mut there = service.clone();
     there.labels.insert(labels::ORIGIN.into(), "global".into());
     let mut names = Names::new();

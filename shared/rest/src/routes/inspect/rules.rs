@@ -1,5 +1,5 @@
-//! `dataplanes/{name}/_rules`: the merged result of all policies, by destination and by inbound. `origin` names the policies in the order in which they are
-//! merged, which is rising precedence.
+//! `dataplanes/{name}/_rules`: the merged result of all policies, by destination and by inbound. The response field `origin` names the
+//! policies in the order in which they are merged, from lowest to highest precedence.
 //!
 //! Source: Kuma, `rulesForResource` in `pkg/api-server/resource_inspect_endpoints.go`. Unlike in Kuma, the response's top-level `warnings`
 //! list includes the warnings of all policy kinds.
@@ -77,7 +77,7 @@ pub(super) async fn get(call: Call) -> Answer {
     Ok(answer(StatusCode::OK, &body))
 }
 
-/// The warnings about policies of a kind. They begin with the policy's key.
+/// Returns the warnings in `all` that are about policies of `kind`. Each warning begins with its policy's key.
 fn warnings_of<'a>(kind: &str, all: &'a [String]) -> Vec<&'a str> {
     let about = format!("{kind}/");
     all.iter().map(String::as_str).filter(|w| w.starts_with(&about)).collect()
@@ -97,7 +97,8 @@ fn origins(picture: &MeshPicture, origins: &[RuleOrigin]) -> Vec<Value> {
     shown.collect()
 }
 
-/// Merged configuration for destinations, for their ports and for routes. Only a gateway uses the routes of MeshGateways.
+/// Returns the merged configuration of each destination, port and route, as JSON. Entries for MeshGateways are included only if the proxy
+/// is a gateway.
 fn to_resources(rules: &ResourceRules, picture: &MeshPicture, is_gateway: bool) -> Vec<Value> {
     let show = |(kri, rule): (&Kri, &ResourceRule)| {
         json!({
@@ -116,7 +117,8 @@ fn confs(merged: &Value) -> Vec<&Value> {
     std::iter::once(merged).chain(rules.into_iter().flatten()).collect()
 }
 
-/// The matches of all routes, without duplicates, with the hashes that Kuma uses as names of a MeshHTTPRoute's routes.
+/// Returns the match conditions of all MeshHTTPRoute rules, without duplicates. Each comes with its hash, which Kuma uses as the name of
+/// the route.
 fn http_matches(rules: Option<&ResourceRules>) -> Vec<Value> {
     let confs = rules
         .into_iter()

@@ -1,4 +1,4 @@
-//! Tests the endpoints that query a proxy's Envoy. The test backend returns each question as its answer.
+//! Tests the endpoints that query a proxy's Envoy. The test backend responds with the query that it received.
 
 use super::*;
 

@@ -28,7 +28,7 @@ async fn a_zone_says_where_to_ask() {
     assert!(got.text().contains("comes from the global control plane"), "{}", got.text());
 }
 
-/// Kuma 2.14's kumactl offers types that Kuma 3.0 refuses.
+/// The kumactl of Kuma 2.14 offers proxy types for tokens that Kuma 3.0 rejects.
 #[tokio::test]
 async fn proxies_have_one_type() {
     let server = Server::global().await;

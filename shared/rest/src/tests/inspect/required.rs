@@ -1,5 +1,5 @@
-//! Answers have all fields that Kuma's OpenAPI requires, even if they are empty: Kuma's clients refuse the answer otherwise. Source: Kuma,
-//! `api/openapi/specs/{api,common/resource}.yaml`.
+//! Tests that responses have all fields that Kuma's OpenAPI requires, even empty ones. Otherwise Kuma's clients reject the response.
+//! Source: Kuma, `api/openapi/specs/{api,common/resource}.yaml`.
 
 use std::collections::BTreeSet;
 
@@ -54,7 +54,8 @@ fn meta() -> Value {
     json!({"type": "text", "mesh": "text", "name": "text", "labels": "object"})
 }
 
-/// Returns each response type's name, its example, and the paths that return it. Together, the responses of a type must contain every field.
+/// Returns the response types to test. Each entry has the type's name, an example, and the API paths that return the type. Every field of
+/// the example must appear in the response of at least one of these paths.
 fn answers() -> Vec<(&'static str, Value, Vec<&'static str>)> {
     let origin = json!([{"resourceMeta": meta(), "ruleIndex": "number"}]);
     let kris = json!([{"kri": "text"}]);

@@ -32,13 +32,13 @@ fn of_kind<'a>(rules: &'a Value, kind: &str) -> &'a Value {
     rules["rules"].as_array().unwrap().iter().find(|r| r["type"] == kind).unwrap()
 }
 
-/// Names of policies, by their KRIs.
+/// Extracts the policy names from a list of objects that have a `kri` field.
 fn kris(list: &Value) -> Vec<&str> {
     let kris = list.as_array().unwrap().iter();
     kris.map(|item| item["kri"].as_str().unwrap().split('_').nth(5).unwrap()).collect()
 }
 
-/// Names of policies, by their metadata.
+/// Extracts the policy names from the resource metadata in a list of rule origins.
 fn names_of(origins: &Value) -> Vec<&str> {
     let origins = origins.as_array().unwrap().iter();
     origins.map(|o| o["resourceMeta"]["name"].as_str().unwrap()).collect()
@@ -77,7 +77,7 @@ async fn rules_of_an_inbound_end_with_the_strongest_policy() {
         json!({"targetRef": section, "rules": [{"default": {"allow": caller("Exact")}}]}),
         json!({"rules": [{"default": {"deny": caller("Prefix")}}]}),
     );
-    // Rules that name a caller come first, whichever policy they are in.
+    // In the response, a rule that matches a specific caller must come before the rules for all callers, whichever policy it is in.
     store_both(
         &server,
         Kind::MeshTimeout,
@@ -140,7 +140,7 @@ async fn http_routes_look_as_they_are_written() {
     let (buy, all) = (rule("/buy", merged), rule("/", refs));
     assert_eq!(route["conf"], json!([{"rules": [buy, all]}, buy, all]));
     assert_eq!(names_of(&route["origin"]), ["bb", "aa"]);
-    // Hashes: SHA-256 of `[{"path":{"value":"/buy","type":"PathPrefix"}}]` and of the same with `/`.
+    // The expected hashes are the SHA-256 of `[{"path":{"value":"/buy","type":"PathPrefix"}}]`, and of the same JSON with the path `/`.
     let of = |path: &str| json!([{"path": {"type": "PathPrefix", "value": path}}]);
     assert_eq!(
         rules["httpMatches"],
@@ -218,7 +218,7 @@ async fn a_proxy_has_a_spiffe_id_once_its_identity_is_ready() {
         get(&server, "_layout").await["spiffeId"],
         "spiffe://default.west.mesh.local/workload/till"
     );
-    // The more specific identity would apply, but is not ready.
+    // A more specific MeshIdentity now selects the proxy, but it is not ready. So the proxy has no SPIFFE id.
     store("tills", json!({"kuma.io/workload": "till"}), "False");
     assert!(get(&server, "_layout").await.get("spiffeId").is_none());
 }
