@@ -26,10 +26,10 @@ use crate::processes::{POLL, Poll, wait_through};
 
 /// The seed that decides which packets a link loses.
 const SEED: u64 = 1;
-/// Lines of each log that a failed test prints.
+/// Number of lines that a failed test prints from the log of each program.
 const LOG_LINES: usize = 25;
 
-/// The paths of the programs and of a run's data.
+/// The paths of the binaries that a test starts, and of the folder for their data.
 #[derive(Clone, Debug)]
 pub struct Paths {
     /// Folder of the built programs.
@@ -40,7 +40,7 @@ pub struct Paths {
     pub data: PathBuf,
 }
 
-/// A client that sends its requests from one host.
+/// An API client that sends its requests from one host of the simulated network.
 #[derive(Clone, Debug)]
 pub struct HostApi {
     host: Host,
@@ -59,7 +59,7 @@ impl HostApi {
         answer.and_then(Answer::success).context(what)
     }
 
-    /// Reads JSON.
+    /// Sends a GET request and parses the response body as JSON.
     ///
     /// # Errors
     /// If there is no answer, its status is not 2xx, or its body is not JSON.
@@ -96,9 +96,9 @@ pub struct Clouds {
     /// The host of a third zone. Tests start this zone as the relay for a zone that is behind a NAT.
     pub hub: Host,
     pub paths: Paths,
-    /// The environment variables of the proxies that start from now on.
+    /// Environment variables to set for each proxy that is started later. A change does not affect running proxies.
     pub proxy_environment: Vec<(&'static str, String)>,
-    /// Extra labels for the sidecars that start from now on.
+    /// Extra labels for each sidecar that is started later. A change does not affect running sidecars.
     pub sidecar_labels: Vec<(&'static str, &'static str)>,
 }
 
@@ -128,7 +128,7 @@ impl Clouds {
         }
     }
 
-    /// Sets the link between the zones.
+    /// Applies the settings `link` to the network link between the zones `east` and `west`.
     pub fn link_zones(&self, link: Link) {
         self.network.set_link(&self.east, &self.west, link);
     }
@@ -294,7 +294,8 @@ impl Clouds {
         std::fs::read_to_string(self.paths.data.join(format!("{name}.log"))).unwrap_or_default()
     }
 
-    /// Returns the command for one of the built programs. It runs in the folder of the data, without environment variables.
+    /// Builds the command that starts `program`, one of this project's binaries. The command runs in the test's data folder, with an empty
+    /// environment.
     #[must_use]
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new(self.paths.bin.join(program));

@@ -4,15 +4,15 @@
 //! The harness reaches the programs only over the network, and does not link their code. Every run produces a report of steps,
 //! checks and histograms. A run leaves no process behind, even if it fails.
 //!
-//! - [`processes`]: processes, waiting, logs, addresses, latency stages
-//! - [`mesh`]: a whole mesh of those processes
-//! - [`clouds`]: a mesh whose hosts are joined by links with delay, loss and a rate
+//! - [`processes`]: starts processes, waits for conditions, checks logs and free addresses, and reads latency measurements
+//! - [`mesh`]: a complete mesh of real processes on loopback addresses
+//! - [`clouds`]: a mesh on a simulated network with delay, packet loss and limited bandwidth
 //! - [`client`]: HTTP/1.1 over TCP, TLS or a unix socket, without retries
 //! - [`browser`]: drives the GUI with a real Chromium
-//! - [`traffic`]: open-loop load, and probes that time when a change takes effect
+//! - [`traffic`]: open-loop load, and probes that measure how soon a change takes effect
 //! - [`echo`]: the application behind the sidecars
 //! - [`faults`]: single faults of networks, processes, disks and clocks
-//! - [`oracles`]: the invariants of histories, logs and resources
+//! - [`oracles`]: checks of invariants on read/write histories, logs and resource usage
 //! - [`envoy_admin`]: statistics and configuration of an Envoy
 //! - [`rollout`]: waits for a rollout
 //! - [`zone_streams`]: the open KDS streams of zones
@@ -37,5 +37,5 @@ pub mod times;
 pub mod traffic;
 pub mod zone_streams;
 
-/// The name of the mesh that runs use.
+/// The name of the Mesh resource that the demo and the tests use.
 pub const MESH: &str = "default";

@@ -1,4 +1,4 @@
-//! Waits for a rollout at the API of a global control plane.
+//! Polls the API of a global control plane until a rollout has ended or paused.
 use std::time::Duration;
 
 use serde_json::Value;
@@ -8,7 +8,7 @@ use crate::processes::{Poll, wait_through};
 
 /// Poll interval for a rollout's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The path of the rollouts.
+/// The REST API path of the rollouts in the mesh `default`.
 pub const ROLLOUTS: &str = "/meshes/default/rollouts";
 
 /// Waits until a rollout has ended or paused, and returns its status. A node that does not answer is asked again.

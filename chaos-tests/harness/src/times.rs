@@ -26,7 +26,7 @@ impl Times {
 
     /// Adds all durations of another histogram.
     pub fn add(&mut self, other: &Self) {
-        // Both have the same range, so no value can be out of range.
+        // Ignore the result. Both histograms have the same range, so adding them cannot fail.
         let _same_bounds = self.0.add(&other.0);
     }
 

@@ -14,7 +14,7 @@ pub struct Stream {
     pub instance: String,
 }
 
-/// The open streams of all zones, as this node knows them.
+/// Asks one node of the global control plane for the open KDS streams of all zones. Returns them by zone name.
 ///
 /// # Errors
 /// If the node does not answer.

@@ -2,7 +2,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// The link that `make envoy` creates.
+/// Path of the symbolic link to the pinned Envoy binary, which `make envoy` creates.
 const PINNED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../.env-tools/envoy/bin-envoy");
 
 /// Returns the path of Envoy: `ENVOY_BIN`, or else the pinned Envoy in `.env-tools`.

@@ -5,7 +5,8 @@
 //! - [`patience`]: the deadlines, which the environment variable `SLACK` scales.
 //! - [`envoy`] and [`programs`]: find Envoy and Ursa's own programs, or [`skip`] the test.
 //! - [`links`]: network links with delay, loss and NAT.
-//! - [`redirected`]: redirects calls by DNS name to a sidecar, without needing a separate user ID for the sidecar.
+//! - [`redirected`]: redirects a workload's outgoing connections to its sidecar, so that it can call services by DNS name. The sidecar
+//!   needs no separate user ID for this.
 //! - [`workloads`]: servers and clients for HTTP, gRPC and TCP.
 //!
 //! The functions panic when they fail, because a panic fails the test.

@@ -39,8 +39,8 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network without hosts. Packet loss is repeatable: with the same `seed`, each link drops the same positions in
-    /// its packet sequence.
+    /// Creates a network without hosts. Packet loss is repeatable: with the same `seed`, if a link drops its n-th packet in one run, it
+    /// does so in every run.
     ///
     /// Call it at the start of the test: it calls [`isolate`](crate::network::isolate), which gives an ordinary user the right to create hosts.
     pub fn new(seed: u64) -> Self {
@@ -67,7 +67,8 @@ impl Network {
         host
     }
 
-    /// Sets both directions of the link between two hosts. Packets that are on their way keep their arrival time, and a cut link stays cut.
+    /// Applies the settings `link` to both directions between two hosts. Packets in flight keep their arrival time. A link that was cut
+    /// stays cut.
     pub fn set_link(&self, a: &Host, b: &Host, link: Link) {
         self.router.lock().change(a.address(), b.address(), |path| path.link = link);
     }
@@ -82,9 +83,9 @@ impl Network {
         self.router.lock().change(a.address(), b.address(), |path| path.is_cut = false);
     }
 
-    /// Puts hosts behind a NAT, so that only they can open TCP connections and UDP flows through it. The NAT forgets a connection
-    /// that has been idle for `idle_timeout`, and then silently drops its packets. It also drops the packets of connections that
-    /// were opened before it was added.
+    /// Puts the hosts `inside` behind a NAT. Only these hosts can open TCP connections and UDP flows through the NAT. The NAT forgets a
+    /// connection that has been idle for `idle_timeout`, and then silently drops that connection's packets. It also drops the packets of
+    /// connections that were opened before the NAT was added.
     ///
     /// The NAT tracks connections but does not rewrite addresses. It drops other protocols, such as ICMP.
     pub fn add_nat(&self, inside: &[&Host], idle_timeout: Duration) -> Nat {

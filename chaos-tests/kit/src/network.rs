@@ -23,12 +23,13 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use crate::patience;
 
 const THREAD_NAMESPACE: &str = "/proc/thread-self/ns/net";
-/// The namespace in which the program started. The main thread stays in it, because that thread runs no test.
+/// Path of the network namespace in which the test program started. The main thread runs no test, so it stays in this namespace.
 const MAIN_NAMESPACE: &str = "/proc/self/ns/net";
 
 /// Set in the environment of a test program that was restarted in a user namespace.
 const RESTARTED: &str = "URSA_TEST_USER_NAMESPACE";
-/// The restarted program keeps only these capabilities, so file permissions still apply to it.
+/// The Linux capabilities that a test program keeps when it is restarted in a user namespace. All others are dropped, so that file
+/// permissions still apply.
 const CAPABILITIES: &str = "-all,+sys_admin,+net_admin,+net_raw,+net_bind_service";
 
 /// [`next_port`] starts here: above the product's default ports, and below the kernel's ephemeral range (32768 and up).
@@ -46,9 +47,9 @@ struct Allocated {
 
 /// Moves the calling test into a new network namespace that has only the loopback interface. Later calls do nothing.
 ///
-/// Call it on the test's own thread, before the test opens a socket or starts a thread or a process. Anything created earlier
-/// stays in the old namespace, except the threads of the test's tokio runtime. Test helpers call it in their constructors, so
-/// most tests do not need to.
+/// Call it on the test's own thread, before the test opens a socket or starts a thread or a process. Anything created earlier stays in the
+/// old namespace. The exception is the threads of the test's tokio runtime, which are moved too. Test helpers call this function in their
+/// constructors, so most tests do not need to.
 ///
 /// # Panics
 /// If this machine forbids namespaces. The message says how to allow them.
@@ -72,7 +73,8 @@ pub fn isolate() {
     }
 }
 
-/// Isolates the test and returns a port that it has not been given before: 20000, then 20001, and so on.
+/// Moves the test into its own network namespace, if necessary, and returns a port that this test has not received before: 20000, then
+/// 20001, and so on.
 ///
 /// The kernel never picks these ports, so the port stays free until the test binds it, and while a server restarts.
 ///
@@ -86,13 +88,13 @@ pub fn next_port() -> u16 {
     })
 }
 
-/// Isolates the test and returns `127.0.0.1` with the [`next_port`].
+/// Moves the test into its own network namespace, if necessary, and returns the address `127.0.0.1` with a port from [`next_port`].
 pub fn next_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, next_port()).into()
 }
 
-/// Isolates the test and returns a /24 network of loopback addresses that it has not been given before: `127.1.1.0`, then
-/// `127.1.2.0`, and so on. Use it in support code that a test may start several times.
+/// Moves the test into its own network namespace, if necessary. Returns a /24 network of loopback addresses that this test has not received
+/// before: `127.1.1.0`, then `127.1.2.0`, and so on. Use it in support code that a test may start several times.
 ///
 /// # Panics
 /// If [`isolate`] panics, or after 255 networks.
@@ -147,7 +149,8 @@ fn restart_in_user_namespace() -> ! {
         command.args(["--inh-caps", CAPABILITIES, "--ambient-caps", CAPABILITIES]);
         command
     };
-    // Do a trial run first, because this process cannot explain a failure after `exec`.
+    // First check that a user namespace can be created, by running `true` in one. After `exec`, this process could no longer print a
+    // helpful error.
     match in_user_namespace().arg("true").output() {
         Ok(trial) if trial.status.success() => {}
         Ok(trial) => forbidden(String::from_utf8_lossy(&trial.stderr).trim()),
@@ -191,7 +194,8 @@ fn set_loopback_up() -> std::io::Result<()> {
 
 /// Moves the workers and the idle blocking threads of `runtime` into the calling thread's namespace.
 ///
-/// Each job moves the thread that runs it into the namespace, and then blocks that thread. So the next job must run on another thread.
+/// A thread can change only its own namespace, so this function submits jobs to the runtime. Each job moves the thread that runs it, and
+/// then blocks that thread. This forces the next job onto another thread.
 fn move_threads(runtime: &Handle) {
     let namespace = Arc::new(File::open(THREAD_NAMESPACE).expect("the namespace of this thread"));
     let gate = Arc::new(RwLock::new(()));
@@ -217,8 +221,8 @@ fn move_threads(runtime: &Handle) {
             was_inside();
         }
     }
-    // Stop at the first thread that is already in the namespace. When no idle thread is left, the pool spawns a new one from this
-    // thread, and the new thread inherits the namespace.
+    // Submit jobs to the blocking pool until one runs on a thread that is already in the new namespace. That shows that all idle threads
+    // have been moved: when none is left, the pool spawns a new thread from the current one, and the new thread inherits the namespace.
     loop {
         runtime.spawn_blocking(job());
         if was_inside() {

@@ -1,4 +1,5 @@
-//! Finds the built programs of other packages, which cargo does not build for a package's tests.
+//! Finds the binaries of other workspace packages. Cargo does not build them when it builds the tests of one package, so they may be
+//! missing.
 use std::path::Path;
 
 /// Returns the folder of the built programs, after checking that it has all of `names`.

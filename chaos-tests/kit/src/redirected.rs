@@ -1,7 +1,7 @@
 //! Redirects a network namespace's connections to a sidecar, and queries the sidecar's DNS resolver.
 //!
-//! `dataplane transparent-proxy` distinguishes the sidecar from the application by user ID, but a test has only one user. So this module
-//! redirects only virtual IPs, which the sidecar itself never calls.
+//! `dataplane transparent-proxy` uses the user ID to tell the sidecar's connections from the application's, but a test runs as a single
+//! user. So this module redirects only connections to virtual IPs. The sidecar itself never connects to those addresses.
 use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 
@@ -11,7 +11,8 @@ use tokio::net::UdpSocket;
 
 use crate::{network, wait};
 
-/// Redirects new connections to virtual IPs to this port on loopback, in the calling thread's namespace. A later call replaces the port.
+/// Redirects each new connection whose destination is a virtual IP, so that it reaches `port` on loopback. This applies in the calling
+/// thread's network namespace. A later call replaces the port.
 ///
 /// # Panics
 /// If `ip` or `nft` is missing.
@@ -29,7 +30,8 @@ pub fn redirect_virtual_ips(port: u16) {
     }
 }
 
-/// Asks the resolver at this port on loopback for the IPv4 address of a hostname. The error is the name of the response code.
+/// Asks the DNS server at `port` on loopback for the IPv4 address of `hostname`. If the lookup fails, the error is the name of the DNS
+/// response code.
 ///
 /// # Panics
 /// If the resolver does not answer.

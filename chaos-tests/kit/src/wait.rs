@@ -1,4 +1,5 @@
-//! Waits for a condition. A wait that gives up panics with its caller, its goal and the last state that it saw.
+//! Lets a test wait for a condition. On timeout, the wait panics. The message has the caller's location, the awaited condition, and the
+//! last observed state.
 //!
 //! ```ignore
 //! let answer = wait::for_state("a 200 from the gateway", async || get(gateway).await, |answer| answer.status == 200).await;
@@ -7,7 +8,8 @@
 //! Wait::new("a leader").context(|| group.describe()).until(async || group.leader()).await;
 //! ```
 //!
-//! Wait for the state that the next step needs, and make sure that an older state cannot satisfy the condition.
+//! In a test, wait for exactly the state that the next step needs. Write the condition so that a state from before the last change cannot
+//! satisfy it.
 use std::fmt::Debug;
 use std::panic::Location;
 use std::time::Duration;
@@ -18,7 +20,8 @@ use crate::patience;
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 
-/// The result of one check: `true`, `Some` and `Ok` end the wait. Prefer `Result`, whose error is reported as the last state.
+/// The result of checking an awaited condition once. `true`, `Some` and `Ok` end the wait. Prefer `Result`, because the timeout message
+/// then includes the last error.
 pub trait Outcome {
     /// The value that the wait returns.
     type Value;

@@ -1,7 +1,7 @@
 //! Applications for tests of a mesh: servers that fail on command, and callers that record each result.
 //!
-//! A [`Server`] is one named instance. A [`Caller`] makes a [`Call`], once or repeatedly, and records an [`Outcome`] for each.
-//! The call sets the size and pace of the response. A [`Fault`] sets how the server fails. Callers never retry.
+//! A [`Server`] is one named instance. A [`Caller`] makes a [`Call`], once or repeatedly, and records an [`Outcome`] for each. The call
+//! specifies the size of the response and how fast it is sent. A [`Fault`] sets how the server fails. Callers never retry.
 //!
 //! Servers and callers stay on the runtime that started them. To put one on a simulated host, start it with
 //! [`Host::run`](crate::links::Host::run).
@@ -44,7 +44,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// All protocols, for tests that go through them.
+    /// All protocols, for tests that iterate over them.
     pub const ALL: [Self; 5] = [Self::Http1, Self::Http2, Self::Grpc, Self::Tcp, Self::TcpServerFirst];
 
     /// Returns whether the protocol is plain TCP, which has no headers and no status.

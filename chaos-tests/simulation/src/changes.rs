@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Counters of membership changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
-    /// Nodes that joined and caught up.
+    /// Number of nodes that joined the Raft group and caught up with its log.
     pub joined: u64,
     pub promoted: u64,
     pub removed: u64,
@@ -16,7 +16,7 @@ pub struct Changes {
     pub moved: u64,
     /// Nodes that lost their data folder.
     pub wiped: u64,
-    /// How often the group refused a node that had lost its data folder.
+    /// How often the Raft group refused to readmit a node that had lost its data folder.
     pub refused: u64,
 }
 

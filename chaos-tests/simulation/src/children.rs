@@ -1,5 +1,6 @@
-//! Runs seeds in processes of their own, several at the same time. tokio derives the order of `select!` branches from a process-wide count
-//! of runtimes, so two seeds in one process would influence each other. A run that hangs or crashes is reported as a finding.
+//! Runs the simulation of each random seed in its own process, several at the same time. Two simulations in one process would influence
+//! each other, because tokio derives the order of `select!` branches from a process-wide count of runtimes. A run that hangs or crashes is
+//! reported as a failure.
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -9,24 +10,24 @@ use std::time::Duration;
 
 use crate::run::{Options, Report};
 
-/// Real time after which a seed counts as hung: a hundred times the usual duration.
+/// Wall-clock time after which the simulation of one seed counts as hung. It is a hundred times the usual duration.
 const LONGEST: Duration = Duration::from_secs(120);
 
-/// Seeds to run.
+/// A set of simulations to run, one for each random seed, and the settings for them.
 #[derive(Clone, Debug)]
 pub struct Batch {
     /// Path of the `simulate` binary.
     pub program: PathBuf,
     pub seeds: std::ops::Range<u64>,
-    /// Seeds that run at the same time.
+    /// Number of simulations that run at the same time.
     pub jobs: usize,
     pub options: Options,
-    /// The seeded defect to run with.
+    /// The name of the deliberate defect to enable in the store, if any. Such defects test whether the simulation catches bugs.
     pub defect: Option<String>,
 }
 
 impl Batch {
-    /// Runs the seeds and passes every report to `each`, which returns whether to continue.
+    /// Runs one simulation for each seed, and passes every report to `each`. If `each` returns false, no more simulations are started.
     pub fn run(&self, mut each: impl FnMut(Report) -> bool) {
         let (next, stop) = (AtomicU64::new(self.seeds.start), AtomicBool::new(false));
         let (sender, reports) = mpsc::channel();
@@ -87,7 +88,7 @@ fn output(mut child: Child) -> Result<String, String> {
     let reader = std::thread::spawn(move || {
         let mut text = String::new();
         let read = pipe.read_to_string(&mut text);
-        // The receiver may have given up waiting.
+        // Ignore a send error: the receiving thread may have timed out already.
         let _ = sender.send(read.map(|_| text));
     });
     let told = done.recv_timeout(LONGEST);

@@ -1,5 +1,5 @@
-//! Clients that read and write registers at the nodes. Each client runs one operation at a time, and records it for the oracles. A response
-//! is dropped if the node's process has ended in the meantime, as it would be in reality.
+//! Simulated clients that read and write registers (keys with one value) at the nodes. Each client runs one operation at a time, and
+//! records it for the later checks. A response is dropped if the node's process has exited in the meantime, as it would be in reality.
 mod succession;
 
 use rand::rngs::StdRng;
@@ -19,11 +19,11 @@ use crate::{ms, note, pause};
 
 /// How often a write is sent again with the same request id.
 const TRIES: u32 = 4;
-/// Maximum time between a client's read and its write, in milliseconds. The first value is the usual limit. The second is used
-/// occasionally, and is long enough for a change of leader.
+/// Maximum time that a client waits between reading a value and sending the write that is based on it, in milliseconds. The first number is
+/// the usual limit. The second number is used occasionally, and is long enough for the Raft leader to change in between.
 const DECIDING: (u64, u64) = (20, 2500);
 
-/// How busy the clients are.
+/// The load that the simulated clients generate: the number of keys, the pause between operations, and the size of values.
 #[derive(Clone, Debug)]
 pub struct ClientBehaviour {
     pub keys: u64,
@@ -44,9 +44,10 @@ pub struct Client {
     sent: u64,
 }
 
-/// A leader's local state, read without a read barrier. The client bases a write on it.
+/// A Raft leader's local state, which was read without confirming the leadership (no read barrier), and so may be stale. The client bases a
+/// write on this state.
 struct LeaderView {
-    /// Newest revision that any client had seen before this view was requested.
+    /// The newest revision that any client had seen before the leader's state was read.
     newest: Revision,
     /// Index of the read in the recorded history.
     nth: usize,
@@ -54,7 +55,7 @@ struct LeaderView {
     view: View,
 }
 
-/// The value of a register in a view.
+/// Returns the number that is stored under `key` in the store snapshot `view`, if there is one.
 pub fn value(view: &View, key: &ResourceKey) -> Value {
     view.get(key)?.spec.get("n")?.as_u64()
 }
@@ -98,7 +99,8 @@ impl Client {
         }
     }
 
-    /// Writes a register. Every second write is based on the leader's local state, which is read without a read barrier.
+    /// Writes or deletes the key `name`. Half of the writes are based on the Raft leader's local state. That state is read without
+    /// confirming the leadership (no read barrier), so it may be stale.
     async fn decide_and_write(&mut self, running: Running, name: &str, delete: bool) {
         let early = self.sent.is_multiple_of(2);
         let leader_view = if early { self.leader_view(&running, name).await } else { None };
@@ -132,7 +134,7 @@ impl Client {
         (!running.process.is_over()).then_some(answer)
     }
 
-    /// Compacts the history to the newest revisions, sometimes to nearly nothing.
+    /// Asks the store to discard its history except for the newest revisions. Sometimes almost no revisions are kept.
     async fn compact(&mut self, running: &Running) {
         let keep = self.rng.random_range(0..200_u64);
         let floor = running.store.view().revision().saturating_sub(keep);
@@ -183,7 +185,7 @@ impl Client {
         }
     }
 
-    /// Reads the leader's local view, without a read barrier.
+    /// Reads the Raft leader's local state without confirming the leadership (no read barrier), so the result may be stale.
     async fn leader_view(&self, running: &Running, name: &str) -> Option<LeaderView> {
         let newest = self.recorder.newest();
         let nth = self.recorder.begin(name, Action::Read(None));
@@ -192,8 +194,8 @@ impl Client {
         Some(LeaderView { newest, nth, term, view })
     }
 
-    /// Sends a write that is based on a leader's local state. If the write is committed, the earlier read of that state is checked as a
-    /// linearizable read.
+    /// Sends a write that is based on an earlier read of the Raft leader's local state. If the write is committed, that read must have been
+    /// up to date, so it is then checked like a linearizable read.
     async fn write_early(
         &mut self,
         running: &Running,
@@ -288,7 +290,8 @@ impl Client {
                     self.recorder.end(name, nth, action);
                     return;
                 }
-                // A rejection is final even after an attempt with an unknown outcome, because a repeated request gets the first result.
+                // Treat a rejection as final, even if an earlier attempt had an unknown outcome. The store answers a repeated request ID
+                // with the result of the first attempt, so the earlier attempt cannot have succeeded.
                 Some(Err(Error::Rejected { revision, reason, .. })) => {
                     self.not_before(newest, *revision, "a rejection", running.process.node);
                     note!(self.world.trace, "c{} has {id} rejected at {revision}: {reason}", self.id);

@@ -16,7 +16,7 @@ use crate::process_pause::ProcessPause;
 const SNAPSHOT: &str = "snap";
 const DAMAGED: &str = "damaged";
 
-/// The disk for one process of the node. Clones share it.
+/// The simulated disk, as seen by one process of a node from its start until its exit. Clones refer to the same disk.
 #[derive(Clone, Debug)]
 pub struct NodeDisk {
     disk: SimDisk,
@@ -36,7 +36,8 @@ impl NodeDisk {
         }
     }
 
-    /// Counts a call that the disk refused. Calls to a machine that is off do not count.
+    /// Returns `done` unchanged. If it is an error from a full or read-only disk, counts it in `refused_writes`. Errors while the simulated
+    /// machine is powered off do not count.
     fn taken<T>(&self, done: io::Result<T>) -> io::Result<T> {
         if let Err(error) = &done
             && is_refusal(error)
@@ -141,7 +142,8 @@ impl DiskFile for NodeFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let done = self.file.sync_data();
-        // A call that fails because the machine is off or the process has ended is no disk fault.
+        // Count only real disk faults. A call that fails because the simulated machine is off, or because the process has exited, is not a
+        // disk fault.
         if done.is_err() && self.disk.disk.is_on() {
             self.disk.effects.count(|effects| effects.failed_syncs += 1);
         }

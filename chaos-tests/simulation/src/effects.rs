@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Effects {
-    /// Processes that ended while their machine kept running.
+    /// Number of node processes that were killed while their simulated machine kept running.
     pub kills: u64,
     pub power_losses: u64,
     /// Processes that ended in the middle of a disk call.
@@ -39,7 +39,7 @@ pub struct Effects {
     pub late: u64,
     /// Number of calls that failed because their response could no longer arrive, while the caller was still waiting.
     pub broken_calls: u64,
-    /// Messages, calls and syncs that were delayed by a paused process.
+    /// Number of messages, calls and disk syncs that were delayed because a process was paused.
     pub held_up: u64,
     /// Changes of the leader.
     pub new_leaders: u64,
@@ -106,7 +106,7 @@ impl fmt::Display for Effects {
 pub struct EffectCounter(Arc<Mutex<Effects>>);
 
 impl EffectCounter {
-    /// Counts an event.
+    /// Counts one event: the function `of` increments the matching counter.
     pub fn count(&self, of: impl FnOnce(&mut Effects)) {
         of(&mut self.0.lock());
     }
@@ -121,7 +121,7 @@ impl EffectCounter {
 mod tests {
     use super::*;
 
-    /// Guards against a new field that is missing in one of the lists.
+    /// Fails if a new field of `Effects` is missing from `each` or from the `+=` implementation.
     #[test]
     fn every_field_is_added_and_named() {
         let fields = serde_json::to_value(Effects::default()).unwrap();

@@ -15,10 +15,11 @@ use tokio::time::Instant;
 
 use super::{Answer, Conn, Error, REQUEST_ID_HEADER, Target};
 
-/// The default deadline of a call. A write on a loaded two-core machine takes milliseconds, so 30 s means that something is broken.
+/// The default deadline of an HTTP call. Even on a loaded two-core machine, a write request takes milliseconds, so a call that takes 30 s
+/// means that something is broken.
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Whether calls share a connection.
+/// Whether the client reuses one connection for its HTTP calls, or opens a new connection for each call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// A connection is opened for every call and closed after it.
@@ -27,7 +28,7 @@ pub enum Mode {
     KeptAlive,
 }
 
-/// A client of one server. Clones share the kept connection; [`Api::fork`] does not.
+/// An HTTP client for one server. Clones share one kept-alive connection. A copy made by [`Api::fork`] has its own connection.
 #[derive(Clone, Debug)]
 pub struct Api {
     target: Target,
@@ -38,7 +39,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// A client without credentials that keeps its connection.
+    /// Creates a client that has no credentials and reuses its connection between calls.
     #[must_use]
     pub fn new(target: Target) -> Self {
         Self {

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::{Answer, BODY_LIMIT, Error, Trust};
 
-/// The server of a request.
+/// The server to which a request is sent, and how to connect to it.
 #[derive(Clone, Debug)]
 pub enum Target {
     /// Plain HTTP: a diagnostics port, a workload, a sidecar's outbound listener.
@@ -117,7 +117,8 @@ impl Conn {
         Ok(Self { sender, io, ended: false })
     }
 
-    /// Whether the server has kept the connection open, as far as that is visible without sending anything.
+    /// Whether the connection still seems open. The check sends nothing, so it notices only a close that has already arrived from the
+    /// server.
     pub fn is_open(&mut self) -> bool {
         if !self.ended && self.io.as_mut().now_or_never().is_some() {
             self.ended = true;

@@ -22,7 +22,7 @@ pub const REVISION_HEADER: &str = "ursa-revision";
 /// Header with a request id of 32 hexadecimal digits, which makes a write safe to send again.
 pub const REQUEST_ID_HEADER: &str = "ursa-request-id";
 
-/// The largest body that is read: an Envoy's whole config dump is some megabytes.
+/// Maximum size of a response body. It is large because a complete Envoy config dump takes several megabytes.
 const BODY_LIMIT: usize = 64 * 1024 * 1024;
 
 /// An HTTP response, with the times at which the call began and ended.
@@ -34,14 +34,14 @@ pub struct Answer {
     pub headers: HeaderMap,
     /// The whole body.
     pub body: Bytes,
-    /// When the call began, which is before a new connection was opened.
+    /// When the HTTP call began. If the call opened a new connection, this is the time before connecting.
     pub asked: Instant,
     /// When the last byte of the body arrived.
     pub received: Instant,
 }
 
 impl Answer {
-    /// Time from the call to the last byte.
+    /// Time from the start of the HTTP call until the last byte of the response arrived.
     #[must_use]
     pub fn took(&self) -> Duration {
         self.received.duration_since(self.asked)
@@ -64,7 +64,8 @@ impl Answer {
         })
     }
 
-    /// The store's revision at the time of the answer. `None` if the header is missing or not a number.
+    /// The revision of the control plane's store, read from the `ursa-revision` response header. `None` if the header is missing or not a
+    /// number.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         self.headers.get(REVISION_HEADER)?.to_str().ok()?.trim().parse().ok()
@@ -86,7 +87,8 @@ impl Answer {
     }
 }
 
-/// Why there is no answer, or an unexpected one. There is one variant for each step at which a request can fail.
+/// The reason why an HTTP request got no response, or an unexpected response. There is one variant for each step at which a request can
+/// fail.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// No connection: nothing listens, or the address is unreachable.
@@ -98,10 +100,10 @@ pub enum Error {
     /// The connection broke before the answer was complete.
     #[error("connection broke before the answer was complete")]
     Broken(#[source] hyper::Error),
-    /// The body is larger than this client reads, or broke off.
+    /// The response body exceeds this client's size limit, or ended before it was complete.
     #[error("cannot read the body: {0}")]
     Body(String),
-    /// No complete answer in time.
+    /// The complete response did not arrive before the deadline.
     #[error("no answer within {0:?}")]
     Deadline(Duration),
     /// The request has an invalid path or header. This is a mistake in the test.
@@ -110,7 +112,7 @@ pub enum Error {
     /// The body is not the JSON that was expected.
     #[error("not the expected JSON, it starts {start:?}")]
     NotJson { start: String, source: serde_json::Error },
-    /// The answer is not a success.
+    /// The response has a status other than 2xx. `start` is the beginning of its body.
     #[error("answered {status}: {start}")]
     Refused { status: StatusCode, start: String },
     /// The CA file cannot be used.
@@ -136,7 +138,7 @@ impl Error {
     }
 }
 
-/// The first 300 characters, for messages.
+/// Shortens `text` to its first 300 characters, for use in error messages.
 pub fn head(text: &str) -> String {
     match text.char_indices().nth(300) {
         Some((cut, _)) => format!("{}...", &text[..cut]),

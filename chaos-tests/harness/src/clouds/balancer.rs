@@ -1,4 +1,4 @@
-//! A TCP load balancer in front of a zone's ingresses, whose target a test chooses.
+//! A TCP load balancer in front of a zone's ingresses. The test chooses which ingress gets the new connections.
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -27,7 +27,7 @@ impl Balancer {
         host.run(start).await
     }
 
-    /// Sends new connections to another port. Open ones stay where they are.
+    /// Forwards new connections to port `target` from now on. Connections that are already open are not changed.
     pub fn send_to(&self, target: u16) {
         self.target.store(target, Ordering::Relaxed);
     }

@@ -16,7 +16,7 @@ pub const PORTS: [(u16, Protocol, &str); 3] = [
     (81, Protocol::Grpc, "grpc"),
     (82, Protocol::Tcp, "tcp"),
 ];
-/// Offset from a port of the backend service to the port on which its application listens.
+/// The backend's application listens on the service port plus this offset.
 const APPLICATION: u16 = 9000;
 
 /// The service through which the frontend calls the backend. The frontend's outbound port is the variant's numeric value plus the backend
@@ -30,7 +30,7 @@ pub enum Destination {
     AllZones = 21_000,
 }
 
-/// Builds a resource of the mesh.
+/// Builds the JSON of a resource that belongs to the test mesh.
 #[must_use]
 pub fn resource(kind: &str, name: &str, spec: Value) -> Value {
     let mut resource = json!({"type": kind, "mesh": crate::MESH, "name": name});
@@ -38,7 +38,7 @@ pub fn resource(kind: &str, name: &str, spec: Value) -> Value {
     resource
 }
 
-/// Builds a MeshIdentity for all proxies, whose CAs the zones generate.
+/// Builds a MeshIdentity that applies to all proxies. Each zone generates its own CA for it.
 #[must_use]
 pub fn identity() -> Value {
     let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});
@@ -47,8 +47,8 @@ pub fn identity() -> Value {
 }
 
 impl Clouds {
-    /// Starts both zones and the frontend, and stores the identity, the permission and the MeshMultiZoneService. The global
-    /// control plane must be running.
+    /// Starts the zones `east` and `west`, and the frontend. Also creates a MeshIdentity, a MeshTrafficPermission that allows calls from
+    /// `east`, and the backend's MeshMultiZoneService. The global control plane must be running.
     ///
     /// # Errors
     /// If a write is refused, or a program does not become ready.
@@ -122,8 +122,8 @@ impl Clouds {
             .await
     }
 
-    /// Returns a caller on the frontend's host, once a first call has succeeded. The caller opens a new connection to the sidecar
-    /// for each call.
+    /// Returns a client that calls the backend from the frontend's host. Waits until a first call has succeeded. The client opens a new
+    /// connection to the frontend's sidecar for each call.
     ///
     /// # Errors
     /// If no call succeeds in time.
@@ -161,7 +161,7 @@ impl Clouds {
         self.start_proxy(zone, name, ip, json!({"workload": workload}), command).await
     }
 
-    /// Starts a proxy with a token of these claims, and waits until it is ready at `ip`.
+    /// Requests a dataplane token with `claims`, and starts a proxy with that token. Waits until the proxy is ready at `ip`.
     async fn start_proxy(&mut self, zone: &str, name: &str, ip: Ipv4Addr, mut claims: Value, mut command: Command) -> anyhow::Result<()> {
         (claims["mesh"], claims["name"], claims["validFor"]) = (json!(crate::MESH), json!(name), json!("24h"));
         let api = self.zone(zone)?;

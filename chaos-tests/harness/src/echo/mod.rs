@@ -31,12 +31,12 @@ use tokio_util::sync::CancellationToken;
 const MAX_CONNECTIONS: usize = 4096;
 /// Maximum number of request headers that a response echoes.
 const MAX_HEADERS: usize = 32;
-/// Maximum delay that `?takes` can request.
+/// The longest response delay that a client can request with the query parameter `takes`.
 const MOST_TIME: Duration = Duration::from_secs(10);
 /// How long running requests may take to finish when the workload stops.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Identity and address of the workload.
+/// The name, zone and listen address of the echo workload.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Address to listen on; port 0 picks a free one.
@@ -48,7 +48,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// A workload on loopback at a free port.
+    /// Returns the configuration of a workload that listens on a free loopback port.
     #[must_use]
     pub fn local(instance: &str, zone: &str) -> Self {
         Self {
@@ -167,7 +167,7 @@ async fn serve(stream: TcpStream, config: Arc<Config>, stop: CancellationToken) 
         .serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
     tokio::select! {
-        // The caller notices a broken connection itself.
+        // Ignore a connection error, because the HTTP client sees the broken connection itself.
         _done = connection.as_mut() => return,
         () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
     }

@@ -3,7 +3,7 @@
 //! The identity is the URI of the last element, which the nearest sidecar wrote. Elements are separated by `,` and pairs by `;`,
 //! and a value that contains either is quoted. Source: Envoy documentation, "x-forwarded-client-cert".
 
-/// The `URI` of the last element.
+/// Returns the caller's identity, which is the `URI` value in the last element of an `x-forwarded-client-cert` header.
 pub(super) fn caller(header: &str) -> Option<String> {
     let last = split_outside_quotes(header, ',').pop()?;
     split_outside_quotes(last, ';').into_iter().find_map(|pair| {

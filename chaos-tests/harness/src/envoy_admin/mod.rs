@@ -34,7 +34,7 @@ impl EnvoyAdmin {
         }
     }
 
-    /// All counters and gauges that were ever used.
+    /// Fetches all Envoy counters and gauges that have been updated at least once.
     ///
     /// # Errors
     /// If the socket does not answer.
@@ -114,8 +114,8 @@ pub fn lost(before: &Endpoints, now: &Endpoints) -> Vec<String> {
 }
 
 fn endpoints(dump: &Value) -> Endpoints {
-    // An instance in another zone has two addresses: a multicast address that only serves as its ID, and the address of its zone's ingress.
-    // Read both from the config dump, because `/clusters` omits the ingress address.
+    // An endpoint in another zone has two addresses. One is a multicast address that serves only as the endpoint's ID. The other is the
+    // address of that zone's ingress. Read both from the config dump, because Envoy's `/clusters` omits the ingress address.
     let addresses = |host: &Value| -> Vec<String> {
         let all = std::iter::once(&host["endpoint"]).chain(each(&host["endpoint"]["additional_addresses"]));
         let sockets = all.map(|one| &one["address"]["socket_address"]);
@@ -148,7 +148,7 @@ impl Stats {
         )
     }
 
-    /// Sums all statistics whose name `wanted` accepts.
+    /// Sums the values of all statistics for whose name `wanted` returns true.
     pub fn sum(&self, wanted: impl Fn(&str) -> bool) -> u64 {
         self.0.iter().filter(|(name, _)| wanted(name)).map(|(_, value)| value).sum()
     }
@@ -181,7 +181,7 @@ pub struct Listener {
     pub chains: usize,
     /// Number of filter chains that terminate TLS, which means that they have a transport socket.
     pub chains_with_tls: usize,
-    /// The server names (SNI) that its chains match.
+    /// The server names (SNI) that the listener's filter chains match.
     pub server_names: Vec<String>,
 }
 

@@ -4,15 +4,15 @@ use super::shim::{Effect, Shim};
 /// Shifts the process's wall clock by this many seconds.
 ///
 /// # Errors
-/// If the process runs without the shim.
+/// If the process was started without `Shim`, the preloaded library that injects faults.
 pub fn begin(shim: &Shim, process: &str, seconds: i64) -> anyhow::Result<()> {
     shim.set(process, Effect::ClockOffset, seconds.saturating_mul(1000))
 }
 
-/// Sets the clock right again.
+/// Ends the fault: the process's wall clock shows the real time again.
 ///
 /// # Errors
-/// If the process runs without the shim.
+/// If the process was started without `Shim`, the preloaded library that injects faults.
 pub fn end(shim: &Shim, process: &str) -> anyhow::Result<()> {
     shim.set(process, Effect::ClockOffset, 0)
 }

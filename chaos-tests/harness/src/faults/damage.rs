@@ -9,32 +9,34 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-/// How the files are damaged. The matching files are treated as one byte sequence, sorted by name, so the newest file is at the end.
+/// How a node's files are damaged. The selected files are sorted by name and treated as one byte sequence, so the newest file is at the
+/// end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     /// Removes the last byte.
     LastByte,
     /// Removes bytes from the end. The first value is a percentage of the length, and the second is the minimum number of bytes.
     Tail(u64, u64),
-    /// Flips one bit at this percentage of the length.
+    /// Flips one bit. The value is the position of the bit, as a percentage of the total length of the files.
     Flip(u64),
     /// Deletes the files.
     Gone,
 }
 
-/// The expected result of starting a node with the damage.
+/// The expected result of starting a node whose files were damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
     /// The damaged data can be rebuilt from other files, or contains nothing that is needed: the node starts.
     Repaired,
     /// The node refuses to start, because data that it acknowledged is missing or may be missing. Its error message contains this text.
     Refused(&'static str),
-    /// Either result is correct: the node starts, or it refuses to start with this text in its error. The result depends on what the
-    /// damaged last bytes held: an acknowledged entry, an entry that no other node relies on yet, or a marker that the node writes again.
+    /// Two results are correct: the node starts, or it refuses to start and its error contains this text. The result depends on what the
+    /// damaged bytes at the end of the file contained. That can be an acknowledged log entry, an entry that no other node relies on yet, or
+    /// a marker that the node writes again.
     Either(&'static str),
 }
 
-/// A damage to the files below `part` of the data folder whose names end with `suffix`.
+/// One way to damage a node's data folder. It affects the files in the subfolder `part` whose names end with `suffix`.
 #[derive(Clone, Copy, Debug)]
 pub struct Damage {
     /// The name of this kind of damage.
@@ -43,9 +45,9 @@ pub struct Damage {
     pub part: &'static str,
     /// The suffix of the files' names.
     pub suffix: &'static str,
-    /// The kind of damage.
+    /// How the files are changed: truncated, deleted, or with one bit flipped.
     pub harm: Harm,
-    /// The expected result.
+    /// The expected result of starting the node after this damage.
     pub expected: Expected,
 }
 
@@ -62,15 +64,16 @@ const fn damage(name: &'static str, (part, suffix): (&'static str, &'static str)
 const LOG: (&str, &str) = ("log", ".log");
 /// The folder and suffix of the node's local database, which holds events and the observed state of zones.
 const LOCAL: (&str, &str) = ("local", "");
-/// The folder and file suffix of the snapshots. Snapshots are damaged only once the node has two of them, and has compacted its log up to
-/// the older one.
+/// The folder and file suffix of a node's snapshots. Tests damage snapshots only after the node has written two snapshots, and has
+/// compacted its log up to the older snapshot.
 pub const SNAPSHOTS: (&str, &str) = ("snapshots", ".snap");
-/// The expected refusal, which must name the node's log folder.
+/// The expectation that the node refuses to start, with an error that names its log folder.
 const NAMES_LOG: Expected = Expected::Refused("/log");
-/// A number of bytes that is larger than one unsynced batch of entries. Removing this much always removes acknowledged entries.
+/// A number of bytes that exceeds the size of one unsynced batch of log entries. Removing this many bytes from the end of the log always
+/// removes acknowledged entries.
 const MUCH: u64 = 16 << 10;
 
-/// All kinds of damage. The most informative ones come first.
+/// All kinds of file damage that are tested. The kinds that reveal the most about a node's recovery come first.
 pub const ALL: [Damage; 13] = [
     damage("the log lacks its last tenth", LOG, Harm::Tail(10, MUCH), NAMES_LOG),
     damage("the log is gone", LOG, Harm::Gone, NAMES_LOG),
@@ -124,7 +127,7 @@ pub struct Damaged {
 }
 
 impl Damage {
-    /// Copies the folder and damages files in it.
+    /// Makes a backup copy of `folder`, and then damages the files in `folder`.
     ///
     /// # Errors
     /// If no file matches, the files are too short, or a file cannot be read or written.
@@ -201,7 +204,7 @@ impl Damaged {
         fs::rename(&self.copy, &self.folder).with_context(|| format!("cannot move {}", self.copy.display()))
     }
 
-    /// Keeps the folder in its present state, and deletes the copy.
+    /// Keeps the damaged folder as it is now, and deletes its backup copy.
     ///
     /// # Errors
     /// If the copy cannot be removed.

@@ -3,10 +3,10 @@ use nix::errno::Errno;
 
 use super::shim::{Effect, Shim};
 
-/// Starts the fault.
+/// Starts the fault: the process's `fsync` and `fdatasync` calls fail with EIO.
 ///
 /// # Errors
-/// If the process runs without the shim.
+/// If the process was started without `Shim`, the preloaded library that injects faults.
 pub fn begin(shim: &Shim, process: &str) -> anyhow::Result<()> {
     shim.set(process, Effect::SyncError, Errno::EIO as i64)
 }
@@ -14,7 +14,7 @@ pub fn begin(shim: &Shim, process: &str) -> anyhow::Result<()> {
 /// Ends the fault: syncs succeed again.
 ///
 /// # Errors
-/// If the process runs without the shim.
+/// If the process was started without `Shim`, the preloaded library that injects faults.
 pub fn end(shim: &Shim, process: &str) -> anyhow::Result<()> {
     shim.set(process, Effect::SyncError, 0)
 }

@@ -16,7 +16,7 @@ pub async fn begin(fleet: &Fleet, process: &str, deadline: Duration) -> anyhow::
     Ok(())
 }
 
-/// Starts the process again as before.
+/// Restarts the killed process with its original command.
 ///
 /// # Errors
 /// If the process is still running, or cannot be started.

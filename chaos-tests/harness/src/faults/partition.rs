@@ -1,4 +1,5 @@
-//! Fault `partition`: any set of directions between nodes is cut; for three nodes there are 64 such sets.
+//! Fault `partition`: messages between nodes are dropped in a chosen set of directions (sender to receiver). For three nodes there are 64
+//! such sets.
 //!
 //! A direction that is cut loses both requests and responses. `ursa_chaos::scenarios::links` applies a partition to the links.
 use std::collections::BTreeSet;
@@ -36,7 +37,7 @@ impl Partition {
         Self(from.chain(to).collect())
     }
 
-    /// Whether messages of `from` are lost on the way to `to`.
+    /// Whether this partition drops the messages that node `from` sends to node `to`.
     #[must_use]
     pub fn cuts(&self, from: u64, to: u64) -> bool {
         self.0.contains(&(from, to))
@@ -82,7 +83,8 @@ mod tests {
     fn three_nodes_have_64_and_37_of_them_leave_two_that_are_joined() {
         let all = Partition::all(&NODES);
         assert_eq!((all.len(), all.iter().collect::<BTreeSet<_>>().len()), (64, 64));
-        // Each of the three pairs is intact in 1 of 4 cases, so at least one is intact in 64 * (1 - (3/4)^3) = 37 partitions.
+        // A pair of nodes is connected in both directions in 1 of 4 partitions. There are three pairs, so at least one pair is connected in
+        // 64 * (1 - (3/4)^3) = 37 partitions.
         assert_eq!(all.iter().filter(|p| p.leaves_a_majority(&NODES)).count(), 37);
     }
 

@@ -1,7 +1,7 @@
 //! Fault `power loss`: a node ends at once, and everything that it had written and not synced may be lost.
 //!
-//! The fault changes the folder of a killed node to a state that a disk may have after a power failure. The node must have run
-//! with the shim.
+//! The fault changes the data folder of a killed node to a state that a disk may have after a power failure. The node must have run with
+//! the preloaded `Shim` library, which records what was synced.
 //! - Synced data stays, even if its file was renamed since.
 //! - Data written after the last sync is lost completely, or is truncated at a random length.
 //! - In the log, random unsynced sectors may survive instead, because disks write sectors in any order.
@@ -19,7 +19,7 @@ use rand::rngs::StdRng;
 use super::damage::data_end;
 use super::shim::Shim;
 
-/// Bytes that a disk writes completely or not at all.
+/// Size of a disk sector in bytes. A disk writes a sector completely or not at all.
 const SECTOR: u64 = 512;
 
 /// Removes the data that a power failure would lose. Returns the number of removed bytes.
@@ -53,9 +53,9 @@ pub fn begin(shim: &Shim, process: &str, folder: &Path, rng: &mut StdRng) -> any
 /// The part of the unsynced data that survives the power failure.
 enum Left {
     Nothing,
-    /// The data up to this offset.
+    /// The first bytes of the unsynced data survive. The value is their number.
     Beginning(u64),
-    /// A random choice of the sectors.
+    /// A random subset of the unsynced sectors survives.
     Sectors,
 }
 
@@ -87,7 +87,8 @@ fn of_segment(path: &Path, kept: Option<u64>, rng: &mut StdRng) -> anyhow::Resul
     let file = fs::OpenOptions::new().write(true).open(path)?;
     let mut lost = 0;
     for part in gone {
-        // Overwrite the lost parts with zeros, because the preallocated space stays.
+        // Overwrite the lost parts with zeros instead of truncating the file. A log segment is preallocated, so it keeps its length after a
+        // power loss.
         let len = part.end - part.start;
         file.write_all_at(&vec![0; usize::try_from(len)?], part.start)?;
         lost += len;

@@ -1,8 +1,8 @@
 //! A TCP proxy that can have a fault in each direction, set by a [`LinkFaults`] that may change at any time.
 //!
-//! `Silent` holds bytes back and delivers them when the fault ends, as TCP does after a partition. Only `cut` ends connections.
-//! Each direction of a connection buffers at most [`QUEUE`] chunks of [`PIECE`] bytes. `ursa_chaos::scenarios` sets up the links
-//! of each scenario.
+//! The fault `Silent` buffers bytes and delivers them when the fault ends, as TCP does after a partition. Only the fault `cut` closes
+//! connections. Each direction of a connection buffers at most [`QUEUE`] chunks of [`PIECE`] bytes. `ursa_chaos::scenarios` sets up the
+//! links of each scenario.
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,10 +20,11 @@ use crate::processes::wait::pause_until;
 
 /// Maximum number of bytes that are read at once.
 const PIECE: usize = 16 * 1024;
-/// Maximum number of chunks in flight in one direction of a connection. They hold 1 MiB, so a delay does not limit a scenario's throughput.
+/// Maximum number of buffered chunks in one direction of a connection. Together the chunks hold 1 MiB, which is enough that an injected
+/// delay does not limit throughput in the scenarios.
 const QUEUE: usize = 64;
 
-/// What happens to the bytes of one direction.
+/// How the fault proxy treats the bytes that flow in one direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum DirectionFault {
     /// The bytes are forwarded at once.
@@ -78,7 +79,7 @@ impl LinkFaults {
         cut: false,
     };
 
-    /// Everything arrives later by this time, in both directions.
+    /// Returns a fault that delays all data by `each_way`, in both directions.
     #[must_use]
     pub fn slow(each_way: Duration) -> Self {
         Self {
@@ -127,7 +128,7 @@ impl Link {
         })
     }
 
-    /// The address for clients.
+    /// The address on which this fault proxy listens. Clients connect to it instead of the server.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -144,7 +145,7 @@ impl Link {
         *self.weather.borrow()
     }
 
-    /// Number of accepted connections, without those that were reset at once.
+    /// Number of connections that the link has accepted. Connections that the link reset immediately are not counted.
     #[must_use]
     pub fn connections(&self) -> u64 {
         self.counts.connections.load(Ordering::Relaxed)
@@ -185,7 +186,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, weather: watch::Receiver<
 
 /// Forwards one connection until both directions have ended or the link is cut.
 async fn carry(client: TcpStream, to: SocketAddr, mut weather: watch::Receiver<LinkFaults>, counts: Arc<Counts>) {
-    // While requests are held back, the server is not contacted either.
+    // While the client-to-server direction is blocked (`Silent`), also delay the connection to the server.
     let mut heard = weather.clone();
     let through = async {
         until(&mut heard, |w| w.there != DirectionFault::Silent).await;
@@ -244,7 +245,7 @@ async fn pass(
                 DirectionFault::Delayed(delay) => delay,
                 DirectionFault::Open | DirectionFault::Silent => Duration::ZERO,
             };
-            // An empty piece marks the end.
+            // An empty chunk in the queue tells the writer that the sender has closed its side of the connection.
             if queue.send((Instant::now() + delay, piece.freeze())).await.is_err() || length == 0 {
                 return Ok::<_, io::Error>(());
             }
@@ -270,7 +271,8 @@ async fn pass(
     }
 }
 
-/// Waits until `holds` is true for the link's faults. Returns at once if the link was dropped, which aborts its tasks anyway.
+/// Waits until the predicate `holds` is true for the link's faults. Also returns if the link was dropped. That is harmless, because
+/// dropping the link aborts the calling task.
 async fn until(weather: &mut watch::Receiver<LinkFaults>, holds: impl Fn(&LinkFaults) -> bool) {
     let _gone = weather.wait_for(|w| holds(w)).await.is_err();
 }
@@ -290,7 +292,7 @@ mod tests {
     use crate::processes::{POLL, Poll, wait_until};
 
     const LONG: Duration = Duration::from_secs(30);
-    /// A time that is long enough for an answer to arrive, if there is one.
+    /// How long a test waits before it concludes that no response will arrive.
     const SHORT: Duration = Duration::from_millis(150);
 
     async fn link() -> (Workload, Link, Api) {

@@ -3,10 +3,10 @@ use nix::errno::Errno;
 
 use super::shim::{Effect, Shim};
 
-/// Starts the fault.
+/// Starts the fault: the process's file writes fail with EROFS.
 ///
 /// # Errors
-/// If the process runs without the shim.
+/// If the process was started without `Shim`, the preloaded library that injects faults.
 pub fn begin(shim: &Shim, process: &str) -> anyhow::Result<()> {
     shim.set(process, Effect::WriteError, Errno::EROFS as i64)
 }
@@ -14,7 +14,7 @@ pub fn begin(shim: &Shim, process: &str) -> anyhow::Result<()> {
 /// Ends the fault: files can be written again.
 ///
 /// # Errors
-/// If the process runs without the shim.
+/// If the process was started without `Shim`, the preloaded library that injects faults.
 pub fn end(shim: &Shim, process: &str) -> anyhow::Result<()> {
     shim.set(process, Effect::WriteError, 0)
 }

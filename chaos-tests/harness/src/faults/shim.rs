@@ -11,10 +11,10 @@ use std::process::Command;
 use anyhow::Context as _;
 
 const SOURCE: &str = include_str!("shim/shim.c");
-/// Number of 64-bit values in a control file.
+/// Number of 64-bit values in a control file, from which the preloaded library reads the active faults of a process.
 const NUMBERS: usize = 4;
 
-/// The faults that the shim can inject. The order must match the `enum` in the C code.
+/// The faults that the preloaded library (`Shim`) can inject. The order of the variants must match the `enum` in `shim.c`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Writes fail with this error number.
@@ -27,7 +27,7 @@ pub enum Effect {
     ClockOffset,
 }
 
-/// The built library.
+/// The compiled C library that is preloaded into a process to inject disk and clock faults.
 #[derive(Clone, Debug)]
 pub struct Shim {
     dir: PathBuf,
@@ -53,7 +53,7 @@ impl Shim {
         Ok(Self { dir, library })
     }
 
-    /// The environment variables for a process that should have faults.
+    /// Returns the environment variables that preload the fault injection library into `process`.
     ///
     /// # Errors
     /// If the process's control file cannot be created.
@@ -84,7 +84,7 @@ impl Shim {
     /// under an earlier name.
     ///
     /// # Errors
-    /// If the record cannot be read.
+    /// If the file in which the preloaded library records syncs cannot be read.
     pub fn synced(&self, process: &str) -> anyhow::Result<BTreeMap<PathBuf, u64>> {
         let file = self.synced_file(process);
         let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;

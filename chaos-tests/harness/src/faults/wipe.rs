@@ -1,10 +1,10 @@
-//! Fault `wipe`: a node's data folder is lost while the node is down, as when a disk is replaced. The folder is only moved away, so that it
-//! can be put back, as from a backup of the machine.
+//! Fault `wipe`: a node's data folder is lost while the node is down, as when a disk is replaced. The folder is moved, not deleted. A
+//! scenario can move it back, to simulate a restore from a backup of the machine.
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-/// A folder that was moved away.
+/// A node's data folder that was moved to another path, to simulate a lost disk.
 #[derive(Debug)]
 pub struct Wiped {
     folder: PathBuf,
@@ -12,7 +12,7 @@ pub struct Wiped {
 }
 
 impl Wiped {
-    /// Moves the folder away.
+    /// Moves a node's data folder to another path, so that the node's data seems lost.
     ///
     /// # Errors
     /// If the folder cannot be moved.
@@ -25,7 +25,7 @@ impl Wiped {
         })
     }
 
-    /// Puts the folder back, and deletes the one that was created in its place.
+    /// Restores the original data folder, and deletes the folder that the node has created in its place.
     ///
     /// # Errors
     /// If the new folder cannot be removed, or the old one cannot be moved back.

@@ -1,4 +1,5 @@
-//! Step 1 of the demo: starts every process, and waits until a node leads, both zones are online and every proxy has its configuration.
+//! Step 1 of the demo: starts every process. Then waits until the global control plane has a leader, both zones are online, and every proxy
+//! has its configuration.
 //!
 //! Nothing is prepared by hand: tokens, CAs and configuration come from the programs themselves, as for a user.
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -33,7 +34,7 @@ pub async fn run(demo: &mut Demo) -> anyhow::Result<()> {
     proxies(demo).await
 }
 
-/// Starts the global control plane, and makes the mesh.
+/// Starts the global control plane, and creates the Mesh resource.
 ///
 /// # Errors
 /// If a process does not start, or a wait times out.
@@ -60,7 +61,7 @@ async fn cluster_pki(demo: &mut Demo) -> anyhow::Result<()> {
 
 async fn globals(demo: &mut Demo) -> anyhow::Result<()> {
     let start = Instant::now();
-    // Start all nodes before waiting, because none becomes ready without a majority.
+    // Start all nodes before waiting for any of them, because a node becomes ready only when a majority of the nodes is running.
     for global in demo.topology.globals.clone() {
         demo.fleet.start(demo.places.global(&demo.topology, &global)?)?;
     }
@@ -147,7 +148,8 @@ pub async fn proxies(demo: &mut Demo) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Gets a token for a proxy from its zone and starts it, with its application if it is a sidecar. Does not wait until it is ready.
+/// Gets a token for a proxy from its zone's control plane, and starts the proxy. For a sidecar, also starts the application. Does not wait
+/// until the proxy is ready.
 ///
 /// # Errors
 /// If there is no token in time, or a program cannot be started.
@@ -218,7 +220,7 @@ pub fn write_secret(file: &Path, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Zones with a subscription that has a connect time and no disconnect time.
+/// Returns the names of the zones that are online. A zone is online if one of its subscriptions has a connect time and no disconnect time.
 fn online_zones(overview: &Value) -> Vec<String> {
     let list = |v: &Value| v.as_array().cloned().unwrap_or_default();
     let connected = |s: &Value| s["connectTime"].is_string() && s["disconnectTime"].is_null();

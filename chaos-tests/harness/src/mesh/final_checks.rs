@@ -39,7 +39,7 @@ const ALLOWED: [Allowed; 3] = [
     },
 ];
 
-/// Counters that must be zero at the end, by program.
+/// The counter metrics that must be zero at the end of a run: one list for the global control plane, and one for the zone control planes.
 const ZERO_AT_GLOBAL: [&str; 1] = ["kds_nack_total"];
 const ZERO_AT_ZONES: [&str; 3] = ["kds_nack_total", "xds_nacks_total", "xds_unchanged_pushes_total"];
 
@@ -52,7 +52,8 @@ pub struct Judged {
     lengths: BTreeMap<String, u64>,
 }
 
-/// Checks the state after all steps. Pass `complete = false` if a step failed, which skips the checks that need a finished run.
+/// Runs the final checks after all steps of a scenario. If a step failed, pass `complete = false` to skip the checks that need a finished
+/// run.
 pub async fn judge(demo: &mut Demo, complete: bool) -> Judged {
     demo.report.step("Final checks");
     if complete {
@@ -133,7 +134,8 @@ fn list(ended: &[(String, String)]) -> String {
     ended.iter().map(|(name, how)| format!("; {name}: {how}")).collect()
 }
 
-/// Checks the sum of each counter over all nodes, because a node without a zone stream does not have these counters.
+/// Checks that the global control plane's error counters are zero. Each counter is summed over all nodes, because a node to which no zone
+/// has connected does not export it.
 async fn global_counters(demo: &mut Demo) {
     let mut sums: BTreeMap<&str, f64> = BTreeMap::new();
     for global in demo.topology.globals.clone() {
@@ -159,7 +161,8 @@ async fn global_counters(demo: &mut Demo) {
     }
 }
 
-/// Checks the counters of a control plane before it is stopped and loses them. Reports only failures.
+/// Checks that a control plane's error counters are zero. Call it before stopping the process, because a restart resets the counters. Only
+/// failed checks are added to the report.
 pub async fn counters_before_the_end_of(demo: &mut Demo, process: &str) {
     counters(demo, process, false).await;
 }
@@ -189,8 +192,8 @@ async fn counters(demo: &mut Demo, process: &str, show: bool) {
     }
 }
 
-/// Checks the insight of every proxy, in its zone and at the global control plane. Each proxy must be connected, must have
-/// acknowledged its configuration, and must have rejected nothing.
+/// Checks the DataplaneInsight of every proxy, at its zone's control plane and at the global control plane. Each proxy must be connected,
+/// must have acknowledged its configuration, and must have rejected nothing.
 async fn insights(demo: &mut Demo) {
     let proxies: Vec<Proxy> = demo.topology.proxies().cloned().collect();
     // Poll, because the API shows changed counts with a short delay.

@@ -11,12 +11,13 @@ use crate::mesh::{Demo, SOON, answered, describe, echo_reply};
 use crate::processes::{POLL, Poll, wait_through};
 use crate::traffic::load::{Judge, Load, Plan};
 
-/// Number of calls in each check. They must all be denied, or all be answered.
+/// Number of calls in each check of the traffic permission. Either all calls must be denied, or all must succeed.
 const CALLS: u32 = 40;
 /// Calls per second.
 const RATE: u32 = 200;
 
-/// Checks the certificates, the denied call, the allowed call and the call's path.
+/// Checks that the proxies have certificates, that a call is denied without a permission and allowed with one, and that the call takes the
+/// expected path.
 ///
 /// # Errors
 /// If a wait times out.

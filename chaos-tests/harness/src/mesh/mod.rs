@@ -27,8 +27,8 @@ use crate::report::Report;
 use crate::traffic::RequestTemplate;
 use crate::traffic::load::Judge;
 
-/// Time limit for conditions that take tens of milliseconds on an idle machine, but may take seconds on two busy cores. Checks of
-/// a duration have their own limits.
+/// Timeout of a wait for a condition that is normally met in tens of milliseconds. It is generous, because the same wait may take seconds
+/// on two busy cores. Checks that measure a duration use their own limits.
 pub const SOON: Duration = Duration::from_secs(60);
 /// Time limit for the start of a process.
 pub const START: Duration = Duration::from_secs(120);
@@ -44,13 +44,13 @@ pub struct Options {
     pub bin: PathBuf,
     /// The Envoy binary.
     pub envoy: PathBuf,
-    /// Run and check all steps, then exit, instead of staying up for the user.
+    /// If true, the demo runs and checks all steps, and then exits. If false, the mesh keeps running for the user.
     pub check: bool,
     /// Nodes of the global control plane: 1 or 3.
     pub nodes: u8,
-    /// Number of changes in step 4.
+    /// Number of policy changes that the demo makes to measure how fast a change takes effect.
     pub changes: u32,
-    /// Number of leaders that are killed in step 5.
+    /// How many times the demo's failover step kills the leader of the global control plane.
     pub kills: u32,
     /// Factor for all time limits; 1 on an idle machine.
     pub slack: u32,
@@ -67,15 +67,15 @@ pub struct Demo {
     pub fleet: Fleet,
     /// The report so far.
     pub report: Report,
-    /// Number of changes in step 4.
+    /// Number of policy changes that the demo makes to measure how fast a change takes effect.
     pub changes: u32,
-    /// Number of leaders that are killed in step 5.
+    /// How many times the demo's failover step kills the leader of the global control plane.
     pub kills: u32,
     /// Factor for all time limits, from [`Options::slack`].
     pub slack: u32,
-    /// WARN and ERROR lines that are expected after the faults so far.
+    /// The WARN and ERROR log lines that do not fail the run, because the faults injected so far cause them.
     pub allowed: Vec<Allowed>,
-    /// Panics in other projects' code that are expected after the faults so far.
+    /// The panics in third-party code that do not fail the run, because the faults injected so far are known to cause them.
     pub known_crashes: Vec<Allowed>,
     /// Number of PUTs so far. It selects the node that gets the next PUT, in round-robin order.
     turn: usize,
@@ -215,7 +215,8 @@ impl Demo {
         EnvoyAdmin::in_work_dir(&proxy.work_dir(&self.places.data))
     }
 
-    /// Sends a resource file to the next node of the global control plane. Returns the revision at which it is committed and how long that took.
+    /// Applies a resource file through the global control plane, whose nodes are used in round-robin order. Returns the revision of the
+    /// write, and how long the write took.
     ///
     /// # Errors
     /// If the write is refused, or the answer has no revision.
@@ -239,7 +240,8 @@ impl Demo {
         Ok((revision, answer.took()))
     }
 
-    /// The central call of the demo: the frontend's request to the backend, through its sidecar's outbound listener.
+    /// Returns the request that the demo uses as its traffic: the frontend calls the backend through the outbound listener of the
+    /// frontend's sidecar.
     #[must_use]
     pub fn call(&self) -> RequestTemplate {
         let mut template = RequestTemplate::get(Target::Tcp(self.topology.proxy("frontend-east").at(port::OUTBOUND)));
@@ -248,7 +250,8 @@ impl Demo {
     }
 }
 
-/// Returns a response validator that accepts a workload's replies with status 200, and labels each with the zone that sent it.
+/// Returns a response validator that accepts an echo workload's responses with status 200. It labels each response with the zone of the
+/// workload that sent it.
 #[must_use]
 pub fn answered() -> Judge {
     Arc::new(|answer| echo_reply(answer).map(|said| said.zone))
@@ -275,7 +278,8 @@ fn text(value: &serde_json::Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Builds the error for addresses that are in use. It names only the first address, because another running demo holds all of them.
+/// Builds the error for addresses that are already in use. The error names only the first address, because the usual cause is another
+/// running demo, which uses all of the addresses.
 fn in_use(ports::NotFree(taken): ports::NotFree) -> anyhow::Error {
     let first = taken.first().map(|(address, _, problem)| format!("{address}: {problem}"));
     anyhow::anyhow!(

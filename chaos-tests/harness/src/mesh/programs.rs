@@ -24,18 +24,19 @@ pub struct Paths {
     pub data: PathBuf,
     /// The library that injects disk and clock faults into the nodes of the global control plane.
     pub shim: Option<Shim>,
-    /// Sizes for the stores of all control planes. If `None`, the programs use their defaults.
+    /// The snapshot interval and log segment size for the stores of all control planes. If `None`, the programs use their defaults.
     pub store: Option<StoreSizes>,
-    /// Whether the frontend calls by name. Its connections are then redirected to its sidecar, which lists no outbounds.
+    /// Whether the frontend calls services by DNS name. If so, a transparent proxy redirects the frontend's connections to its sidecar, and
+    /// the sidecar's Dataplane lists no outbounds.
     pub by_name: bool,
 }
 
-/// Sizes of a control plane's store.
+/// The snapshot interval and the log segment size of a control plane's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreSizes {
     /// Number of changes between two snapshots.
     pub snapshot_every: u64,
-    /// Size of a file of the log.
+    /// Size of one segment file of the Raft log, in bytes.
     pub segment_bytes: u64,
 }
 
@@ -60,8 +61,8 @@ impl Paths {
         self.bin.join(name)
     }
 
-    /// Path of the CA certificate for a control plane's servers. It is the cluster's CA if there is one, or else the CA that the
-    /// control plane generated at its first start.
+    /// Path of the CA certificate with which clients verify a control plane. A control plane with several nodes uses the CA of its Raft
+    /// cluster. Otherwise it uses the CA that it generated at its first start.
     #[must_use]
     pub fn ca_file(&self, control_plane: &str) -> PathBuf {
         let cluster = match control_plane.starts_with(GLOBAL) {
@@ -139,7 +140,7 @@ impl Paths {
         serde_saphyr::from_str(&text).with_context(|| format!("{} is not valid YAML", path.display()))
     }
 
-    /// Runs a `global-cp` command to its end, as an operator does. Returns its output.
+    /// Runs a `global-cp` command, as an operator would, and waits until it exits. Returns its output.
     ///
     /// # Errors
     /// If the command fails. The error contains its message.
@@ -226,8 +227,8 @@ impl Paths {
         self.zone_node(topology, zone, (1, zone.ip))
     }
 
-    /// Writes the configuration of one node of a zone control plane, and returns how to start it. Node 1 creates the group, and the others join with
-    /// a token.
+    /// Writes the configuration of one node of a zone control plane, and returns how to start the node. Node 1 creates the Raft group, and
+    /// the other nodes join it with a token.
     ///
     /// # Errors
     /// If the configuration cannot be written.

@@ -1,5 +1,5 @@
-//! The processes of the demo and their addresses: a global control plane of one or three nodes, zones east and west, three workloads, two
-//! zone ingresses, and spare ones that may join later.
+//! The processes of the demo and their addresses: a global control plane of one or three nodes, zones east and west, three workloads and
+//! two zone ingresses. There are also spare proxies, which a scenario may start later.
 //!
 //! Every process has its own loopback address, so that all of them can use Kuma's ports as if they ran on separate machines.
 //! Addresses in 127.x.y.z need no setup on Linux. [`super::programs`] defines how the processes are started.
@@ -101,7 +101,7 @@ impl Proxy {
         format!("{}-app", self.name)
     }
 
-    /// The proxy's id in xDS and in latency stages.
+    /// The ID that identifies the proxy in xDS and in the latency measurements of `/stages`. Its format is `MESH.DATAPLANE`.
     #[must_use]
     pub fn id(&self) -> String {
         format!("{MESH}.{}", self.dataplane)
@@ -137,7 +137,7 @@ pub struct Zone {
     pub further_nodes: Vec<Ipv4Addr>,
     /// The zone's first ingress.
     pub ingress: Proxy,
-    /// Zone ingresses that joined later.
+    /// Additional zone ingresses that a scenario has started after the first ingress.
     pub further_ingresses: Vec<Proxy>,
     /// The sidecars of the zone's workloads.
     pub sidecars: Vec<Proxy>,
@@ -171,18 +171,18 @@ impl Zone {
         std::iter::once(&self.ingress).chain(&self.further_ingresses)
     }
 
-    /// All proxies but the spares.
+    /// All proxies of the zone, except those in `spares`, which have not been started.
     pub fn proxies(&self) -> impl Iterator<Item = &Proxy> {
         self.sidecars.iter().chain(self.ingresses())
     }
 }
 
-/// All processes.
+/// All processes of the demo mesh, with their addresses.
 #[derive(Clone, Debug)]
 pub struct Topology {
     /// Global control plane nodes.
     pub globals: Vec<Global>,
-    /// Zones; the first has the frontend.
+    /// The zones. The frontend workload runs in the first zone.
     pub zones: Vec<Zone>,
     /// Addresses of fault proxies that stand between programs.
     pub links: Links,
@@ -191,9 +191,10 @@ pub struct Topology {
 /// Addresses of the fault proxies through which programs connect to each other. Programs without an entry connect directly.
 #[derive(Clone, Debug, Default)]
 pub struct Links {
-    /// The proxies between nodes of the global control plane, by sending and receiving node.
+    /// The address of the fault proxy between two nodes of the global control plane. The key is the ID of the sending node and the ID of
+    /// the receiving node.
     pub nodes: BTreeMap<(u64, u64), SocketAddr>,
-    /// The proxies from a zone to a node of the global control plane, by zone and node.
+    /// The address of the fault proxy between a zone and a node of the global control plane. The key is the zone's name and the node's ID.
     pub zones: BTreeMap<(String, u64), SocketAddr>,
 }
 
@@ -245,7 +246,7 @@ impl Topology {
         self.globals.len() > 1
     }
 
-    /// Moves a spare to the running proxies of its zone.
+    /// Moves the proxy `name` from its zone's `spares` (proxies not started yet) to the zone's running proxies, and returns it.
     ///
     /// # Panics
     /// If there is no spare with this name. Names come only from this crate.

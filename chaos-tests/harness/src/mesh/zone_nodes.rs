@@ -1,4 +1,4 @@
-//! Makes a zone's control plane a group of several nodes.
+//! Runs a zone's control plane as a Raft group of several nodes.
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -28,10 +28,11 @@ pub async fn certificates(demo: &Demo, zone: &Zone) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Joins the zone's other nodes to the first one, each with a token, and makes them voters.
+/// Adds the other nodes of a zone's control plane to the Raft group of its first node. Each node joins with a token, and then becomes a
+/// voter.
 ///
 /// # Errors
-/// If a node does not join or get a vote.
+/// If a node does not join the Raft group, or does not become a voter.
 pub async fn join(demo: &mut Demo, zone: &Zone) -> anyhow::Result<()> {
     let start = Instant::now();
     let api = demo.zone(zone)?;
@@ -57,7 +58,7 @@ pub fn nodes(zone: &Zone) -> Vec<Global> {
     zone.nodes().map(|(id, ip)| Global { id, ip }).collect()
 }
 
-/// Waits until all nodes are voters and report the same leader. Returns that leader, which is the active node.
+/// Waits until all nodes of the zone's control plane are Raft voters and report the same leader. Returns that leader.
 ///
 /// # Errors
 /// If the nodes do not agree in time.

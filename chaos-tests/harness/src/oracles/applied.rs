@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// Progress of a zone.
+/// How far a zone has synced from the global control plane, at the time of one observation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ZoneSeen {
-    /// Id of the zone's stream, which is different for each connection.
+    /// ID of the zone's sync stream to the global control plane. The ID changes when the zone reconnects.
     pub stream: String,
     /// The newest revision that the zone reports as stored. `None` if the zone is not connected, or does not report its progress.
     pub stored: Option<u64>,
@@ -20,13 +20,14 @@ pub struct ZoneSeen {
 pub struct Claim {
     /// The revision of the write.
     pub revision: u64,
-    /// The stream of each zone before the write.
+    /// The ID of each zone's sync stream before the write, by zone name.
     pub before: BTreeMap<String, String>,
-    /// The progress of each zone after the answer.
+    /// The sync progress of each zone after the response to the write arrived, by zone name.
     pub after: BTreeMap<String, ZoneSeen>,
 }
 
-/// Returns the stored revision of each zone in an answer of `GET /zones/_applied`. Zones that are offline or do not report are skipped.
+/// Parses a response of `GET /zones/_applied`, and returns the newest revision that each zone has stored. Zones that are offline or do not
+/// report their progress are skipped.
 #[must_use]
 pub fn stored_in(applied: &Value) -> BTreeMap<String, u64> {
     let zones = applied["zones"].as_array().into_iter().flatten();
@@ -36,10 +37,10 @@ pub fn stored_in(applied: &Value) -> BTreeMap<String, u64> {
         .collect()
 }
 
-/// Maximum number of findings to keep.
+/// Maximum number of violations whose descriptions are kept for the report.
 const KEEP: usize = 20;
 
-/// The result of checking the claims of many `?wait` responses.
+/// The result of checking many responses to writes with `?wait`. Each of these responses said that all zones had stored the write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClaimTally {
     /// Whether at least one zone was online and reported its progress. Otherwise there was nothing to check.
@@ -53,7 +54,8 @@ pub struct ClaimTally {
 }
 
 impl ClaimTally {
-    /// Checks a claim.
+    /// Checks that every zone has really stored the write that `claim` describes, and records the result. Zones that have reconnected or
+    /// disconnected since before the write are skipped.
     pub fn look_into(&mut self, claim: &Claim) {
         self.claims += 1;
         for (zone, seen) in &claim.after {
@@ -116,7 +118,8 @@ mod tests {
 
     #[test]
     fn nothing_that_could_be_compared_is_no_pass() {
-        // Neither claim can be checked: in the first the zone has reconnected, and in the second it has disconnected.
+        // Neither write can be checked against the zone's stored revision. During the first write the zone reconnected, and during the
+        // second it disconnected.
         let vacuous = said(&[claim("1", "2", Some(6)), claim("1", "1", None)]);
         assert_eq!((vacuous.claims, vacuous.looks, vacuous.holds()), (2, 0, Some(false)));
         assert_eq!(said(&[]).holds(), Some(false), "zones are online, and not one claim");

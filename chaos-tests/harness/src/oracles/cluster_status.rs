@@ -1,12 +1,12 @@
 //! Checks what the nodes report in `GET /cluster` over time: the leader, the Raft term, and the ID of the store's revision history.
 //!
-//! As Raft requires (section 5.2 of the paper), a term has at most one leader, whichever node is asked. A node's term never goes back, and there is
-//! only one history.
+//! The check has three rules. A term has at most one leader, whichever node is asked (section 5.2 of the Raft paper). A node's term never
+//! decreases. All nodes report the same ID for the store's revision history.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// A node's report about itself and its group.
+/// The status that a control plane node reports in `GET /cluster`, about itself and its Raft group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// The node's id.
@@ -15,7 +15,7 @@ pub struct NodeStatus {
     pub term: u64,
     /// Whether the node reports itself as the leader.
     pub leads: bool,
-    /// The leader that the node knows.
+    /// The ID of the node that this node considers the Raft leader, if there is one.
     pub leader: Option<u64>,
     /// Whether the node is in contact with a majority.
     pub quorum: bool,
@@ -42,7 +42,8 @@ impl NodeStatus {
     }
 }
 
-/// The errors in these reports.
+/// Checks the nodes' status reports, and describes each violation: two leaders in one Raft term, a term that decreased, or different
+/// history IDs.
 #[must_use]
 pub fn wrong(seen: &[NodeStatus]) -> Vec<String> {
     let mut found = Vec::new();

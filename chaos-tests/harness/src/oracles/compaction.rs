@@ -4,10 +4,12 @@
 //! compaction proves nothing.
 use serde_json::Value;
 
-/// Maximum lag of the newest snapshot, in snapshot intervals (`every` entries each). The lag is allowed because writing a snapshot takes a
-/// while, and the log is compacted only after the second snapshot.
+/// How far the newest snapshot may lag behind the end of the Raft log, in snapshot intervals. One interval is the configured number of
+/// entries between two snapshots. Some lag is normal, because writing a snapshot takes time, and the log is compacted only after the second
+/// snapshot.
 const SOON: u64 = 5;
-/// Minimum log length for this check, in snapshot intervals (`every` entries each). By then, two snapshots are due.
+/// Minimum length that a Raft log must have before its compaction is checked, in snapshot intervals. One interval is the configured number
+/// of entries between two snapshots. At this length, the node should have written two snapshots.
 const ENOUGH: u64 = 3;
 
 /// Indexes of a control plane's log.

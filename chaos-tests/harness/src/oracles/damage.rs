@@ -27,7 +27,7 @@ pub fn refusal(told: &str, folder: &str, says: &str) -> Option<String> {
     Some(line.trim().to_owned())
 }
 
-/// Describes the outcome, if it is the expected one.
+/// Compares what a node did on damaged files with `expected`. If they match, returns a description of the outcome.
 ///
 /// # Errors
 /// If the outcome is not the expected one. The error describes the difference.

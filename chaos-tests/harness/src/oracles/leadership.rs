@@ -1,14 +1,15 @@
-//! Judges who led while links between nodes were cut, and how soon writes were accepted again.
+//! Checks which node was the Raft leader during a network partition, and how soon writes were accepted again.
 //!
 //! - A leader that is connected to a majority in both directions stays leader, in the same term, whatever else is cut.
-//! - If only another node is connected to a majority, that node must lead within the time limit.
-//! - If no node is connected to a majority, only safety is required. The time limit starts when a majority is connected again.
+//! - If the leader is not connected to a majority but another node is, that other node must become leader within the time limit.
+//! - If no node is connected to a majority, there need not be a leader. The time limit for accepting writes starts when a majority is
+//!   connected again.
 use std::fmt;
 use std::time::Duration;
 
 use crate::faults::Partition;
 
-/// Writes must be accepted again within this time, on an idle machine.
+/// After a network partition, the cluster must accept writes again within this time. The limit is meant for an idle machine.
 pub const LIMIT: Duration = Duration::from_secs(2);
 
 /// The expected effect of a partition.
@@ -18,11 +19,11 @@ pub enum Expected {
     Stays,
     /// The leader has lost its majority, and another node must become leader within the time limit.
     Fails,
-    /// There may be no leader.
+    /// No node is connected to a majority, so the cluster is allowed to have no leader.
     Nothing,
 }
 
-/// The expected effect of this partition while `leader` leads `nodes`.
+/// Returns the expected effect of `partition` on the cluster `nodes`, whose current leader is `leader`.
 #[must_use]
 pub fn expected(partition: &Partition, nodes: &[u64], leader: u64) -> Expected {
     if partition.has_majority(leader, nodes) {
@@ -41,11 +42,12 @@ pub struct Observation {
     pub before: (u64, u64),
     /// Leader and term after the partition.
     pub after: (u64, u64),
-    /// Time from the start of the partition until a write that was sent after the start was accepted.
+    /// Time from the start of the partition until the cluster accepted a write. Only writes that were sent after the partition started
+    /// count.
     pub accepted: Option<Duration>,
 }
 
-/// An error in an observation.
+/// A way in which the cluster's behaviour during a network partition violates the expectation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
     /// There was an election although the leader had a majority.
@@ -62,7 +64,8 @@ impl fmt::Display for Wrong {
     }
 }
 
-/// Returns the error in an observation, if there is one. `slack` scales only the time limits, and is 1 on an idle machine.
+/// Compares the cluster's behaviour during a partition (`seen`) with `expected`, and returns the violation, if any. `slack` multiplies the
+/// time limits, and is 1 on an idle machine.
 #[must_use]
 pub fn wrong(expected: Expected, seen: &Observation, slack: u32) -> Option<Wrong> {
     let limit = LIMIT * slack;
@@ -81,8 +84,8 @@ pub fn wrong(expected: Expected, seen: &Observation, slack: u32) -> Option<Wrong
     }
 }
 
-/// Decides whether to repeat a fault that must not cause an election. If the first attempt causes an election, the fault is repeated once.
-/// The reason is that a busy machine may starve the leader of CPU time, but rarely twice in a row.
+/// Counts the attempts of a fault that must not cause a leader election. If the first attempt causes an election, the fault is repeated
+/// once. A busy machine can cause such an election by starving the leader of CPU time, but rarely twice in a row.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tries {
     done: u32,
@@ -96,21 +99,23 @@ impl Tries {
         self.done == 0 || self.repeat
     }
 
-    /// Records the result of an attempt, and returns whether it is final. If not, the caller must repeat the fault.
+    /// Records the result of one injection of the fault. Returns true if the result is final, and false if the caller must inject the fault
+    /// again.
     pub fn counts(&mut self, found: Option<&Wrong>) -> bool {
         self.done += 1;
         self.repeat = self.done == 1 && matches!(found, Some(Wrong::Election(_)));
         !self.repeat
     }
 
-    /// A remark for the report if it took a second attempt.
+    /// Returns a remark for the report if the fault had to be injected twice, or else an empty string.
     #[must_use]
     pub fn told(&self) -> &'static str {
         if self.done > 1 { "; on the second try" } else { "" }
     }
 }
 
-/// The recovery from one fault: the time from when a majority was connected again in both directions until a write was accepted.
+/// The cluster's recovery from one fault. The recovery starts when a majority of the nodes can reach each other again, and ends when a
+/// write is accepted.
 #[derive(Clone, Debug)]
 pub struct Recovery {
     /// Description of the fault that ended.

@@ -1,5 +1,5 @@
-//! Oracles, one per file. An oracle is a checker: it takes observations and returns the violations in them. Each has a name in the reports.
-//! The histories come from [`crate::traffic::registers`], and findings about logs from [`crate::processes::logs`].
+//! Test oracles, one per file. An oracle takes observations and returns the violations in them. Each oracle has a name in the reports. The
+//! read/write histories come from [`crate::traffic::registers`], and the findings about logs from [`crate::processes::logs`].
 pub mod applied;
 pub mod cluster_status;
 pub mod compaction;

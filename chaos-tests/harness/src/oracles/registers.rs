@@ -1,5 +1,5 @@
-//! Judges reads and writes of registers: many keys with one writer each, many readers, every node of a cluster. The history must be linearizable (M.
-//! Herlihy, J. Wing, "Linearizability", 1990).
+//! Checks that a history of reads and writes is linearizable (M. Herlihy, J. Wing, "Linearizability", 1990). Each key is a register with
+//! one writer and many readers. The requests go to all nodes of a cluster.
 //!
 //! A writer writes 1, 2, 3, ... to its key, and sends a value only after the previous one was acknowledged. An attempt with an unknown
 //! outcome is either retried with the same request id, or is the last write to its key. So a key's value never decreases, and the history
@@ -17,13 +17,13 @@ use super::streams::Acknowledged;
 /// A value written to a key. The values of one key increase by one.
 #[derive(Clone, Debug)]
 pub struct Write {
-    /// The register.
+    /// The key that was written.
     pub key: String,
-    /// The value, from 1.
+    /// The written value. The first write to a key has the value 1.
     pub value: u64,
     /// When the first attempt was sent.
     pub began: Instant,
-    /// When the acknowledged attempt was sent, if there is one.
+    /// When the last attempt was sent. If the write was acknowledged, this is the attempt that succeeded.
     pub last_began: Instant,
     /// When the acknowledgement arrived; `None` if it never did.
     pub acked: Option<Instant>,
@@ -40,7 +40,7 @@ pub struct Write {
 pub struct Read {
     /// The client that read. Each client sends one request after another.
     pub client: String,
-    /// The register.
+    /// The key that was read.
     pub key: String,
     /// The returned value; 0 if the register did not exist.
     pub value: u64,
@@ -61,12 +61,13 @@ pub struct History {
     pub reads: Vec<Read>,
 }
 
-/// The error in a read.
+/// The way in which a read violates linearizability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wrong {
-    /// The read returned an older value than one acknowledged before it began: the write is lost, or the read is stale.
+    /// The read returned a value older than `acked`, which was acknowledged before the read began. Either the write was lost, or the read
+    /// is stale.
     Missing { acked: u64 },
-    /// The read returned a value that had not been sent when the read ended.
+    /// The read returned a value that no writer had sent by the time the read ended.
     Invented { attempted: u64 },
     /// The reading client had already read a later value.
     WentBack { before: u64 },
@@ -77,9 +78,9 @@ pub enum Wrong {
 /// A read that contradicts linearizability.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// The read.
+    /// The read that violates linearizability.
     pub read: Read,
-    /// The error.
+    /// How the read violates linearizability.
     pub wrong: Wrong,
 }
 
@@ -111,7 +112,7 @@ impl History {
         self.writes.iter().filter(|w| w.acked.is_some()).count()
     }
 
-    /// Acknowledged writes that changed something, with the revision of their acknowledgement.
+    /// Returns the key and store revision of each acknowledged write. Writes whose acknowledgement has no revision are skipped.
     pub fn with_revisions(&self) -> impl Iterator<Item = Acknowledged> {
         let acknowledged = self.writes.iter().filter(|w| w.acked.is_some());
         acknowledged.filter_map(|w| {
@@ -133,7 +134,8 @@ impl History {
         newest
     }
 
-    /// Whether the history is linearizable and has enough content to judge, with a text for the report.
+    /// Returns whether the history passes the check, and a summary for the report. To pass, the history must be linearizable, and must
+    /// contain at least one acknowledged write and one read.
     pub fn verdict(&self) -> (bool, String) {
         let violations = self.violations();
         let first = violations.first().map(|v| format!("; the first of {}: {v}", violations.len()));
@@ -143,10 +145,11 @@ impl History {
         (holds, format!("{acknowledged} writes acknowledged, {reads} reads{first}"))
     }
 
-    /// Judges all reads. Empty if the history is linearizable.
+    /// Returns the reads that violate linearizability. The result is empty if the history is linearizable.
     ///
     /// # Panics
-    /// If the writes break the rules in the module's header, which is an error in the test.
+    /// If a key's values are not 1, 2, 3, ..., or if a value was sent before the previous value was acknowledged. Both are bugs in the
+    /// test.
     #[must_use]
     pub fn violations(&self) -> Vec<Violation> {
         let mut keys: BTreeMap<&str, (Vec<&Write>, Vec<&Read>)> = BTreeMap::new();
@@ -310,7 +313,7 @@ mod tests {
     fn a_lost_acknowledged_write_is_found() {
         assert_eq!(three().read("a", 1, 31, 35).wrongs(), [Wrong::Missing { acked: 2 }]);
         assert_eq!(three().read("a", 0, 90, 95).wrongs(), [Wrong::Missing { acked: 2 }]);
-        // At the very moment of the acknowledgement both values are correct.
+        // A read that starts exactly when value 2 is acknowledged may return value 1 or value 2.
         assert_eq!(three().read("a", 1, 30, 35).wrongs(), []);
     }
 

@@ -1,4 +1,5 @@
-//! Judges whether all nodes have the same content at the same revision, from a [`Copy`] of each node that was read through its REST API.
+//! Checks that all nodes have the same resources at the same revision. It compares one [`Copy`] for each node, which is read through that
+//! node's REST API.
 //!
 //! Only copies of equal revisions are compared. A copy is valid only if all API responses that it was read from have the same revision.
 //! Kinds that hold observed state (insights and Dataplanes) are left out, because Raft does not replicate them.
@@ -14,7 +15,7 @@ const PAGE: usize = 500;
 /// Name suffixes of the kinds that hold observed state. The global control plane does not replicate these kinds with Raft.
 const OBSERVED: [&str; 2] = ["Insight", "Dataplane"];
 
-/// The content of a node.
+/// All replicated resources that one node stores at one revision, as read through its REST API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
     /// The revision at which the copy was read.
@@ -65,13 +66,13 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Whether all copies are of one revision.
+/// Whether all copies were read at the same store revision, so that their resources can be compared.
 #[must_use]
 pub fn comparable(copies: &[(String, Copy)]) -> bool {
     copies.windows(2).all(|pair| pair[0].1.revision == pair[1].1.revision)
 }
 
-/// The differences from the first copy.
+/// Compares each node's copy of the resources with the first copy in `copies`, and describes the differences.
 #[must_use]
 pub fn differences(copies: &[(String, Copy)]) -> Vec<String> {
     let Some(((first, one), others)) = copies.split_first() else {

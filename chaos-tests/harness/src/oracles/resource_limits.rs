@@ -15,14 +15,15 @@ use crate::processes::{Fleet, procfs};
 const PERIOD: Duration = Duration::from_secs(1);
 /// Limit for the resident memory of one of our processes. A control plane in a debug build takes a third of it.
 pub const MEMORY: u64 = 512 << 20;
-/// Limit for the data folder of one process. It has room for three snapshots, one of them being written, each with a history of
-/// at most 10,000 revisions (30 MiB). It also covers the log and the node's local database, for which sled uses several times the
-/// size of its content.
+/// Size limit for the data folder of one process. The limit leaves room for two finished snapshots and one that is being written. Each
+/// snapshot has a history of at most 10,000 revisions (30 MiB). The limit also covers the Raft log and the node's local sled database,
+/// which takes several times the size of its content.
 pub const DISK: u64 = 256 << 20;
-/// Limit for the closed files of a log. The active file is not counted, because its space is preallocated.
+/// Limit for the total size of the closed segment files of a node's Raft log. The active segment is not counted, because its space is
+/// preallocated.
 ///
-/// Closed files normally hold the entries of three snapshot intervals (`ursa_chaos::scenarios::compaction`), which is less than a
-/// MiB. They hold more while the log is kept for a node that receives a snapshot, which takes a minute or two. A log that is
+/// Closed segments normally hold the entries of three snapshot intervals (`ursa_chaos::scenarios::compaction`), which is less than a MiB.
+/// They hold more while another node receives a snapshot, because the log is kept for that node. This takes a minute or two. A log that is
 /// never compacted exceeds the limit after a few minutes.
 pub const LOG: u64 = 16 << 20;
 
@@ -45,7 +46,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Starts sampling all processes of the fleet. Each process's data folder must be in the fleet's folder, and have the process's name.
+    /// Starts sampling the memory and disk usage of all processes in `fleet`. The data folder of each process must be `<fleet
+    /// folder>/<process name>`.
     #[must_use]
     pub fn start(fleet: &Fleet) -> Self {
         let (most, mut task) = (Arc::<Mutex<BTreeMap<String, Used>>>::default(), JoinSet::new());
@@ -81,7 +83,7 @@ impl Watch {
     }
 }
 
-/// The processes that exceeded a limit.
+/// Describes each process whose peak memory, disk or log size in `most` exceeds its limit.
 #[must_use]
 pub fn over(most: &BTreeMap<String, Used>) -> Vec<String> {
     most.iter()
@@ -114,7 +116,7 @@ fn size(folder: &Path) -> u64 {
     sum
 }
 
-/// Total size of all files of a log except the newest, which is the last by name.
+/// Total size of the closed segment files of a Raft log. These are all files except the newest one, whose name sorts last.
 fn closed(log: &Path) -> u64 {
     let entries = std::fs::read_dir(log).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> = entries

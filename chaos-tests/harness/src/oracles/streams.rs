@@ -1,13 +1,13 @@
-//! Checks what the followers received from each node during the faults. Here a follower is an API client that polls the change log, not a
-//! Raft follower.
+//! Checks the changes that polling clients received from each node during the faults. A polling client repeatedly reads a node's change log
+//! through the REST API. The code calls such a client a follower, but it is not a Raft follower.
 //!
 //! - Each response continues where the previous one ended, without gaps, repeats or reordering.
 //! - All nodes report the same changes for the same revision.
 //! - Every acknowledged write is reported by every node, at the revision of its acknowledgement.
 //! - Applying all reported changes gives the current content.
 //!
-//! A follower that did not receive the newest revision, or had to skip changes, proves nothing, so it is reported as an error. To save
-//! memory, only the names of changes and the newest value of each resource are kept.
+//! It is an error if a polling client did not reach the newest revision, or had to skip changes, because its record then proves nothing. To
+//! save memory, a record keeps only the names of the changes and the newest value of each resource.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
@@ -15,7 +15,7 @@ use serde_json::Value;
 /// Maximum number of findings to report. Further ones rarely add information.
 const KEEP: usize = 20;
 
-/// One revision, as a node reports it.
+/// One revision in a node's change log, with the changes that it made.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The revision's number.
@@ -27,7 +27,7 @@ pub struct Entry {
 /// The change of one resource between two revisions.
 #[derive(Clone, Debug)]
 pub struct Changed {
-    /// Type and name.
+    /// The type and name of the resource that changed.
     pub key: String,
     /// The resource's earlier content, if it existed.
     pub before: Option<Value>,
@@ -35,37 +35,42 @@ pub struct Changed {
     pub after: Option<Value>,
 }
 
-/// One response to a follower, with all changes after revision `from` up to revision `to`.
+/// One response to a client that polls a node's change log. It contains all changes after revision `from`, up to and including revision
+/// `to`.
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
-    /// The follower's revision before this response.
+    /// The last revision that the polling client had received before this response.
     pub from: u64,
-    /// The follower's revision after this response.
+    /// The last revision that this response covers.
     pub to: u64,
-    /// The history that the revisions belong to.
+    /// The ID of the store's revision history, to which the revision numbers in this response belong.
     pub history: String,
     /// The changes by revision, oldest first.
     pub entries: Vec<Entry>,
-    /// The changes by resource, without changes that were undone in between.
+    /// The old and new value of each resource that this response reports as changed. A resource that was changed and then changed back is
+    /// not listed.
     pub values: Vec<Changed>,
-    /// Whether the follower had to start over, because the node no longer keeps the changes that it needed.
+    /// Whether the polling client had to skip revisions and start over, because the node had already discarded the changes that the client
+    /// requested.
     pub anew: bool,
-    /// The node's error, if it rejected a request for a revision that this or another node had already reported.
+    /// The node's error message, if the node rejected the requested revision. That must not happen, because clients request only revisions
+    /// that some node has already reported.
     pub denied: Option<String>,
 }
 
 /// Everything that one follower (an API client that polls the change log) received.
 #[derive(Clone, Debug, Default)]
 pub struct FollowerRecord {
-    /// The node that the follower read from.
+    /// The node whose change log the client polled.
     pub node: String,
-    /// The position at which the follower began.
+    /// The revision at which the client began to poll the change log.
     pub begun: Option<u64>,
-    /// The answers, in order. Their values are checked on arrival and not stored.
+    /// The responses that the polling client received, in order. The resource values in them are checked on arrival and are not stored.
     pub batches: Vec<Batch>,
     /// Number of requests without an answer.
     pub unanswered: u64,
-    /// Whether the follower has read up to the newest revision, and its values were compared with the current content.
+    /// Whether the polling client has finished: it has read the change log up to the newest revision, and the resource values that it
+    /// received were compared with the node's current resources.
     pub ended: bool,
     /// The latest reported value of each resource. `None` means deleted.
     mirror: BTreeMap<String, Option<Value>>,
@@ -77,19 +82,19 @@ pub struct FollowerRecord {
 type Span = (u64, u64);
 
 impl FollowerRecord {
-    /// An empty record for a follower of this node.
+    /// Creates an empty record for a client that polls the change log of `node`.
     #[must_use]
     pub fn of(node: String) -> Self {
         Self { node, ..Self::default() }
     }
 
-    /// Number of reported revisions.
+    /// Number of revisions that the polling client has received from the node's change log.
     #[must_use]
     pub fn told(&self) -> usize {
         self.batches.iter().map(|batch| batch.entries.len()).sum()
     }
 
-    /// How often the follower had to start again.
+    /// How often the polling client had to skip revisions and start over, because the node had already discarded the requested changes.
     #[must_use]
     pub fn begun_anew(&self) -> usize {
         self.batches.iter().filter(|batch| batch.anew).count()
@@ -113,7 +118,8 @@ impl FollowerRecord {
         self.batches.push(batch);
     }
 
-    /// Records that the follower has read up to the newest revision. Compares its values with `all`, the current value of each resource.
+    /// Records that the polling client has read the change log up to the newest revision. Compares the resource values that the client
+    /// received with `all`, the current value of each resource.
     pub fn ends(&mut self, all: &BTreeMap<String, Value>) {
         self.ended = true;
         for (key, value) in &self.mirror {
@@ -154,16 +160,18 @@ pub struct Acknowledged {
     pub name: String,
 }
 
-/// The exceptions that a run allows. By default, every follower must read the change log without gaps, up to the newest revision.
+/// The exceptions that the change log check allows in a run. By default, every polling client must read its node's change log without gaps,
+/// up to the newest revision.
 #[derive(Clone, Debug, Default)]
 pub struct Excused {
-    /// Whether followers may start over. Allow it if the run may last longer than history is kept.
+    /// Whether a polling client may skip revisions that the node has already discarded. Allow this if the run may last longer than the
+    /// nodes keep their change history.
     pub anew: bool,
-    /// The nodes that were unreachable at the end of the run. Their followers may lack the newest revisions.
+    /// The nodes that were unreachable at the end of the run. The clients that polled these nodes may lack the newest revisions.
     pub away: BTreeSet<String>,
 }
 
-/// Checks the records of all followers against each other and against the acknowledged writes. Returns the errors.
+/// Compares the change logs that the polling clients received with each other, and with the acknowledged writes. Returns the errors.
 #[must_use]
 pub fn wrong(stories: &[FollowerRecord], acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
     let mut found = Vec::new();
@@ -183,7 +191,7 @@ pub fn wrong(stories: &[FollowerRecord], acknowledged: &[Acknowledged], excused:
     found
 }
 
-/// Checks that every acknowledged write is reported.
+/// Checks that every acknowledged write appears in the change log that one polling client received.
 fn lacking(
     story: &FollowerRecord,
     spans: &[Span],
@@ -211,7 +219,7 @@ fn lacking(
     }
 }
 
-/// Checks that the follower read the change log to its end, including the newest acknowledged write.
+/// Checks that a polling client read the change log to its end, including the newest acknowledged write.
 fn end(story: &FollowerRecord, newest: Option<u64>, excused: &Excused, found: &mut Vec<String>) {
     let (node, reached) = (&story.node, story.reached());
     if excused.away.contains(node) {
@@ -319,7 +327,7 @@ mod tests {
         }
     }
 
-    /// The record of a follower that reached the end.
+    /// Builds the record of a polling client that received `batches` and reached the newest revision.
     fn story(node: &str, batches: Vec<Batch>) -> FollowerRecord {
         FollowerRecord {
             begun: batches.first().map(|batch| batch.from),
@@ -343,7 +351,7 @@ mod tests {
         })
     }
 
-    /// Checks the record `other` together with the record of a correct follower, and returns the errors.
+    /// Checks the record `other` together with a second, correct record of a polling client, and returns the errors.
     fn beside(other: FollowerRecord) -> Vec<String> {
         wrong(&[good("one"), other], &acknowledged(), &Excused::default())
     }

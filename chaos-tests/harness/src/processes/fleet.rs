@@ -37,7 +37,8 @@ pub struct Ending {
 struct Members {
     /// The processes, in the order in which they were started.
     processes: Vec<Process>,
-    /// The Envoy processes that each process had as descendants when they were last recorded.
+    /// For each process, by name, the Envoy processes that were running under it at the last recording. A later comparison detects
+    /// restarted Envoys.
     envoys: BTreeMap<String, Vec<Identity>>,
 }
 
@@ -91,13 +92,13 @@ impl Fleet {
         })))
     }
 
-    /// The folder of the fleet, with all its data.
+    /// The folder in which the scenario's processes run. It contains their data and logs.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.0.dir
     }
 
-    /// The log file of a process. After a restart it continues the same file.
+    /// Returns the path of a process's log file. A restarted process appends to the same file.
     #[must_use]
     pub fn log(&self, name: &str) -> PathBuf {
         self.0.dir.join("logs").join(format!("{name}.log"))
@@ -121,7 +122,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Starts an ended process again, exactly as before.
+    /// Restarts a process that has exited, with the same arguments and environment.
     ///
     /// # Errors
     /// See [`Fleet::start`].
@@ -166,7 +167,8 @@ impl Fleet {
         }
     }
 
-    /// Sends a signal to one process (not to the Envoy below it): SIGKILL, SIGSTOP, SIGCONT, SIGTERM.
+    /// Sends a signal, such as SIGKILL, SIGSTOP, SIGCONT or SIGTERM, to one process. An Envoy that the process has started does not get the
+    /// signal.
     ///
     /// # Errors
     /// If there is no such process.
@@ -312,7 +314,8 @@ impl Fleet {
         members.envoys = now;
     }
 
-    /// Records the Envoys of processes that were started since the last record, for example those that a scenario restarted.
+    /// Records the running Envoys of each process that has no recorded Envoys yet, such as a process that a scenario has restarted.
+    /// Existing records stay unchanged. `changed_envoys` later compares with the records.
     pub fn remember_new_envoys(&self) {
         let mut members = self.0.members.lock();
         let new: Vec<_> = members

@@ -1,5 +1,5 @@
-//! Checks the logs of the programs, plain or JSON, for panics and for WARN and ERROR lines that no rule allows. A rule names the program and gives
-//! its reason.
+//! Checks the programs' logs, in plain or JSON format, for panics and for unexpected WARN and ERROR lines. A line is expected if it matches
+//! an `Allowed` rule, which names the program and gives a reason.
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
@@ -11,7 +11,7 @@ pub struct Allowed {
     pub process: &'static str,
     /// Text that the line contains.
     pub text: &'static str,
-    /// Why the scenario causes it.
+    /// Why this log line is expected in the scenario.
     pub reason: &'static str,
 }
 
@@ -37,7 +37,7 @@ impl fmt::Display for Finding {
 pub struct Findings {
     /// Lines that show a crash, such as a panic, an abort or a crash of Envoy.
     pub crashes: Vec<Finding>,
-    /// WARN and ERROR lines that no rule allows.
+    /// The WARN and ERROR lines that match none of the `Allowed` rules.
     pub warnings: Vec<Finding>,
 }
 
@@ -59,7 +59,7 @@ pub fn scan_until(dir: &Path, lengths: &BTreeMap<String, u64>, allowed: &[Allowe
     found
 }
 
-/// Returns the crashes in one more log, such as an Envoy's own. Returns nothing if the log does not exist.
+/// Returns the lines that show a crash in the log file at `path`, for example Envoy's own log. Returns nothing if the file does not exist.
 #[must_use]
 pub fn crashes_in(name: &str, path: &Path) -> Vec<Finding> {
     let mut found = Findings::default();

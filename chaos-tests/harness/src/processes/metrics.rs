@@ -16,7 +16,7 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// Reads a scrape. Lines that are no samples are skipped.
+    /// Parses the text of a `/metrics` response. Lines that are not samples are skipped.
     #[must_use]
     pub fn parse(text: &str) -> Self {
         let mut metrics = Self::default();

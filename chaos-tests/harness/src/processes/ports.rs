@@ -4,7 +4,7 @@
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 
-/// Some addresses cannot be used.
+/// The error for addresses that cannot be bound. Each entry has the address, the process that needs it, and the problem.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot start, these addresses are not free:\n{}\nAnother run may still be up. `ss -ltnp` shows who holds them.", lines(.0))]
 pub struct NotFree(pub Vec<(SocketAddr, String, String)>);

@@ -13,7 +13,8 @@ use nix::unistd::Pid;
 
 use super::procfs::{self, Identity};
 
-/// Variable in the environment of every process of a fleet, by which all of them can be found.
+/// Name of an environment variable that is set for every process of a scenario. The harness searches for it to find all these processes,
+/// including orphans.
 pub(super) const MARK: &str = "CHAOS_FLEET";
 
 /// How a process is started.
@@ -32,7 +33,7 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// A program without arguments.
+    /// Creates the description of a process that runs `program` without arguments.
     #[must_use]
     pub fn new(name: impl Into<String>, program: impl Into<PathBuf>) -> Self {
         Self {
@@ -125,7 +126,7 @@ impl Process {
         })
     }
 
-    /// The identity of the process.
+    /// Returns the pid and start time, which together identify the process.
     #[must_use]
     pub fn id(&self) -> Identity {
         self.id
@@ -134,7 +135,8 @@ impl Process {
     /// Returns the exit status, or `None` while the process runs.
     pub fn exit(&mut self) -> Option<ExitStatus> {
         if self.exit.is_none() {
-            // Treat an error as "still running". It would mean that other code has reaped the process, which never happens.
+            // Treat an error from `try_wait` as "still running". An error would mean that other code has reaped the process, which never
+            // happens.
             self.exit = self.child.try_wait().unwrap_or_default();
         }
         self.exit
@@ -156,7 +158,7 @@ impl Process {
             self.asked_to_end = true;
         }
         if self.exit().is_none() {
-            // The process may have ended just now; the next call of `exit` shows it.
+            // Ignore an error: the process may have exited just now, and the next call of `exit` reports that.
             let _gone = kill(Pid::from_raw(self.id.pid), signal);
         }
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-/// Identity of a process.
+/// A pid together with the process's start time. The pair identifies a process even if its pid is reused later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     /// Process id.
@@ -14,7 +14,7 @@ pub struct Identity {
     pub started: u64,
 }
 
-/// The used fields of `/proc/<pid>/stat`.
+/// The fields of `/proc/<pid>/stat` that this module needs.
 #[derive(Clone, Debug)]
 struct Stat {
     id: Identity,
@@ -87,7 +87,8 @@ pub fn descendants(pid: i32) -> Vec<(Identity, String)> {
     found
 }
 
-/// All living processes with `variable=value` in their environment. Children inherit it, and keep it when their parent ends.
+/// Returns all running processes that have `variable=value` in their environment. This also finds orphans, because a child inherits the
+/// variable and keeps it when its parent exits.
 #[must_use]
 pub fn marked(variable: &str, value: &str) -> Vec<Identity> {
     let wanted = format!("{variable}={value}").into_bytes();

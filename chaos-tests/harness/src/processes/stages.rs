@@ -11,19 +11,20 @@ use serde::Deserialize;
 use super::wait::{POLL, Poll, wait_until};
 use crate::client::Api;
 
-/// Maximum number of entries that the reader keeps, which is far more than one wait needs.
+/// Maximum number of `/stages` entries that the reader keeps in memory. This is far more than one call that waits for an entry needs.
 const KEEP: usize = 16 * 1024;
 
-/// An entry: a revision has reached a stage.
+/// One entry of `GET /stages`. It records when a revision reached a stage of its propagation, such as `committed` or `acked`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Entry {
-    /// Position in the process's sequence, increasing by one.
+    /// The sequence number of this entry in the process that recorded it. It increases by one with each entry.
     pub seq: u64,
-    /// The global revision.
+    /// The revision of the global control plane's store that reached the stage.
     pub revision: u64,
     /// `received`, `committed`, `sent`, `stored`, `built`, `pushed` or `acked`.
     pub stage: String,
-    /// The subject: a zone for `sent`, a proxy id for `built`, `pushed` and `acked`.
+    /// The zone or proxy that this entry is about: a zone name for the stage `sent`, and a proxy ID for the stages `built`, `pushed` and
+    /// `acked`.
     #[serde(default)]
     pub subject: String,
     /// Time in nanoseconds since 1970.
@@ -36,7 +37,7 @@ struct Page {
     entries: Vec<Entry>,
 }
 
-/// Reads the stages of one process.
+/// Reads `GET /stages` of one process, which reports when each revision reached each stage of its propagation.
 #[derive(Debug)]
 pub struct Stages {
     api: Api,
@@ -65,7 +66,8 @@ impl Stages {
         Ok(())
     }
 
-    /// The earliest entry since the last [`Stages::skip`] for which `wanted` holds. Waits for it if necessary.
+    /// Returns the earliest `/stages` entry for which `wanted` returns true, and waits for such an entry if necessary. Entries from before
+    /// the last [`Stages::skip`] are ignored.
     ///
     /// # Errors
     /// If the deadline passes, the process has dropped unread entries, or the port does not answer.

@@ -1,4 +1,4 @@
-//! The only place in this crate that waits: for a condition, or for the next request of an open loop.
+//! All waiting in this crate is done here: waiting for a condition, and waiting until the next request of an open-loop load is due.
 //!
 //! A condition is polled until a deadline. The error names the condition, and what was missing at the last check. No test sleeps
 //! for a guessed time, and a missed deadline is always a failure.
@@ -14,7 +14,7 @@ pub const POLL: Duration = Duration::from_millis(5);
 pub enum Poll<T> {
     /// The condition holds, with the observed value.
     Ready(T),
-    /// The condition does not hold yet, with the reason. It is part of the error if the deadline passes.
+    /// The condition does not hold yet. The string gives the reason, and becomes part of the timeout error if the deadline passes.
     NotYet(String),
 }
 
@@ -25,15 +25,15 @@ impl<T> Poll<T> {
     }
 }
 
-/// The deadline passed.
+/// The error of a wait whose condition did not become true before the deadline.
 #[derive(Debug, thiserror::Error)]
 #[error("timed out after {waited:?} waiting for: {what}; last seen: {last}")]
 pub struct TimedOut {
-    /// The condition.
+    /// Description of the condition that was awaited.
     pub what: String,
     /// Duration of the wait.
     pub waited: Duration,
-    /// The reason that the last check gave.
+    /// Why the condition did not hold at the last poll.
     pub last: String,
 }
 
@@ -92,7 +92,7 @@ where
 
 /// The schedule of an open loop: slot `n` is due at `start + n / rate`, even if earlier slots were late.
 ///
-/// A caller that falls behind gets its missed slots immediately, so that the average rate stays as configured.
+/// A caller that falls behind the schedule gets the overdue time slots without waiting, so that the average rate stays as configured.
 #[derive(Debug)]
 pub struct Pace {
     start: Instant,

@@ -24,25 +24,25 @@ pub enum Verdict {
     Passed,
     /// The condition does not hold.
     Failed,
-    /// An observation without a condition.
+    /// The entry only reports an observed value. It neither passes nor fails.
     Reported,
 }
 
 /// One check.
 #[derive(Clone, Debug, Serialize)]
 pub struct Check {
-    /// The condition.
+    /// Description of the condition that was checked.
     pub name: String,
     /// The result.
     pub verdict: Verdict,
     /// The observed values.
     pub detail: String,
-    /// The oracle of this check, one of [`crate::oracles::NAMES`].
+    /// The name of the test oracle that made this check, if any. It is one of [`crate::oracles::NAMES`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oracle: Option<&'static str>,
 }
 
-/// A fault that was caused.
+/// A fault that the scenario injected.
 #[derive(Clone, Debug, Serialize)]
 pub struct Injection {
     /// Time in milliseconds from the start.
@@ -79,14 +79,14 @@ pub struct Step {
     pub notes: Vec<String>,
 }
 
-/// One row of the table of times.
+/// One row in the report's table of measured durations.
 #[derive(Clone, Debug)]
 pub struct Row {
     /// Group of the row; rows of a group are listed together.
     pub group: String,
     /// Name of the measured time.
     pub name: String,
-    /// The times.
+    /// The histogram of the measured durations.
     pub times: Times,
 }
 
@@ -159,7 +159,7 @@ impl Report {
         });
     }
 
-    /// Adds an action.
+    /// Adds an action that the scenario performed, and its duration, to the current step of the report.
     pub fn did(&mut self, what: &str, took: Duration) {
         self.say(&format!("   {:>10}  {what}", milliseconds(took)));
         let took_ms = in_ms(took);
@@ -182,7 +182,7 @@ impl Report {
         holds
     }
 
-    /// Adds a fault that begins now.
+    /// Records in the report that the fault `fault` is injected now.
     pub fn injected(&mut self, fault: &'static str, what: &str) {
         self.say(&format!("   {fault:>10}  {what}"));
         let at_ms = in_ms(self.began.elapsed());
@@ -193,7 +193,7 @@ impl Report {
         });
     }
 
-    /// Adds an observation without a condition.
+    /// Adds an observed value to the report. Unlike a check, it neither passes nor fails.
     pub fn fact(&mut self, name: &str, detail: impl Into<String>) {
         self.add_check(None, name, Verdict::Reported, detail.into());
     }
@@ -220,12 +220,12 @@ impl Report {
         self.current().notes.push(text.into());
     }
 
-    /// Adds a property of the machine or the build on which the numbers depend.
+    /// Records a property of the machine or the build that affects the measured results.
     pub fn about(&mut self, key: &str, value: impl Into<serde_json::Value>) {
         self.facts.insert(key.into(), value.into());
     }
 
-    /// Adds rows to the table of times, and prints them.
+    /// Adds rows to the report's table of measured durations, and prints them.
     pub fn times(&mut self, rows: Vec<Row>) {
         for line in table(&rows).lines() {
             self.say(&format!("   {line}"));

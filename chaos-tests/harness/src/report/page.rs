@@ -17,7 +17,7 @@ pub fn result(reports: &[Value]) -> (u64, u64) {
     (sum("passed"), sum("failed") + missing)
 }
 
-/// Writes both files to `out`.
+/// Writes the summary of all `reports` to the folder `out`, as `report.json` and `report.html`.
 ///
 /// # Errors
 /// If a file cannot be written.
@@ -135,8 +135,8 @@ fn one(page: &mut String, report: &Value) {
     page.push_str("</table>");
 }
 
-/// A histogram with a bar for each doubling of the time. The height of a bar is proportional to the logarithm of the count, so that
-/// a single slow request among a thousand is still visible.
+/// Draws a latency histogram in which each bar covers twice the time range of the previous bar. A bar's height is proportional to the
+/// logarithm of its count, so that one slow request among a thousand is still visible.
 fn histogram(page: &mut String, steps: &Value) {
     page.push_str("<td class=h>");
     for step in steps.as_array().into_iter().flatten() {

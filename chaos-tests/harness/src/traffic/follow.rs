@@ -1,9 +1,9 @@
 //! Polls every node for changes to the test registers, like an API client that remembers its last revision. Each request asks for the
 //! changes since the previous response. [`crate::oracles::streams`] checks the results.
 //!
-//! Such a client is called a follower here (it is not a Raft follower). It reads from a single node, one request at a time, and retries a
-//! request that gets no response. It has its start revision before [`Followers::begin`] returns, and continues up to the revision that is
-//! passed to [`Followers::stop`].
+//! The code calls such a polling client a follower, but it is not a Raft follower. The client reads from a single node, one request at a
+//! time, and retries a request that gets no response. It fetches its start revision before [`Followers::begin`] returns, and polls up to
+//! the revision that is passed to [`Followers::stop`].
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,36 +22,37 @@ use crate::processes::wait::{POLL, Pace, Poll, pause_until, wait_through};
 const PERIOD: Duration = Duration::from_millis(250);
 /// Deadline of one request.
 const ATTEMPT: Duration = Duration::from_secs(5);
-/// Time limit for the requests that a follower makes outside the faults: its first request, and its last ones.
+/// Time limit for a polling client's first request, and for its final requests. These requests are sent before and after the injected
+/// faults.
 const LAST: Duration = Duration::from_secs(60);
-/// Items per answer: the largest size that the API allows.
+/// The page size of requests. It is the largest size that the API allows.
 const PAGE: usize = 1000;
-/// Fields of a resource that contain times and no content.
+/// The timestamp fields of a resource. They are ignored when resources are compared.
 const TIMES: [&str; 2] = ["creationTime", "modificationTime"];
-/// The resource kind that is followed. [`super::registers`] writes it.
+/// The resource kind whose changes the clients poll. [`super::registers`] writes resources of this kind.
 const KIND: &str = "MeshTrafficPermission";
 
 /// The running followers: API clients that poll the change log, one for each node. Dropping this value stops them and discards their
 /// results.
 #[derive(Debug)]
 pub struct Followers {
-    /// The revision at which the followers stop. `None` until it is known.
+    /// The revision that the polling clients must reach before they stop. `None` until the scenario stops them.
     stop: watch::Sender<Option<u64>>,
     tasks: JoinSet<()>,
     stories: Vec<Arc<Mutex<FollowerRecord>>>,
 }
 
-/// The changes that the followers received.
+/// The changes that the polling clients received from the change logs of all nodes.
 #[derive(Debug)]
 pub struct FollowedHistory {
-    /// The record of each follower.
+    /// The responses that each polling client received. There is one client for each node.
     pub stories: Vec<FollowerRecord>,
-    /// Why some followers ended early.
+    /// The error message of each polling task that ended early, for example with a panic.
     died: Vec<String>,
 }
 
 impl FollowedHistory {
-    /// The errors in the records.
+    /// Checks the changes that the polling clients received against each other and against the `acknowledged` writes. Returns the errors.
     #[must_use]
     pub fn wrong(&self, acknowledged: &[Acknowledged], excused: &Excused) -> Vec<String> {
         let died = self.died.iter().map(|why| format!("a follower ended before its time: {why}"));
@@ -68,7 +69,8 @@ struct Follower {
 }
 
 impl Followers {
-    /// Starts a follower at each node. Each must receive everything that is written from now on.
+    /// Starts one client for each node, which polls that node's change log. Each client must receive everything that is written from now
+    /// on.
     ///
     /// # Errors
     /// If a node does not report its revision.
@@ -100,7 +102,7 @@ impl Followers {
         Ok(Self { stop, tasks, stories })
     }
 
-    /// Waits until each follower has reached its node's newest revision, which must be at least `upto`. Returns what they
+    /// Waits until each polling client has reached its node's newest revision, which must be at least `upto`. Returns what the clients
     /// received. Call it only after all writes have ended.
     pub async fn stop(mut self, upto: u64) -> FollowedHistory {
         self.stop.send_replace(Some(upto));
@@ -133,7 +135,8 @@ impl Follower {
         // Read the remaining changes, and then the current content. Give up if the node is no longer reachable.
         let end = Instant::now() + LAST;
         while Instant::now() < end {
-            // A follower that has just started over has no changes yet, so it needs another step.
+            // If the client has just skipped discarded revisions (`anew`), it has received no changes since then, so it must poll once
+            // more.
             if self.step().await.is_ok()
                 && !self.anew
                 && self.at >= Some(upto)
@@ -152,7 +155,7 @@ impl Follower {
         Ok(answer.json::<Value>()?["to"].as_u64())
     }
 
-    /// Requests the changes after the present position.
+    /// Polls the node once, for the changes after the last revision that this client has received.
     async fn step(&mut self) -> anyhow::Result<()> {
         let Some(from) = self.at else {
             self.at = self.place().await?;
@@ -203,7 +206,8 @@ impl Follower {
         Ok(())
     }
 
-    /// Returns the error message if the node refuses a revision that it has reported itself.
+    /// Returns the error message if the node rejected the requested revision with status 400. That is an error of the node, because the
+    /// node itself reported this revision earlier.
     fn refused(&self, answer: &Answer) -> Option<String> {
         (answer.status == http::StatusCode::BAD_REQUEST).then(|| crate::client::head(&answer.text()))
     }
@@ -222,7 +226,7 @@ impl Follower {
         Ok(self.pages(&question).await?.iter().map(changed).collect())
     }
 
-    /// Reads all resources at the follower's revision.
+    /// Reads all resources as they were at the last revision that this client has received.
     async fn all(&self) -> anyhow::Result<BTreeMap<String, Value>> {
         let at = self.at.unwrap_or_default();
         let all = self
@@ -257,8 +261,8 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-/// Returns a resource without its timestamps. They cannot be compared: a resource that was changed and changed back has new timestamps, but
-/// does not appear in `_changes`.
+/// Returns a resource without its timestamps, so that it can be compared. A resource that was changed and then changed back has new
+/// timestamps, although `/_changes` reports no change for it.
 fn content(resource: &Value) -> Value {
     let mut content = resource.clone();
     if let Some(fields) = content.as_object_mut() {
@@ -350,7 +354,7 @@ mod tests {
         let (node, api) = started(&mut server).await;
         let followers = Followers::begin(&[api], "default").await.unwrap();
         node.lock().revision = 5;
-        // The revision does not exist yet when the follower is told to stop.
+        // Revision 7 does not exist yet when the polling client is told to stop at revision 7.
         let later = async { node.lock().revision = 7 };
         let (told, ()) = tokio::join!(followers.stop(7), later);
         assert_eq!(told.wrong(&[write(4), write(7)], &Excused::default()), Vec::<String>::new());

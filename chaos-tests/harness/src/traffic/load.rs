@@ -19,7 +19,8 @@ use crate::times::Times;
 /// Maximum number of failures that are kept with their text. Further failures are only counted.
 const KEEP_FAILURES: usize = 50;
 
-/// Decides whether an answer is correct. Returns the label under which it is counted, or what is wrong with it.
+/// A function that decides whether an HTTP response is correct. It returns `Ok` with a label under which the response is counted, or `Err`
+/// with a description of the problem.
 pub type Judge = Arc<dyn Fn(&Answer) -> Result<String, String> + Send + Sync>;
 
 /// A load to generate.
@@ -50,16 +51,16 @@ pub struct Second {
     pub ok: u64,
     /// Failures of requests that were due in this second.
     pub failed: u64,
-    /// The slowest correct answer.
+    /// Latency of the slowest correct response in this second.
     pub slowest: Duration,
 }
 
 /// One failed request.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// When the request was due, from the start of the load.
+    /// The time at which the request was scheduled to be sent, measured from the start of the load.
     pub at: Duration,
-    /// The reason.
+    /// Why the request failed.
     pub why: String,
 }
 
@@ -70,11 +71,11 @@ pub struct Outcome {
     pub ok: u64,
     /// Number of failures.
     pub failed: u64,
-    /// Correct answers by label.
+    /// Number of correct responses for each label. The load's response validator (`Judge`) assigns the labels.
     pub counts: BTreeMap<String, u64>,
-    /// Latency of the correct answers, from when the requests were due.
+    /// Latencies of the correct responses, measured from the time at which each request was scheduled to be sent.
     pub times: Times,
-    /// Numbers per second, from the start.
+    /// The statistics for each second of the load, starting with its first second.
     pub seconds: Vec<Second>,
     /// The first failures.
     pub failures: Vec<Failure>,
@@ -144,7 +145,7 @@ impl Load {
         Self { stop, task }
     }
 
-    /// Stops sending, waits for running requests (at most [`RequestTemplate::within`]) and returns the numbers.
+    /// Stops sending, waits for the requests in flight (at most [`RequestTemplate::within`]), and returns the statistics.
     pub async fn stop(mut self) -> Outcome {
         self.stop.cancel();
         match self.task.join_next().await {
@@ -161,7 +162,7 @@ impl Load {
         }
     }
 
-    /// Sends exactly `requests` requests and returns the numbers.
+    /// Sends exactly `requests` requests, and returns their statistics.
     pub async fn exactly(plan: Plan, requests: u32) -> Outcome {
         send(plan, Some(requests), CancellationToken::new()).await
     }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use crate::client::{Answer, Conn, Error, Mode, Target};
 
-/// Default limit: an answer that arrives later than this after its request was due is a failure.
+/// Default time limit for a response, counted from the time at which its request was scheduled. A later response counts as a failure.
 pub const LIMIT: Duration = Duration::from_secs(1);
 
 /// A request that is sent repeatedly.
@@ -50,7 +50,7 @@ impl RequestTemplate {
         }
     }
 
-    /// A GET of `/` for tests, whose answer may take as long as a busy machine needs.
+    /// Builds a GET request for `/` with a generous time limit, so that unit tests do not fail on a busy machine.
     #[cfg(test)]
     fn patient(target: Target) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl RequestTemplate {
     }
 }
 
-/// The connections of one load.
+/// The pool of HTTP connections that one load generator uses.
 #[derive(Debug, Default)]
 struct Pool {
     idle: Vec<Conn>,

@@ -1,8 +1,8 @@
-//! A probe that measures when writes are accepted. It sends a small write every [`PERIOD`], to each node in turn. This is more
-//! precise than a client that waits for each answer.
+//! A probe that measures when the cluster accepts writes. It sends a small write every [`PERIOD`], to each node in turn, without waiting
+//! for responses. This is more precise than a client that waits for each response.
 //!
-//! Each write is sent when it is due, even if earlier ones are unanswered, and has its own deadline. So a pause is measured to
-//! within [`PERIOD`], whichever node has the fault. No write is sent twice. The probe does not check for lost writes;
+//! Each write is sent on schedule, even if earlier writes have no response yet, and each has its own deadline. So the probe measures an
+//! outage with a precision of [`PERIOD`], whichever node has the fault. No write is sent twice. The probe does not check for lost writes;
 //! [`super::registers`] does that.
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ use crate::processes::wait::{POLL, Pace, Poll, wait_until};
 
 /// Time between two writes.
 pub const PERIOD: Duration = Duration::from_millis(50);
-/// Timeout of one write. A node delays writes until it finds a new leader, and the probe keeps sending new writes meanwhile.
+/// Timeout of one probe write. During an election, a node holds writes until there is a new leader. The probe keeps sending new writes in
+/// that time.
 const ATTEMPT: Duration = Duration::from_secs(1);
 /// Number of resources that are written in turn, so that concurrent writes do not conflict.
 const KEYS: u64 = 8;
@@ -73,7 +74,8 @@ impl WriteProbe {
         Self::with_attempt_deadline(nodes, ATTEMPT)
     }
 
-    /// Starts a probe like [`Self::at_once`], for nodes that are far apart: each write may take `attempt`.
+    /// Starts a probe like [`Self::at_once`], but with `attempt` as the timeout of each write. Use it for nodes that have a high network
+    /// latency between them.
     #[must_use]
     pub fn with_attempt_deadline(nodes: &[Api], attempt: Duration) -> Self {
         let (stop, seen, mut task) = (CancellationToken::new(), Arc::<Mutex<ProbeResults>>::default(), JoinSet::new());
@@ -81,14 +83,14 @@ impl WriteProbe {
         Self { stop, _task: task, seen }
     }
 
-    /// The first acknowledgement of a write that was sent at `from` or later.
+    /// Returns the time of the earliest acknowledgement among the writes that were sent at `from` or later.
     #[must_use]
     pub fn first_accepted(&self, from: Instant) -> Option<Instant> {
         let seen = self.seen.lock();
         seen.accepted.iter().filter(|a| a.sent >= from).map(|a| a.acked).min()
     }
 
-    /// Waits for the first accepted write that was sent at `from` or later. Returns how long after `from` that was.
+    /// Waits until a write that was sent at `from` or later is accepted. Returns the time from `from` until that write was accepted.
     ///
     /// # Errors
     /// If no such write is accepted within `deadline`.
@@ -111,7 +113,7 @@ impl WriteProbe {
         longest_pause(seen.accepted.iter().map(|a| a.acked), from, until)
     }
 
-    /// Stops the probe. The written resources stay, see [`paths`].
+    /// Stops the probe. The resources that it wrote are not deleted. [`paths`] lists them.
     pub fn stop(self) {
         self.stop.cancel();
     }
@@ -187,7 +189,7 @@ mod tests {
         }
     }
 
-    /// A node that accepts writes while `takes` is set.
+    /// Starts a fake control plane node that accepts writes only while `takes` is true.
     async fn node(takes: Arc<AtomicBool>, server: &mut JoinSet<()>) -> Api {
         let router = Router::new()
             .route("/meshes/default/meshtrafficpermissions/{name}", put(answer))
@@ -206,7 +208,7 @@ mod tests {
             node(Arc::new(AtomicBool::new(true)), &mut server).await,
         ];
         let probe = WriteProbe::start(&nodes, LONG).await.unwrap();
-        // From here on the other node does not answer.
+        // Simulate a node that accepts connections but never responds.
         let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let hanging = [nodes[0].clone(), Api::new(Target::Tcp(silent.local_addr().unwrap()))];
         let refused = WriteProbe::start(&hanging, Duration::from_millis(200)).await.unwrap_err();

@@ -20,9 +20,9 @@ use crate::times::Times;
 
 /// Deadline of one attempt. If a node does not answer in time, for example because it has no leader, the next node is tried.
 const ATTEMPT: Duration = Duration::from_secs(1);
-/// How long a write that is in progress may still take after the writers were told to stop.
+/// How long a writer may keep trying to complete its current write after it was told to stop.
 const SETTLE: Duration = Duration::from_secs(60);
-/// Maximum number of refusals whose text is kept.
+/// Maximum number of rejected requests for which the response text is kept.
 const KEEP_REFUSALS: usize = 20;
 
 /// The behaviour of a writer when the outcome of a write is unknown.
@@ -39,7 +39,7 @@ pub enum Retry {
 pub struct Plan {
     /// A client per node, with credentials.
     pub nodes: Vec<Api>,
-    /// The mesh of the registers.
+    /// The name of the mesh in which the test resources are written.
     pub mesh: String,
     /// Prefix of all keys.
     pub name: String,
@@ -49,14 +49,14 @@ pub struct Plan {
     pub readers: u32,
     /// Operations per second of each writer and reader.
     pub rate: u32,
-    /// The behaviour after an attempt without an answer.
+    /// Whether a writer retries a write attempt that got no response, or abandons the key.
     pub retry: Retry,
 }
 
 /// Statistics of the clients that are not part of the history: failures and latencies.
 #[derive(Clone, Debug, Default)]
 pub struct Costs {
-    /// Number of writes that were not acknowledged.
+    /// Number of write attempts that were not acknowledged. Each retry counts as a separate attempt.
     pub failed_attempts: u64,
     /// Number of reads that were not answered.
     pub failed_reads: u64,
@@ -68,7 +68,7 @@ pub struct Costs {
     pub refusals: Vec<String>,
 }
 
-/// Running writes and reads. Dropping it stops them at once.
+/// The writer and reader tasks that run in the background. Dropping this value stops them at once.
 #[derive(Debug)]
 pub struct Registers {
     stop: CancellationToken,
@@ -106,7 +106,7 @@ impl Registers {
         Self { stop, tasks, shared }
     }
 
-    /// Passes the history so far to `look`.
+    /// Calls `look` with the history of the reads and writes so far, and returns its result.
     pub fn so_far<T>(&self, look: impl FnOnce(&History) -> T) -> T {
         look(&self.shared.history.lock())
     }
@@ -303,7 +303,8 @@ pub fn path(mesh: &str, key: &str) -> String {
 
 const VALUE: &str = "spiffe://register/";
 
-/// Builds a register: a permission for a workload that does not exist. The value is encoded in the SPIFFE ID of the permitted caller.
+/// Builds the resource that stores one test key's value. It is a MeshTrafficPermission for a workload that does not exist, so it affects no
+/// proxy. The value is encoded in the SPIFFE ID of the permitted caller.
 pub(crate) fn resource(mesh: &str, key: &str, value: u64) -> Value {
     json!({
         "type": "MeshTrafficPermission", "mesh": mesh, "name": key,
@@ -314,7 +315,7 @@ pub(crate) fn resource(mesh: &str, key: &str, value: u64) -> Value {
     })
 }
 
-/// Path and body of a single write that changes nothing for any proxy.
+/// Returns the API path and the body for a probe write. The written resource affects no proxy.
 #[must_use]
 pub fn probe(mesh: &str, name: &str) -> (String, Value) {
     (path(mesh, name), resource(mesh, name, 1))
@@ -342,8 +343,8 @@ mod tests {
     use crate::oracles::registers::Wrong;
     use crate::processes::{Poll, wait_until};
 
-    /// A faulty store for testing the checks. Every `lie`-th read returns an old value. Every `fail`-th write is applied but not
-    /// acknowledged. The store also alternates between keeping and losing a run of `lose` writes, and acknowledges the lost writes too.
+    /// A faulty store for testing the checks. It has three faults. One in every `lie` reads returns an old value. One in every `fail`
+    /// writes is applied but not acknowledged. After every `lose` stored writes, the next `lose` writes are acknowledged but lost.
     #[derive(Default)]
     struct Store {
         values: Mutex<BTreeMap<String, Vec<Value>>>,
@@ -368,7 +369,7 @@ mod tests {
         let lies = store.every(store.lie);
         let values = store.values.lock();
         let values = values.get(&name).ok_or(StatusCode::NOT_FOUND)?;
-        // A stale read goes back five values, so that it is wrong even while another write is in progress.
+        // A stale read returns the fifth-newest value. That is old enough to be wrong even while another write is in progress.
         let at = values.len().saturating_sub(if lies { 5 } else { 1 });
         Ok(Json(values[at].clone()))
     }

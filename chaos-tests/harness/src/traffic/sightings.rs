@@ -56,7 +56,7 @@ impl Sightings {
         Self { seen, task }
     }
 
-    /// The present leader, as text.
+    /// Describes the current Raft leader and its term, based on the most recent status reports of the nodes.
     #[must_use]
     pub fn now(&self) -> String {
         let seen = self.seen.lock();
@@ -79,7 +79,7 @@ impl Sightings {
     }
 }
 
-/// All collected reports.
+/// All `GET /cluster` status reports that were collected from the nodes.
 #[derive(Debug)]
 pub struct SightingLog(Vec<NodeStatus>);
 

@@ -1,8 +1,9 @@
-//! Measures when a change takes effect for requests: one request per millisecond until the first answer under the new rule.
+//! Measures when a policy change takes effect for traffic. Sends one request per millisecond until a response shows that the new policy
+//! applies.
 //!
-//! Requests start on schedule, without waiting for the previous answer. On a kept HTTP/1.1 connection, which allows one request
-//! at a time, the next request starts at the next free slot. After the first answer under the new rule, a few more requests check
-//! whether the old rule comes back.
+//! Requests start on schedule, without waiting for the previous response. A kept-alive HTTP/1.1 connection allows only one request at a
+//! time, so there the next request waits for the next free time slot. After the first response that follows the new policy, a few more
+//! requests check that the old policy does not come back.
 use std::time::Duration;
 
 use anyhow::bail;
@@ -13,30 +14,33 @@ use super::{Pool, RequestTemplate, fire, in_words};
 use crate::client::{Answer, Error, Mode};
 use crate::processes::wait::Pace;
 
-/// Time between two requests: well below the times that are measured.
+/// Interval between two probe requests. It is much shorter than the propagation times that the probe measures.
 const PERIOD: Duration = Duration::from_millis(1);
-/// Maximum number of concurrent new connections. With more, the probe would measure this machine's queues instead of the change.
+/// Maximum number of new connections that the probe has open at once. With more connections, the probe would measure queueing on this
+/// machine instead of the propagation time of the policy change.
 const OVERLAP: usize = 16;
-/// Further requests after the first answer under the new rule.
+/// Number of extra requests that are sent after the first response that follows the new policy. They check that the old policy does not
+/// come back.
 const AFTERWARDS: u32 = 10;
 
-/// Whether a response was produced by the rule before the change or by the rule after it.
+/// Whether a response follows the policy from before the measured change, or the policy from after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The rule before the change.
+    /// The response follows the policy from before the change.
     Old,
-    /// The rule after the change.
+    /// The response follows the policy from after the change.
     New,
-    /// Neither: a failed request.
+    /// The request failed, so the response follows neither the old nor the new policy.
     Wrong(String),
 }
 
-/// The observations of one probe.
+/// The probe's observations while one policy change took effect.
 #[derive(Clone, Debug, Default)]
 pub struct SwitchOutcome {
-    /// Time from sending the change to the first answer under the new rule.
+    /// Time from sending the policy change until the first response that followed the new policy.
     pub first_new: Duration,
-    /// Number of stale responses: they followed the old rule, although the new rule had been observed before their requests were sent.
+    /// Number of stale responses. A response is stale if it follows the old policy, although an earlier response had shown the new policy
+    /// before the request was sent.
     pub old_after_new: u64,
     /// Failed requests.
     pub wrong: Vec<String>,
@@ -44,7 +48,8 @@ pub struct SwitchOutcome {
     pub requests: Vec<Duration>,
 }
 
-/// A probe for one kind of connection. A kept connection is used for all changes, as long as the probe exists.
+/// A probe that measures when a policy change takes effect, using either new or kept-alive connections. In kept-alive mode, it uses the
+/// same connection for all changes that it measures.
 #[derive(Debug)]
 pub struct Probe {
     mode: Mode,
@@ -67,10 +72,10 @@ impl Probe {
         self.pool.opened
     }
 
-    /// Sends requests until an answer shows the new rule, and then a few more.
+    /// Sends requests until a response shows that the new policy applies, and then sends a few more.
     ///
     /// # Errors
-    /// If no answer shows the new rule within `deadline`.
+    /// If no response shows the new policy within `deadline`.
     pub async fn watch(
         &mut self,
         template: &RequestTemplate,
@@ -143,7 +148,7 @@ mod tests {
     use crate::client::Target;
     use crate::echo::{Config, Workload};
 
-    /// Reports the new rule for the tenth and all later responses, except for the thirteenth.
+    /// Returns `Side::New` from the tenth response on, except that the eleventh is a failure and the thirteenth is `Side::Old`.
     fn turns_at_ten(count: &AtomicUsize) -> Side {
         match count.fetch_add(1, Ordering::Relaxed) + 1 {
             1..=9 | 13 => Side::Old,

@@ -28,7 +28,7 @@ struct Found {
     wrong: Vec<String>,
 }
 
-/// The comparisons that run in the background. Dropping this value stops them.
+/// A background task that repeatedly compares the resources of all nodes at the same revision. Dropping this value stops it.
 #[derive(Debug)]
 pub struct Views {
     found: Arc<Mutex<Found>>,
@@ -36,7 +36,7 @@ pub struct Views {
     task: JoinSet<()>,
 }
 
-/// The results of the comparisons.
+/// The results of comparing the resources of all nodes at equal revisions.
 #[derive(Debug)]
 pub struct Compared {
     looks: u64,
@@ -138,7 +138,7 @@ async fn at(api: &Api, path: &str, revision: u64) -> Answered {
 }
 
 impl Compared {
-    /// Judges the results.
+    /// Checks that the nodes had equal resources at each compared revision, and adds the verdict to `report`.
     pub fn judge(&self, report: &mut Report, during: &str) {
         let Self { looks, wrong, several } = self;
         report.verdict(

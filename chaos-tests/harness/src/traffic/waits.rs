@@ -1,6 +1,6 @@
 //! Sends writes with `?wait`. When a response says that all zones have stored a write, checks that this is true
-//! ([`crate::oracles::applied`]). The check runs at once, at the node that sent the response. The results also record whether there was any
-//! zone to check.
+//! ([`crate::oracles::applied`]). The check immediately queries the node that sent the response. The results also record whether there was
+//! any zone to check.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub struct WaitResults {
     without: u64,
 }
 
-/// The writes that run in the background. Dropping this value stops them.
+/// A background task that repeatedly sends writes with `?wait`. Dropping this value stops it.
 #[derive(Debug)]
 pub struct Waits {
     seen: Arc<Mutex<WaitResults>>,
@@ -78,7 +78,7 @@ impl Waits {
 }
 
 impl WaitResults {
-    /// Judges the results.
+    /// Adds a verdict to `report`: whether the zones had really stored each `?wait` write whose response said so.
     pub fn judge(&self, report: &mut Report, during: &str) {
         let Self { said, without } = self;
         let name = format!("{during}what ?wait says is stored in every zone is stored there");

@@ -16,7 +16,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::worker::Worker;
 
 const DEVICE: &str = "wan";
-/// The MTU of the links. It is larger than Ethernet's 1,500 bytes, because each packet costs the test two system calls.
+/// The MTU of the simulated links. It is larger than Ethernet's 1,500 bytes to reduce the number of packets, because forwarding one packet
+/// takes two system calls.
 const MTU: &str = "8000";
 /// Length of the TUN device's queue, in packets. The queue fills while the forwarding thread waits for a processor.
 const DEVICE_QUEUE: &str = "5000";
@@ -40,8 +41,8 @@ impl Host {
         (self.address, port).into()
     }
 
-    /// Runs a future on the host's thread and returns its result. Tasks that it spawns run on the host too. Sockets that it opens
-    /// stay on the host, and any thread can use them until the network is dropped.
+    /// Runs a future on this host's thread, which is in the host's network namespace, and returns its result. Tasks that the future spawns
+    /// also run on this host. Sockets that the future opens belong to this host, and any thread can use them until the network is dropped.
     ///
     /// # Panics
     /// If the future panics, or if the network has been dropped.
@@ -59,7 +60,8 @@ impl Host {
         command.process_group(self.process_group).kill_on_drop(true);
         let runtime = Handle::current();
         self.run(async move {
-            // The child's pipes and exit status belong to the caller's runtime, so they stay readable after the network is dropped.
+            // Register the child's pipes and exit status with the caller's Tokio runtime, not the host's, so that they stay readable after
+            // the network is dropped.
             let _guard = runtime.enter();
             command.spawn()
         })
@@ -70,8 +72,8 @@ impl Host {
 /// Owns a host's network namespace, thread and programs. Dropping it ends them.
 pub(super) struct Namespace {
     address: Ipv4Addr,
-    /// A process that leads the process group of the host's programs. It kills the group when its standard input closes, which
-    /// also happens if the test dies.
+    /// A helper process that is the leader of the process group of the host's programs. It kills the whole group when its own standard
+    /// input closes. That also happens if the test process dies.
     watchdog: process::Child,
     worker: Worker,
 }

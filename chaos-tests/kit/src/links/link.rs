@@ -1,4 +1,5 @@
-//! The settings of a link, and the logic that decides whether and when a packet arrives. The caller passes in the time.
+//! The settings of a link, and the logic that decides whether and when a packet arrives. This module reads no clock: the caller passes in
+//! the current time.
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Duration, Instant};

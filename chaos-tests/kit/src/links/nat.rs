@@ -1,4 +1,4 @@
-//! The connection table of a NAT, which decides which packets pass. The caller passes in the time.
+//! The connection table of a NAT, which decides which packets pass. This module reads no clock: the caller passes in the current time.
 //!
 //! Source of the header layouts: RFC 791 (IPv4), RFC 9293 (TCP), RFC 768 (UDP).
 use std::collections::HashMap;
@@ -17,7 +17,7 @@ struct Header {
     protocol: u8,
     source: SocketAddrV4,
     destination: SocketAddrV4,
-    /// True for the first packet of a TCP handshake, and for every UDP packet.
+    /// Whether this packet can open a new connection in the NAT. True for the first packet of a TCP handshake, and for every UDP packet.
     opens: bool,
 }
 

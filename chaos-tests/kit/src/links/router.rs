@@ -1,6 +1,7 @@
 //! Carries packets between the TUN devices of hosts: through the sender's NAT, over the link, and through the receiver's NAT.
 //!
-//! Invariant: the packets of one direction arrive in the order in which they were sent, also when the round trip shrinks.
+//! Invariant: the packets of one direction arrive in the order in which they were sent, even if a test reduces the link's delay while they
+//! are in flight.
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ struct Packet {
     bytes: Vec<u8>,
 }
 
-/// One direction between two hosts.
+/// One direction of the link between two hosts.
 struct Route {
     path: Path,
     in_flight: mpsc::Sender<Packet>,
@@ -47,7 +48,7 @@ impl Router {
         }
     }
 
-    /// Changes both directions between two hosts.
+    /// Applies the function `change` to both directions of the link between the hosts `a` and `b`.
     pub(super) fn change(&mut self, a: Ipv4Addr, b: Ipv4Addr, change: impl Fn(&mut Path)) {
         for ends in [(a, b), (b, a)] {
             let route = self.routes.get_mut(&ends);
@@ -83,7 +84,8 @@ impl Router {
     }
 }
 
-/// Links a new host with all others. The tasks end with the runtime `carrier`.
+/// Creates links between a new host and all other hosts. The tasks that forward their packets run on the runtime `carrier`, and end when it
+/// shuts down.
 pub(super) fn attach(router: &Arc<Mutex<Router>>, address: Ipv4Addr, device: Tun, carrier: &Handle) {
     let device = Arc::new(device);
     let mut state = router.lock();

@@ -5,7 +5,7 @@ use tonic::Code;
 
 use crate::patience;
 
-/// The size and pace of a request's or an answer's body. Its bytes are zeroes.
+/// The size of a request or response body, and the pauses between its chunks. All bytes of the body are zero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Body {
     pub(super) chunks: usize,

@@ -43,7 +43,7 @@ impl Caller {
         Self { pool, ..self }
     }
 
-    /// Makes the caller keep no record of its results, so that it can run for days.
+    /// Stops the caller from recording the result of each call, so that its memory does not grow in a test that runs for days.
     pub fn without_record(self) -> Self {
         Self { outcomes: None, ..self }
     }
@@ -139,7 +139,8 @@ impl Caller {
     }
 }
 
-/// Calls that run in the background. Dropping this handle cancels them; [`SteadyCalls::stop`] lets them end.
+/// A handle to periodic calls that run in the background. Dropping it cancels the calls in progress, whereas [`SteadyCalls::stop`] waits
+/// for them to finish.
 #[must_use = "the calls end when this handle is dropped"]
 pub struct SteadyCalls {
     stop: oneshot::Sender<()>,

@@ -93,7 +93,8 @@ impl Connection {
         }
     }
 
-    /// Makes the call. Each part of the answer is written into `outcome` as it arrives, so that a timeout does not lose it.
+    /// Makes the call. Each part of the response is written to `outcome` as it arrives, so that the received parts are kept if the call
+    /// times out.
     pub(super) async fn call(
         &mut self,
         protocol: Protocol,

@@ -21,8 +21,8 @@ use super::instance::{Ending, Instance};
 use super::wire::{self, HttpBody, PayloadCounter};
 use super::{Body, Fault, Protocol, Request};
 
-/// A response whose body may be [`Empty`]. Hyper sets END_STREAM on the HTTP/2 headers only for an empty body, and gRPC needs that for a
-/// response that has its status in the headers.
+/// An HTTP response whose body may be [`Empty`]. A gRPC response that has its status in the headers needs the END_STREAM flag on the HTTP/2
+/// HEADERS frame. Hyper sets that flag only if the body is empty.
 type Answer = Response<Either<Empty<Bytes>, HttpBody>>;
 
 /// Answers requests until the peer leaves or a fault ends the connection.

@@ -81,7 +81,8 @@ pub(super) struct Instance {
 }
 
 impl Instance {
-    /// Records a request. Returns a function that adds bytes of its body to the record.
+    /// Records a request. Returns a function that the caller calls as the request body arrives, to add the number of received bytes to the
+    /// record.
     pub(super) fn record(&self, request: Request) -> impl Fn(usize) + Send + Sync + '_ {
         let mut requests = self.requests.lock();
         let index = requests.as_ref().map_or(0, Vec::len);
@@ -93,8 +94,9 @@ impl Instance {
         *self.fault.lock()
     }
 
-    /// Processes a request: sleeps if `fault` is a delay, and calls the service that this server depends on, if any. Returns the fault to
-    /// respond with, which is never a delay.
+    /// Simulates the processing of a request. Sleeps if `fault` is a delay, and calls the service that this server depends on, if any.
+    /// Returns the fault that the response must show, if any. The returned fault is never a delay, because the delay has already been
+    /// applied.
     pub(super) async fn work(&self, protocol: Protocol, fault: Option<Fault>) -> Option<Fault> {
         match fault {
             Some(Fault::Delay(delay)) => sleep(delay).await,

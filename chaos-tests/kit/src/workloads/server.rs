@@ -55,7 +55,7 @@ impl Server {
         server
     }
 
-    /// Makes the server keep no record of its requests, so that it can run for days.
+    /// Stops the server from recording each request, so that its memory does not grow in a test that runs for days.
     pub fn without_record(self) -> Self {
         *self.instance.requests.lock() = None;
         self
@@ -135,8 +135,8 @@ async fn accept(instance: Arc<Instance>, listener: TcpListener, mut stopped: one
             }
         }
     }
-    // Call `shutdown`, because it stops all copies of the listening socket. A child process that another thread is spawning holds a copy
-    // until its `exec`.
+    // Call `shutdown`, because it stops listening on all duplicates of the socket, and closing it would not. A duplicate exists if another
+    // thread is spawning a child process: the child holds it until its `exec`.
     let _ = duplicate(&listener).and_then(|socket| socket.shutdown(Shutdown::Both));
     connections.shutdown().await;
 }

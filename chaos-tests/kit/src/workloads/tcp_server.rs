@@ -11,7 +11,8 @@ pub(super) async fn serve(instance: &Instance, mut connection: TcpEnd, peer: Soc
     let protocol = instance.protocol;
     if protocol == Protocol::TcpServerFirst {
         if let Some(fault @ (Fault::Hang | Fault::Reset | Fault::Close)) = instance.fault() {
-            // Record the connection as a request, because the caller sends nothing until it gets a greeting.
+            // Record the connection itself as a request. In this protocol the client sends nothing before the server's greeting, so no real
+            // request will arrive.
             let _ = instance.record(Request::new(protocol, peer));
             return Ok(end_without_answer(fault, connection).await);
         }

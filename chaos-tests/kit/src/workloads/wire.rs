@@ -1,8 +1,9 @@
 //! The formats that callers and servers share.
 //!
-//! In HTTP and gRPC, the header `x-download` describes the answer, and `x-instance` names the server. In TCP, a request is a line with the size
-//! of its body and the description of the answer, then its body. The answer is a line with the server's name, then its body.
-//! Source of gRPC's framing: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
+//! In HTTP and gRPC, the request header `x-download` describes the wanted response body, and the response header `x-instance` names the
+//! server. In TCP, a request is one line followed by a body. The line has the size of the request body and the description of the wanted
+//! response body. A TCP response is a line with the server's name, followed by a body. Source of gRPC's framing:
+//! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
 use std::convert::Infallible;
 use std::io;
 
@@ -44,7 +45,8 @@ pub(super) fn decode_body(text: &str) -> Option<Body> {
     Some(Body::chunks(chunks.parse().ok()?, chunk_size.parse().ok()?, pause))
 }
 
-/// Yields the chunks of a body at its pace. In gRPC each chunk is a message of the type `google.protobuf.BytesValue`.
+/// Yields the chunks of `body`, with the configured pause before each. In gRPC each chunk is a message of the type
+/// `google.protobuf.BytesValue`.
 pub(super) fn chunks(body: Body, is_grpc: bool) -> BoxStream<'static, Bytes> {
     let mut chunk = Bytes::from(vec![0; body.chunk_size]);
     if is_grpc {

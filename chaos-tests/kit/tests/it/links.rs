@@ -51,8 +51,8 @@ impl Datagrams {
         self.network.set_link(&self.hosts[0], &self.hosts[1], link);
     }
 
-    /// Sends the packets, and returns once the link has accepted or dropped each of them. To detect that, it sends one more packet from the
-    /// same device to a third host, and waits for it to arrive.
+    /// Sends one numbered UDP packet for each of `numbers`, and returns once the link has accepted or dropped all of them. To detect that
+    /// moment, this function sends one more packet through the same network device to a third host, and waits for that packet to arrive.
     async fn send(&self, numbers: std::ops::Range<u8>) {
         for number in numbers {
             self.sockets[0].send_to(&[number], self.hosts[1].socket(7)).await.unwrap();
@@ -208,7 +208,7 @@ async fn a_server_starts_again_on_its_host() {
     assert!(caller.call(Call::default()).await.is_ok());
 }
 
-/// Returns a program with a child. Both keep the standard output open while they live.
+/// Returns a command that starts a shell with a child process. Both processes keep their standard output open until they exit.
 fn program_with_a_child() -> Command {
     let mut command = Command::new("sh");
     command.args(["-c", "sleep 600 & echo; echo started; wait"]);

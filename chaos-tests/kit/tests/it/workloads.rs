@@ -234,7 +234,7 @@ async fn steady_calls_go_on_beside_a_hung_one_and_each_is_recorded() {
         requests_arrive(&server, 3).await;
         server.recover();
         wait::until("a good call", async || caller.outcomes().iter().any(Outcome::is_ok)).await;
-        // `stop` waits for the hung calls, which end with the server.
+        // `steady.stop()` waits for the hanging calls, which end only when the server stops. So stop both concurrently.
         let (outcomes, ()) = tokio::join!(steady.stop(), server.stop());
         assert!(
             outcomes.iter().filter(|outcome| !outcome.is_ok()).count() >= 3,

@@ -1,4 +1,4 @@
-//! `simulate` runs the real store on simulated time, network and disks, one seed after the other. For a seed that failed it prints the
+//! `simulate` runs the real store with simulated time, network and disks, once for each random seed. For a failed seed, it prints the
 //! verdict of each oracle, the last part of the trace, and the command that repeats the run. The exit code is 1 if any seed failed.
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -97,8 +97,8 @@ struct One {
     log: Option<String>,
 }
 
-/// The first `WORST` seeded defects of the list are the most serious, and must all be caught. Of the whole list, at least 95 % must be
-/// caught.
+/// Number of defects, at the start of the defect list, that the simulation must always catch because they are the most serious. A defect is
+/// a bug that is put into the store on purpose, to test the simulation. At least 95 % of the whole list must be caught.
 const WORST: usize = 10;
 
 fn main() -> ExitCode {
@@ -173,7 +173,7 @@ fn seeds(args: &Seeds) -> bool {
     totals.failed.is_empty()
 }
 
-/// Runs seeds in child processes of this program.
+/// Builds the batch that runs one simulation for each random seed in `seeds`, each in a child process of this program.
 fn batch(seeds: std::ops::Range<u64>, jobs: Option<usize>, seconds: u64, keep: usize, defect: Option<String>) -> Option<Batch> {
     let processors = || std::thread::available_parallelism().ok().map(Into::into);
     let program = std::env::current_exe().inspect_err(|error| eprintln!("cannot tell where this program is: {error}"));
@@ -190,7 +190,8 @@ fn batch(seeds: std::ops::Range<u64>, jobs: Option<usize>, seconds: u64, keep: u
     })
 }
 
-/// Runs seeds with each seeded defect until an oracle catches the defect. Returns whether enough defects were caught.
+/// Tests the simulation itself. Enables each deliberate defect of the store in turn, and runs simulations until a check catches the defect.
+/// Returns whether enough defects were caught.
 fn defects(args: &Defects) -> bool {
     let all = match defect::chosen(&args.names) {
         Ok(all) => all,
@@ -220,8 +221,9 @@ fn defects(args: &Defects) -> bool {
     !worst && missed.len() * 20 <= all.len()
 }
 
-/// Returns the lowest seed that fails with the defect and passes without it, together with the first oracle that reported the failure. A
-/// seed that crashed or hung is used only if no oracle caught the defect, because a crash says nothing about the store's behaviour.
+/// Returns the lowest random seed whose simulation fails with the deliberate defect and passes without it. Also returns the first oracle
+/// that reported the failure. A seed whose run crashed or hung is returned only if no oracle caught the defect, because a crash says
+/// nothing about the store's behaviour.
 fn caught(batch: &Batch) -> Option<(u64, String)> {
     let sound = |seed: u64| {
         Batch {
@@ -232,8 +234,8 @@ fn caught(batch: &Batch) -> Option<(u64, String)> {
         .is_good()
     };
     let (mut judged, mut ended) = (BTreeMap::new(), Vec::new());
-    // When the batch stops, seeds that are already running still deliver their reports. So the lowest failing seed does not depend on which
-    // run finishes first.
+    // When the batch stops, simulations that are already running still deliver their reports. So the lowest failing seed does not depend on
+    // which simulation finishes first.
     batch.run(|report| {
         let Some(finding) = report.findings.first() else { return true };
         if finding.oracle == run::ENDS {
@@ -289,7 +291,7 @@ mod defect {
     }
 }
 
-/// Sums over all seeds.
+/// The totals over the simulations of all random seeds.
 #[derive(Debug, Default)]
 struct Totals {
     seeds: u64,

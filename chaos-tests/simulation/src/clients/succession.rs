@@ -7,14 +7,16 @@ use super::Client;
 use crate::world::Running;
 use crate::{ms, pause};
 
-/// Interval at which a client checks who leads, milliseconds.
+/// Interval at which a client checks which node is the Raft leader, in milliseconds.
 const POLL_INTERVAL_MS: u64 = 50;
-/// Delay before the client reads the deposed leader's state, in milliseconds. Meanwhile, other clients write at the new leader.
+/// Range of the delay between the election of a new Raft leader and a client's read from the former leader, in milliseconds. Other clients
+/// write at the new leader during the delay, so the former leader's state becomes stale.
 const BEHIND: std::ops::Range<u64> = 50..400;
-/// Maximum time for which a client keeps a deposed leader's state before it bases a write on that state, in milliseconds.
+/// How long a client waits for a former Raft leader to become leader again, in milliseconds. If it does, the client sends a write that is
+/// based on the node's earlier, stale state. Otherwise the client discards that state.
 const KEPT: u64 = 8000;
 
-/// When the client writes.
+/// The moment at which a client writes, relative to a change of the Raft leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
     /// The client writes as soon as its node leads, possibly before that node has applied everything that the previous leader committed.
@@ -34,7 +36,8 @@ impl Client {
         }
     }
 
-    /// Waits for the right moment and writes. Returns `None` once the store has ended.
+    /// Sends a write each time this node becomes the Raft leader, in the way that `caller` specifies. Returns `None` once the node's store
+    /// has shut down.
     async fn attend(&mut self, running: Running, caller: Caller) -> Option<()> {
         let mut leads = running.store.leader();
         let me = Some(running.process.node);
