@@ -69,7 +69,7 @@ pub(crate) async fn propose(
     }
 }
 
-/// The status for a peer whose first messages could not be stored.
+/// Converts an error of the store to the gRPC status that ends the peer's stream.
 pub(crate) fn status(error: &SinkError) -> Status {
     match error {
         SinkError::NoSpace(_) => Status::resource_exhausted(error.to_string()),
@@ -90,8 +90,8 @@ pub(crate) fn changeset(ops: Vec<Op>, actor: &str) -> Changeset {
     }
 }
 
-/// Stores the ops of a batch, one part at a time. The last part carries `global`. If the store refuses a part, it is halved until the bad
-/// op is isolated. So one resource that is too large does not block the others.
+/// Stores the ops of a batch, one part at a time. The last part also records the revision `global`. If the store rejects a part, that part
+/// is split in halves until the bad op is found. So one resource that is too large does not block the others.
 pub(crate) async fn store(
     sink: &dyn Sink,
     pieces: Vec<Vec<Op>>,
@@ -274,7 +274,7 @@ mod tests {
         store(&sink, vec![piece("a")], None, "", &cancel, None).await.unwrap_err();
     }
 
-    /// A sink that loses the claim while the first piece is being stored.
+    /// A sink that cancels the token during the first write, to simulate that a newer stream takes over.
     struct Losing(Memory, CancellationToken);
 
     impl Sink for Losing {

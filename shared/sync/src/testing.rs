@@ -93,7 +93,7 @@ impl Memory {
         self.change(Changeset::atomic(id, Timestamp(1), ops))
     }
 
-    /// Puts a resource as if written here.
+    /// Stores a resource with the labels that it would get if a user wrote it at `site`.
     pub fn put(&self, site: labels::Site<'_>, kind: Kind, mesh: &str, name: &str, spec: Value) {
         let key = key(kind, mesh, name);
         let labels = made_at(site, &key);

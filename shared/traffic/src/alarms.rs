@@ -51,10 +51,10 @@ pub struct Alarm {
     pub cause: Option<Cause>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Cause>,
-    /// Seconds since the last bad call, if the calls of all callers are good again.
+    /// Seconds since the last bad call. Set only if the calls of all callers have recovered.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovering: Option<u64>,
-    /// The degraded edges, which the diagnosis examines.
+    /// The edges (pairs of caller and service port) whose calls degraded. The diagnosis of the alarm examines them.
     #[serde(skip)]
     pub edges: Vec<Edge>,
     /// The sum of the counts of `edges`.
@@ -102,7 +102,7 @@ impl Alarm {
             (Some(seconds), _) => format!("recovering, no bad call for {seconds} s"),
             (_, Some((now, usual))) if now > usual => format!("p95 {now} ms, usually {usual} ms"),
             (_, Some((_, usual))) => format!("{} took longer than the usual p95 of {usual} ms", percent(self.share)),
-            // Say "almost none" for a tiny usual share, because it is an estimate that is never zero.
+            // Print "almost none" if the usual share of bad calls is tiny. That share is an estimate, so it is never exactly zero.
             _ if self.usual_share < 0.005 => format!("{}, usually almost none", percent(self.share)),
             _ => format!("{}, usually {}", percent(self.share), percent(self.usual_share)),
         }
@@ -245,7 +245,7 @@ fn causes(edges: &[&DegradedEdge], changes: &[Change<usize>]) -> Vec<Vec<Cause>>
     }
     let mut causes = vec![Vec::new(); edges.len()];
     for (mut left, changes) in services.into_values() {
-        // Repeat for the edges that are left, because trouble that began at another time has another cause.
+        // Search again for the edges that no cause explains yet, because a problem that began at another time has another cause.
         while let found = cause::find(&left, &changes, health)
             && !found.edges.is_empty()
         {

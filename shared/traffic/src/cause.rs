@@ -22,9 +22,11 @@ const EARLIER: u64 = 60;
 /// A change can be the cause of an outage if it came at most this many seconds before it. This margin is smaller, because the start of an
 /// outage is known more exactly.
 const EARLIER_THAN_OUTAGE: u64 = 20;
-/// A change can still be the cause if it came at most this many seconds after the start of the interval with the first bad call.
+/// A change can still be the cause if it came at most this many seconds after the start of the first reporting interval that had a bad
+/// call.
 const LATER: u64 = 15;
-/// An edge counts as having got worse if the detector's evidence score exceeds this value, even if the edge has no notice or alarm yet.
+/// The search for a cause treats an edge as degraded if the detector's evidence score for it exceeds this value, even if the edge has no
+/// notice or alarm yet.
 const WORSE_EVIDENCE: f64 = 4.0;
 /// Penalty on a change's score for each second between the change and the first bad calls. Of two otherwise equal changes, the closer one
 /// wins.
@@ -32,7 +34,8 @@ const PER_SECOND: f64 = 0.001;
 /// Minimum score of a likely cause.
 const MIN_SCORE: f64 = 0.35;
 
-/// A degraded edge. `S` identifies a service, in the same way for caller and callee.
+/// An edge whose calls have degraded, with the calling and the called service. Both services have the id type `S`, so that they can be
+/// compared.
 #[derive(Clone, Debug)]
 pub struct Affected<E, S> {
     pub edge: E,
@@ -166,7 +169,8 @@ where
     }
 }
 
-/// The times at which a change could have caused an edge's trouble, given the times of the edge's last good and first bad call.
+/// Returns the period in which a configuration change could have caused an edge's bad calls. The arguments are the times of the edge's last
+/// good call and first bad call.
 fn fitting((good, bad): (u64, u64)) -> RangeInclusive<u64> {
     good.saturating_sub(EARLIER)..=bad.saturating_add(LATER)
 }
@@ -190,7 +194,7 @@ fn judge<E: Eq + Hash>(
         .filter_map(apart)
         .collect();
     let explained = share(fits.len(), edges.len());
-    // The score never exceeds `explained`. Most changes are ruled out here.
+    // The final score cannot exceed `explained`, so return early if `explained` is too low. This rules out most changes.
     if fits.is_empty() || explained < MIN_SCORE {
         return None;
     }
@@ -286,7 +290,7 @@ mod tests {
     #[test]
     fn callers_of_callers_do_not_count() {
         let mut affected = affected(0..5);
-        // Four of the edges are degraded only because their callee's own calls, on edge 4, are degraded.
+        // Edges 0 to 3 call `payments`. They are degraded only because the calls from `payments` to `bank` (edge 4) are degraded.
         affected[4].caller = "payments".to_owned();
         affected[4].callee = "bank".to_owned();
         assert_eq!(revisions(&affected, &[change(1, BEGAN - 5, 4..5)]), [1]);

@@ -66,7 +66,8 @@ pub struct Counts {
     /// Attempts by destination zone. Set only for a service of several zones.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub zones: BTreeMap<String, Tries>,
-    /// Number of calls whose outcome the proxy counted. For the other calls, only HTTP statuses and failed connection attempts are known.
+    /// Number of calls for which the proxy recorded a detailed outcome. For the other calls, only HTTP statuses and failed connection
+    /// attempts are known.
     #[serde(skip_serializing_if = "is_zero")]
     pub classified: u64,
     /// Failed and refused calls by their reason.
@@ -165,8 +166,9 @@ impl Counts {
         wanted.fold(0, |sum, (_, calls)| sum.saturating_add(*calls))
     }
 
-    /// Adds the counts of another edge, which may use another protocol. Afterwards `requests` and `status_5xx` cover the calls of both edges.
-    /// Otherwise the requests of an HTTP edge would hide the connections of a non-HTTP edge.
+    /// Adds the counts of another edge, which may use another protocol. Afterwards, `requests` holds all calls of both edges, and
+    /// `status_5xx` holds all their failed calls. With a plain sum, the connections of a TCP edge would not count as calls once an HTTP
+    /// edge is added.
     pub fn add_calls(&mut self, other: &Self) {
         let calls = (
             self.calls().saturating_add(other.calls()),
@@ -225,7 +227,8 @@ impl Counts {
         self.failures().min(self.calls())
     }
 
-    /// Like [`Counts::failed`], but includes TCP connections that were opened in an earlier period. It can exceed [`Counts::calls`].
+    /// Like [`Counts::failed`], but includes failures of TCP connections that were opened in an earlier period. The result can therefore
+    /// exceed [`Counts::calls`].
     pub(crate) fn failures(&self) -> u64 {
         match self.requests {
             0 => self.connect_failures.saturating_add(self.no_endpoint),

@@ -17,48 +17,53 @@ use serde::{Deserialize, Serialize};
 use crate::counts::Counts;
 use crate::latency::Latency;
 
-/// Evidence threshold for a notice, which the GUI shows.
+/// The evidence score at which the detector raises a notice. A notice is a weaker form of alarm that only the GUI shows.
 const NOTICE: f64 = 25.0;
-/// Evidence threshold for an alarm, which is sent to people.
+/// The evidence score at which the detector raises an alarm, which is sent to operators.
 const ALARM: f64 = 60.0;
 /// Minimum number of bad calls for a notice or an alarm.
 const MIN_BAD_CALLS: u32 = 5;
-/// An alarm needs the observed share of bad calls to reach this fraction of the elevated share that the detector tests for. So a small
-/// increase never causes an alarm, however long it lasts.
+/// The detector compares an edge's usual share of bad calls with a higher, hypothetical share. It raises an alarm only if the observed
+/// share reaches this fraction of the higher share. So a small increase never causes an alarm, however long it lasts.
 const NEAR: f64 = 0.8;
 /// Maximum evidence that one 10 s step can add. With this limit, a problem that lasts less than 50 s raises no notice or alarm.
 const MAX_STEP_EVIDENCE: f64 = 5.0;
-/// Evidence subtracted at each step, so that old bad calls fade and are not mistaken for the start of later trouble.
+/// The amount by which the evidence score decreases at each 10 s step. This makes old bad calls fade, so that they are not mistaken for the
+/// start of a later problem.
 const DECAY: f64 = 0.4;
-/// Maximum number of calls that count in one step. Further calls at the same moment add little information.
+/// Maximum number of calls that the detector weighs in one 10 s step. Further calls at the same moment add little information.
 const MAX_STEP_CALLS: f64 = 25.0;
 /// Upper limit of the summed evidence.
 const MAX_EVIDENCE: f64 = 75.0;
-/// A step that is longer than this many seconds is skipped, because it would make a brief problem look like a lasting one.
+/// The detector skips a reporting interval (a step) that is longer than this many seconds, because such an interval would make a brief
+/// problem look like a lasting one.
 const LONGEST_STEP: u64 = 20;
 
-/// Length of one part of an edge's history, in seconds.
+/// The detector stores an edge's past calls as sums over periods of this many seconds. Each period is called a part.
 const PART: u64 = 300;
 /// Length of the first part of an edge's history, in seconds. It is shorter than the others, so that a new edge is tested after two minutes.
 const FIRST_PART: u64 = 120;
-/// Number of parts in the baseline: one hour.
+/// Number of five-minute periods from which an edge's baseline is computed. They add up to one hour.
 const PARTS: usize = 12;
-/// Number of newest history parts (ten minutes) that the baseline excludes, because trouble may have grown slowly in them.
+/// The baseline excludes this many of the newest five-minute periods, because a problem may have grown slowly in them.
 const TOO_NEW: usize = 2;
-/// An edge's baseline is smoothed with the mean of its mesh. The mean has the weight of this many calls.
+/// An edge's usual share of bad calls is averaged with the mean share of its mesh. In that average, the mesh's mean has the weight of this
+/// many calls.
 const PRIOR: f64 = 100.0;
-/// Lower and upper limit of an edge's usual share of bad calls. With the lower limit, one bad call is never enough evidence.
+/// Lower and upper limit of an edge's usual share of bad calls. The lower limit ensures that a single bad call cannot raise a notice or an
+/// alarm.
 const USUAL: (f64, f64) = (0.0005, 0.5);
-/// Upper limit of the elevated share of bad calls that the detector tests for. With it, one good call never cancels all evidence.
+/// The detector compares an edge's usual share of bad calls with a higher, hypothetical share. This is the upper limit of the higher share.
+/// It ensures that a single good call cannot cancel all evidence of a problem.
 const MAX_BAD_SHARE: f64 = 0.95;
 
 /// The evidence score that the recovery test must reach to end a notice or alarm. Chance alone reaches it once in 150 steps.
 const RECOVERY_EVIDENCE: f64 = 5.0;
-/// How long the recovery must last, in seconds.
+/// How many seconds an edge's calls must be good again before its notice or alarm ends.
 const RECOVERY_SECONDS: u64 = 60;
-/// Trouble also ends after this many seconds without calls.
+/// An edge's notice or alarm ends after this many seconds without any calls.
 const IDLE_SECONDS: u64 = 300;
-/// Trouble that lasts this many seconds becomes the new baseline.
+/// If an edge's share of bad calls stays raised for this many seconds, the detector starts to learn that share as the new baseline.
 const ACCEPTED: u64 = 3600;
 
 /// The share of calls that count as slow on a healthy edge: those above its 95th percentile.
@@ -102,7 +107,7 @@ pub struct Step {
     pub refused: u64,
     /// Calls with a known duration.
     pub answered: u64,
-    /// Answered calls that took longer than the edge's 95th percentile of the past hour.
+    /// Number of calls that took longer than the 95th percentile of the edge's latency in the past hour.
     pub slow: u64,
 }
 
@@ -167,7 +172,7 @@ pub struct Watch {
     latency: LatencyBaseline,
     /// The usual 95th percentile of the latency, as it was before the calls began to get slow.
     p95_before: Option<f64>,
-    /// The newest steps that together have ten calls: start time and number of calls.
+    /// The fewest recent steps that together contain at least ten calls. Each entry has the step's start time and its number of calls.
     newest: VecDeque<(u64, u64)>,
 }
 
@@ -178,7 +183,7 @@ struct Tally {
     calls: u32,
 }
 
-/// The test of one kind of trouble.
+/// The state of the statistical test for one kind of bad calls (failed, refused or slow) on one edge.
 #[derive(Clone, Debug)]
 struct Test {
     kind: Kind,
@@ -251,7 +256,8 @@ impl Watch {
         }
     }
 
-    /// Discards the current troubles and the newest calls, because they belong to an [`crate::outage`]. They must not enter the baseline.
+    /// Discards the detected problems and the newest calls, because they belong to an [`crate::outage`]. Calls during an outage must not
+    /// become part of the baseline.
     pub(crate) fn forget_newest(&mut self) {
         for test in &mut self.tests {
             test.end();
@@ -371,12 +377,13 @@ impl Tally {
         self.calls = self.calls.saturating_add(other.calls);
     }
 
-    /// The share of bad calls, smoothed with `calls` extra calls at the share `usual`.
+    /// Returns the share of bad calls, smoothed toward `usual`. It is computed as if there were `calls` more calls, of which the share
+    /// `usual` were bad.
     fn share(self, usual: f64, calls: f64) -> f64 {
         (f64::from(self.bad) + usual * calls) / (f64::from(self.calls) + calls)
     }
 
-    /// The log-likelihood ratio of this tally for a bad share of `a` against one of `b`.
+    /// Returns the log-likelihood ratio of two hypotheses, given this tally: that the true share of bad calls is `a`, and that it is `b`.
     fn evidence(self, a: f64, b: f64) -> f64 {
         let (bad, calls) = (f64::from(self.bad), f64::from(self.calls));
         let weight = (MAX_STEP_CALLS / calls).min(1.0);
@@ -394,8 +401,8 @@ impl Kind {
         }
     }
 
-    /// Returns the elevated share of bad calls that the detector tests for. It is the larger of two values: the usual odds times a factor,
-    /// and the usual share plus a minimum increase.
+    /// Returns the higher, hypothetical share of bad calls that the detector compares with the usual share. It is the larger of two shares:
+    /// one multiplies the usual odds by a factor, and the other adds a minimum increase to the usual share.
     fn bad(self, usual: f64) -> f64 {
         let (worse, more) = match self {
             Self::Failed => (6.0, 0.06),
@@ -529,7 +536,7 @@ impl Test {
 }
 
 impl LatencyBaseline {
-    /// The 95th percentile of the past, in milliseconds.
+    /// Returns the usual 95th percentile of the edge's latency, in milliseconds. It is the median of the values of past periods.
     fn usual(&self) -> Option<f64> {
         let old = self.past.len().saturating_sub(TOO_NEW).max(TOO_NEW);
         let mut old: Vec<f64> = self.past.iter().take(old).copied().collect();

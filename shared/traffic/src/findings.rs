@@ -16,7 +16,7 @@ pub struct Findings {
     /// Number of edges that have calls but no baseline yet.
     #[serde(default)]
     pub new_edges: usize,
-    /// Pairs of a mesh and another zone in which no ingress responds to this zone's control plane.
+    /// The other zones that this zone's control plane cannot reach through any ingress, as pairs of mesh and zone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable_zones: Vec<(String, String)>,
 }

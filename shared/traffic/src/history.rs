@@ -19,9 +19,10 @@ use crate::reason::Reason;
 
 /// Number of rows over which the edges of one minute or hour are spread.
 pub const SHARDS: u8 = 16;
-/// Version of a row's value.
+/// The version of the format in which a row's value is encoded.
 const FORMAT: u8 = 1;
-/// Maximum edges in one sum; further edges are summed as `others`. Higher than the ledger's limit, because workloads come and go.
+/// Maximum number of separate edges in a sum of rows. Further edges are summed as `others`. The limit is higher than that of the in-memory
+/// `Ledger`, because a long period includes workloads that no longer exist.
 const MAX_SUMMED: usize = 2 * MAX_EDGES;
 /// Windows longer than this many seconds are summed from hourly rows.
 const FROM_MINUTES: u64 = 6 * 3600;
@@ -45,7 +46,7 @@ impl Tier {
         }
     }
 
-    /// The longest window that this tier can answer, in seconds.
+    /// How long the rows of this resolution are kept, in seconds. It is the longest period that a query can read from them.
     pub const fn kept(self) -> u64 {
         match self {
             Self::Minutes => 24 * 3600,
@@ -106,7 +107,7 @@ struct Record<'a> {
     zones: BTreeMap<String, Tries>,
 }
 
-/// The stored outcomes of a flow. They are stored after the list of records, where older releases ignore them.
+/// The stored counts of how an edge's calls ended. These records follow the list of `Record`s in a row, so that older releases ignore them.
 #[derive(Default, Serialize, Deserialize)]
 struct OutcomeRecord {
     classified: u64,
@@ -214,7 +215,7 @@ pub fn decode(value: &[u8]) -> Option<Vec<Flow>> {
     Some(records.into_iter().map(flow).collect())
 }
 
-/// Groups per-minute flows into the sums to add to the rows of both tiers.
+/// Groups the per-minute traffic of edges by database row. Returns the sums to add to each minute row and each hour row.
 pub fn rows(minutes: Vec<(u64, Flow)>) -> BTreeMap<Key, Sums> {
     let mut rows: BTreeMap<Key, Sums> = BTreeMap::new();
     for (minute, flow) in minutes {
@@ -235,7 +236,7 @@ pub struct Reading {
     until: u64,
     /// The tier to read.
     pub tier: Tier,
-    /// The start time of the first row to read. The window is rounded up to whole rows or whole steps.
+    /// The start time of the first row to read. The queried period is extended to whole rows, or to whole steps if the query has a step.
     pub from: u64,
     sums: Sums,
     steps: BTreeMap<u64, Counts>,
@@ -280,7 +281,8 @@ impl Reading {
         }
     }
 
-    /// Returns the result. The zone has no data from before `since`. `recent` holds the flows of the last seconds, which supply the open connections.
+    /// Returns the result of the query. `since` is the time at which the zone's data begins. `recent` is the traffic of the last few
+    /// seconds, from which the numbers of open connections are taken.
     pub fn finish(mut self, since: u64, recent: Vec<Flow>) -> Window {
         let mut open = BTreeMap::new();
         for flow in recent.into_iter().filter(|flow| flow.open > 0 && self.query.step.is_none()) {

@@ -131,7 +131,8 @@ fn bucket(milliseconds: f64) -> u16 {
     1 + decade * PER_DECADE + digits - 10
 }
 
-/// Maps a bucket to the middle bucket of its group of neighbours. A group spans about a tenth of its value.
+/// Merges neighbouring buckets: returns the middle bucket of the group that contains `bucket`. The width of a group is about 10% of the
+/// latency that it stands for.
 fn coarse_bucket(bucket: u16) -> u16 {
     // Keep the buckets below 10 ms as they are. Only nine of them are used, because Envoy counts whole milliseconds.
     if bucket <= PER_DECADE {

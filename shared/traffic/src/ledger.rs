@@ -17,9 +17,9 @@ use crate::report::{OTHERS, Report};
 
 /// Maximum number of edges. The calls of further edges are summed per mesh.
 pub const MAX_EDGES: usize = 10_000;
-/// Length of a step of recent counts, in seconds.
+/// Recent counts are summed over intervals of this many seconds.
 const STEP: u64 = 2;
-/// Length of a step of the counts that go to the history, in seconds.
+/// The counts that are saved to the history are summed over intervals of this many seconds.
 const LONG_STEP: u64 = 60;
 /// How long recent steps are kept, in seconds. It is the longest window that the ledger can report.
 pub const RECENT: u64 = 120;
@@ -32,7 +32,7 @@ pub const MAX_IDENTITIES: usize = 16;
 /// A proxy reports at least every 10 s. After this many seconds without a report, its connections stop counting as open.
 const SILENT: u64 = 30;
 
-/// The counts of the step that starts at `begin`.
+/// An edge's counts for one time interval, which starts at `begin`.
 #[derive(Debug)]
 pub struct Step {
     pub begin: u64,
@@ -112,7 +112,7 @@ pub struct Flow {
     /// The SPIFFE ids that the caller's proxies had.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub identities: BTreeSet<String>,
-    /// The seconds that the counts cover, if the edge's calls began within the window.
+    /// The number of seconds that the counts cover. Set only if the edge's first call came after the start of the window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u64>,
 }
@@ -258,7 +258,8 @@ impl Ledger {
         }
     }
 
-    /// The unsaved minutes that start within `begins`, each with its start time. The ledger keeps them until [`Ledger::saved`] is called.
+    /// Returns the per-minute counts that are not yet saved to the history, each with its start time. Only minutes that start within
+    /// `begins` are included. The ledger keeps them until [`Ledger::saved`] is called.
     pub fn unsaved(&self, begins: Range<u64>, wanted: impl Fn(&Edge) -> bool) -> Vec<(u64, Flow)> {
         let mut minutes = Vec::new();
         for (edge, series) in self.edges.iter().filter(|(edge, _)| wanted(edge)) {

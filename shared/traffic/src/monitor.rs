@@ -14,7 +14,7 @@ use crate::findings::{ChangeImpact, DegradedEdge, Findings};
 use crate::ledger::{Ledger, RECENT};
 use crate::outage::{self, Baseline, Outage};
 
-/// Seconds between two passes.
+/// Seconds between two calls of `Monitor::observe`.
 pub const STEP: u64 = 10;
 /// How long changes are kept, in seconds. An alarm names its cause for that long.
 const KEPT: u64 = 3600;
@@ -22,9 +22,9 @@ const KEPT: u64 = 3600;
 const MAX_CHANGES: usize = 600;
 /// Maximum number of affected edges and workloads that are recorded over all changes. Above it, the oldest changes are dropped.
 pub const MAX_TOUCHES: usize = 200_000;
-/// The longest time that the counts of a degraded edge cover, in seconds.
+/// A report of a degraded edge includes the edge's call counts for at most this many seconds.
 pub const MINUTE: u64 = 60;
-/// How often the mean of a mesh is recomputed, in seconds.
+/// How often the mean share of bad calls in each mesh is recomputed, in seconds.
 const MEAN: u64 = 300;
 
 /// Tests each edge of a zone for degradation and remembers recent configuration changes. Call [`Monitor::observe`] every [`STEP`] seconds,
@@ -48,7 +48,7 @@ struct Change {
     began: u64,
     /// Edges whose caller received new configuration, and when.
     edges: HashMap<Arc<Edge>, u64>,
-    /// Workloads whose inbounds received new configuration, by mesh and name, and when.
+    /// The time at which each workload received new inbound configuration. The key is the mesh and the name of the workload.
     workloads: BTreeMap<(String, String), u64>,
 }
 
@@ -112,7 +112,7 @@ impl Monitor {
         }
     }
 
-    /// Adds each edge's counts since the last pass. Edges missing from `counted` are dropped.
+    /// Adds each edge's counts since the previous call of this method. The monitor forgets edges that are missing from `counted`.
     pub fn observe(&mut self, now: u64, counted: Vec<(Arc<Edge>, Counts)>) {
         let seconds = now.saturating_sub(std::mem::replace(&mut self.looked, now));
         if now >= self.means_at + MEAN {
@@ -147,7 +147,8 @@ impl Monitor {
     pub fn check_outages(&mut self, now: u64, ledger: &Ledger) -> bool {
         let mut has_begun = false;
         let watches = &mut self.watches;
-        // Register new edges now. Changes are recorded only for known edges, and a change may arrive before an edge's first pass.
+        // Register new edges now, because configuration changes are recorded only for known edges. A change may arrive before `observe`
+        // first sees the edge.
         for edge in ledger.edges() {
             if !watches.contains_key(edge) {
                 watches.insert(edge.clone(), Watch::default());

@@ -17,8 +17,8 @@ struct Rule {
     bad_calls: f64,
 }
 
-/// The minimum requirements for a total outage, in which at least [`TOTAL_SHARE`] of the calls are bad. The restart of a single instance is
-/// usually shorter than this.
+/// The minimum duration and number of bad calls for a total outage. An outage is total if at least [`TOTAL_SHARE`] of the calls are bad.
+/// The restart of a single instance usually takes less than this duration.
 const TOTAL: Rule = Rule {
     seconds: 12,
     bad_calls: 5.0,
@@ -36,8 +36,8 @@ const LEAST_BEFORE: f64 = 10.0;
 /// An outage ends when the share of bad calls has been within [`RECOVERED_RISE`] of the usual one for this many seconds.
 const RECOVERED_SECONDS: u64 = 20;
 const RECOVERED_RISE: f64 = 0.05;
-/// Threshold for the number of consecutive good calls that shows a recovery. That number, multiplied by the share of bad calls during the
-/// trouble, must reach this value.
+/// Decides how many consecutive good calls show a recovery. There must be enough good calls that, at the failure rate of the outage, this
+/// many of them would have been bad.
 const EXPECTED_BAD: f64 = 5.0;
 /// After a partial outage has lasted this many seconds, it is compared with the edge's current baseline instead of the one from before the
 /// outage. So a permanent change ends the outage.
@@ -51,7 +51,7 @@ pub struct Outage {
     pub worst_since: u64,
 }
 
-/// Facts about an edge besides its recent calls.
+/// Facts about an edge's past, with which the outage test compares the edge's recent calls.
 #[derive(Clone, Copy, Debug)]
 pub struct Baseline {
     /// The usual share of bad calls, if the edge has a history.
@@ -68,7 +68,7 @@ pub struct Baseline {
 struct Tally {
     bad: f64,
     calls: f64,
-    /// The bad calls that a permission or a rate limit refused.
+    /// Number of bad calls that were refused by a permission check or a rate limit.
     denied: f64,
 }
 

@@ -10,8 +10,8 @@
 //! ursa_calls.tcp.call.FLAGS CLOSE_REASON CLUSTER LISTENER[.answer.ANSWER]
 //! ursa_failures.calls.at.CLUSTER HOST
 //! ```
-//! A field without a value is empty, except that no flag is `-`.
-//! Source: Envoy, `extensions/access_loggers/stats/v3/stats.proto`, and `%RESPONSE_FLAGS%` in its page "Substitution formatter".
+//! A field without a value is empty. The exception is `FLAGS`, which is `-` if no flag is set. Source: Envoy,
+//! `extensions/access_loggers/stats/v3/stats.proto`, and `%RESPONSE_FLAGS%` in its page "Substitution formatter".
 //! `chaos-tests/tests/it/outages` compares the result with what callers see.
 use std::collections::BTreeMap;
 
@@ -32,18 +32,20 @@ pub const CALLS: (&str, u32) = ("ursa_calls", 50_000);
 /// removed instances remain.
 pub const FAILURES: (&str, u32) = ("ursa_failures", 2_000);
 
-/// The access log format for the start of the tag `call` of an HTTP request.
+/// The access log format that writes the result of an HTTP request into a counter's name, at the start of the tag `call`.
 pub const HTTP_RESULT: &str = "%RESPONSE_FLAGS% %GRPC_STATUS_NUMBER% %RESPONSE_CODE%";
 /// The prefixes of [`HTTP_RESULT`] values that do not count as a failure of the called instance.
 pub const HTTP_NO_FAILURE: [&str; 4] = ["-  2", "- 0 ", "-  3", "-  4"];
-/// The access log format for the start of the tag `call` of a TCP connection.
+/// The access log format that writes the result of a TCP connection into a counter's name, at the start of the tag `call`.
 pub const TCP_RESULT: &str = "%RESPONSE_FLAGS% %DOWNSTREAM_LOCAL_CLOSE_REASON%";
 /// The access log format from which the tag `answer` of a TCP connection is derived. The logger's rules turn it into [`BRIEF`], [`SILENT`]
 /// or no tag.
 pub const TCP_BYTES: &str = "%BYTES_SENT% %BYTES_RECEIVED% %DURATION%";
-/// The `answer` tag and its pattern for a connection that carried no bytes and lasted under a second, such as a port check.
+/// Marks a TCP connection that carried no bytes and lasted under a second, such as a port check. The pair is the value of the counter's
+/// `answer` tag, and the regex that the output of `TCP_BYTES` must match.
 pub const BRIEF: (&str, &str) = ("brief", "0 0 [0-9]{1,3}");
-/// The `answer` tag and its prefix for any other connection on which the service sent no bytes.
+/// Marks a TCP connection on which the service sent no bytes, unless it already matches `BRIEF`. The pair is the value of the counter's
+/// `answer` tag, and the prefix that the output of `TCP_BYTES` must have.
 pub const SILENT: (&str, &str) = ("silent", "0 ");
 /// The access log format for the upstream cluster of a call.
 pub const CLUSTER: &str = "%UPSTREAM_CLUSTER_RAW%";
@@ -79,11 +81,11 @@ pub struct Counter<'a> {
 }
 
 impl<'a> Counter<'a> {
-    /// Parses the name of a counter. Returns `None` if it is in another form, or if the call was for no service.
+    /// Parses the name of an Envoy counter. Returns `None` if the name has another format, or if it does not identify a called service.
     pub fn parse(name: &'a str) -> Option<Self> {
         if let Some(tag) = name.strip_prefix(FAILURES.0) {
             let (called, host) = tag.strip_prefix(".calls.at.")?.split_once(' ')?;
-            // In another zone, the first label of the SNI is the instance's id.
+            // For an instance in another zone, `host` is an SNI, and its first label is the instance's id.
             let host = if host.contains(':') { host } else { host.split('.').next()? };
             let outcome = Outcome::SuspectInstance(host.to_owned());
             return (is_service(called) && !host.is_empty()).then_some(Self { called, outcome });
@@ -147,7 +149,8 @@ fn of_request(flags: &str, grpc: Option<u64>, status: u16, is_routed: bool) -> O
     Outcome::BadRequest(reason)
 }
 
-/// Classifies a TCP connection. A failed try sets its flag even if a later try succeeds, so only the close reason shows that all tries failed.
+/// Classifies a TCP connection. Envoy sets a response flag for a failed connection attempt even if a retry succeeds. So only the close
+/// reason shows that all attempts failed.
 fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Outcome {
     // Match only a prefix, because Envoy misspells the reason as `tcp_initializion_failure`.
     if close.starts_with("tcp_initializ") {
@@ -170,7 +173,7 @@ fn of_connection(flags: &str, close: &str, answer: &str, is_service: bool) -> Ou
 /// Calls by their outcome.
 pub type Outcomes = BTreeMap<Outcome, u64>;
 
-/// Facts about TCP connections that Envoy's cluster counters have, and the outcomes lack.
+/// Additional facts about TCP connections, from Envoy's cluster counters. The outcome counters do not provide them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Connections {
     /// Connections that the application has opened in this period. A connection has an outcome only when it ends.
@@ -202,7 +205,8 @@ pub fn ended_connections(outcomes: &Outcomes) -> u64 {
         .sum()
 }
 
-/// Replaces the requests in `counts`, which Envoy's cluster has counted, with the `outcomes` of the same period.
+/// Replaces the request counts in `counts` with numbers computed from `outcomes`. `counts` comes from Envoy's cluster counters, and both
+/// arguments cover the same period.
 pub fn count_requests(counts: &mut Counts, outcomes: &Outcomes) {
     (counts.requests, counts.status_4xx, counts.status_5xx) = (0, 0, 0);
     for (outcome, calls) in outcomes {
@@ -224,7 +228,8 @@ pub fn count_requests(counts: &mut Counts, outcomes: &Outcomes) {
     add_instances(counts, outcomes);
 }
 
-/// Replaces the connections in `counts`, which include each retry, with the `outcomes` of the same period.
+/// Replaces the connection counts in `counts`, in which each retry counts separately, with numbers computed from the `outcomes` of the same
+/// period.
 ///
 /// In some protocols, such as syslog, the service never sends data. So a connection without a response counts as failed only if the service
 /// closed it, or if the service has responded on other connections.

@@ -13,7 +13,7 @@ const SIZE: usize = 100;
 /// Default window, in seconds.
 const WINDOW: u64 = 60;
 
-/// Selects traffic. Control planes also send it to each other.
+/// A query for traffic statistics: the filters and the time window. Control planes also send such queries to each other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Query {
@@ -36,7 +36,7 @@ pub struct Query {
     /// The window ends this many seconds before now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ago: Option<u64>,
-    /// Asks for one sum per step of this many seconds, instead of edges.
+    /// If set, the result is a time series with one sum for each interval of this many seconds, instead of a list of edges.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub step: Option<u64>,
     /// Asks for degraded edges and their causes, instead of counts.
@@ -195,7 +195,7 @@ pub struct Figures {
     /// Failed and refused calls by their reason, the most frequent first. Empty for proxies that count no outcomes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reasons: Vec<ReasonCount>,
-    /// Envoy's counters of failed tries.
+    /// Envoy's counters of failed attempts, by cause.
     #[serde(skip_serializing_if = "Causes::is_empty")]
     pub causes: Causes,
     /// Latency percentiles. `None` if no call has a measured time.
@@ -300,13 +300,13 @@ impl Figures {
 struct Sum {
     counts: Counts,
     open: u64,
-    /// Calls per second to add to the rate over the whole window. An edge that is younger than the window has its rate computed over its
-    /// own age, and this field holds the difference.
+    /// A correction, in calls per second, that is added to the rate computed over the whole window. It is needed because an edge whose
+    /// calls began within the window has its rate computed over that shorter time.
     extra_rate: f64,
 }
 
 impl Sum {
-    /// Adds a flow of a window of `seconds`.
+    /// Adds the traffic of one edge. `seconds` is the length of the queried window.
     fn add(&mut self, flow: &Flow, seconds: u64) {
         let rate = |seconds| ratio(flow.counts.calls(), seconds);
         self.extra_rate += rate(flow.seconds.unwrap_or(seconds).min(seconds)) - rate(seconds);
@@ -314,7 +314,8 @@ impl Sum {
         self.open = self.open.saturating_add(flow.open);
     }
 
-    /// Adds the request attempts that went to one zone, and their share of the bytes in `whole`, the counts of all zones.
+    /// Adds the request attempts that went to one destination zone. `whole` holds the counts for all destination zones, and this zone gets
+    /// a part of its bytes in proportion to the attempts.
     fn add_tries(&mut self, tries: Tries, whole: &Counts) {
         let all: u128 = whole.zones.values().map(|tries| u128::from(tries.calls)).sum();
         let share = |bytes: u64| u64::try_from(u128::from(bytes) * u128::from(tries.calls) / all.max(1)).unwrap_or(u64::MAX);

@@ -48,7 +48,7 @@ pub enum Reason {
     Overflow,
     /// The caller's proxy had no route to a service.
     NoRoute,
-    /// A reason that this version does not know, or one beyond the limit of reasons.
+    /// A reason that this version of Ursa does not know. It is also used when an edge already has the maximum number of distinct reasons.
     Other,
 }
 

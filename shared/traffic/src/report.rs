@@ -5,7 +5,8 @@
 //!                "clusters": [{"name": "kri_msvc_default_west__backend_http", "open": 1, "counts": {"requests": 12, "latency": [[51, 12]]}}]}
 //! 200 {"next": 2}     seconds until the next report
 //! ```
-//! A report holds the difference from the last acknowledged one. While the control plane is unreachable, nothing is lost and no memory accumulates.
+//! A report holds the increase of the counters since the last report that the control plane acknowledged. So while the control plane is
+//! unreachable, no counts are lost and the proxy's memory does not grow.
 use serde::{Deserialize, Serialize};
 
 use crate::counts::Counts;
@@ -14,9 +15,9 @@ use crate::counts::Counts;
 pub const MAX_BYTES: usize = 1024 * 1024;
 /// Maximum services per report. Above it, the services with the fewest calls are summed.
 pub const MAX_CLUSTERS: usize = 1000;
-/// Maximum number of clusters in [`Received::joined`]. A proxy reads responses of up to 64 KiB.
+/// Maximum number of clusters in [`Received::joined`]. The limit is needed because a proxy reads at most 64 KiB of a response.
 pub const MAX_JOINED: usize = 200;
-/// The name of the entry that sums everything beyond a limit.
+/// The name of the entry that sums the services or edges that exceed a limit on their number.
 pub const OTHERS: &str = "others";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

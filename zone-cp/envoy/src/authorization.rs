@@ -35,7 +35,7 @@ pub(crate) enum Entrance<'a> {
 }
 
 impl Entrance<'_> {
-    /// Whether this entrance receives the calls to `service`.
+    /// Whether this inbound or egress filter chain receives the calls to `service`. Always false for a gateway.
     fn serves(self, builder: &Builder<'_>, service: &Backend<'_>) -> bool {
         match self {
             Self::Gateway => false,
@@ -70,9 +70,9 @@ pub(crate) fn require(builder: &mut Builder<'_>, section: &str, entrance: Entran
         let is_new = |auth: &ExternalAuth| checks.iter().all(|(known, of)| known != auth || of.namespace != policy.namespace);
         checks.extend(auth.filter(is_new).map(|auth| (auth, policy)));
     }
-    // Skip checks on the authorization service's own inbound, because each check would call that service again. A policy that names this
-    // service skips only the checks from its own namespace. So a namespace cannot escape another namespace's check by naming its own
-    // service.
+    // An authorization service must not check the calls to its own inbound, because each check would call the service again. So if a policy
+    // names this proxy as its authorization service, skip all checks from that policy's namespace. Checks from other namespaces still
+    // apply, so a namespace cannot escape them by naming its own service.
     let is_own = |(auth, policy): &&(ExternalAuth, &Kri)| {
         let service = resolve_backend(&auth.backend_ref, &policy.namespace, builder.destinations);
         service.is_some_and(|service| entrance.serves(builder, &service))
@@ -111,8 +111,8 @@ pub(crate) fn connect(builder: &mut Builder<'_>, auth: &ExternalAuth, policy: &K
     let Some(service) = service.filter(|_| is_resolved) else {
         return missing(builder, auth, policy);
     };
-    // Use HTTP/1 for a TCP port. The service's sidecar only forwards bytes, so the service gets
-    // exactly the protocol that this proxy sends.
+    // If the HTTP authorization service has a port that is declared as TCP, call it with HTTP/1. Its sidecar then only forwards bytes, so
+    // the service gets exactly the protocol that this proxy sends.
     let is_http1 = auth.protocol == AuthProtocol::Http && !service.port.is_http_like();
     let name = names::authorization(&service.kri(), is_http1);
     outbound::build_system_cluster(builder, &service, &name);

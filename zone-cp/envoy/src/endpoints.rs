@@ -46,8 +46,8 @@ const PROTOCOL: &str = "kuma.io/protocol";
 pub(super) const LOCAL_PRIORITY: u32 = 0;
 /// Priority of all other zones.
 const REMOTE_PRIORITY: u32 = 1;
-/// The lowest priority, for ingresses that are unreachable or have no ready instance. If no other ingress is available, they get the normal
-/// priority of other zones instead.
+/// The lowest endpoint priority. It is for ingresses of other zones that are unreachable or lead to no ready instance. If no other ingress
+/// is available, these ingresses get `REMOTE_PRIORITY` instead.
 pub(super) const SILENT_PRIORITY: u32 = 2;
 /// Endpoints of deleted destinations are pruned only when the cache has more than twice this many entries.
 const LEFT_OVER: usize = 64;
@@ -89,7 +89,7 @@ struct Basis {
     members: Vec<Arc<Parsed<MeshService>>>,
     proxies: Vec<Option<List<Dataplane>>>,
     addresses: List<MeshZoneAddress>,
-    /// Unreachable ingresses. Set for a service in other zones.
+    /// The ingresses of other zones that are known to be unreachable. Set for an external service, or a service in another zone.
     silent: Option<Arc<UnreachableIngresses>>,
     offline: OfflineZones,
     /// This zone's egresses. Set for an external service.
@@ -159,7 +159,8 @@ pub(super) fn note_reads(to: &Backend<'_>, reach: Reach, reads: &mut Reads) {
 }
 
 impl SharedEndpoints {
-    /// Endpoints of a destination's port: this zone's proxies, and the ingresses of other zones that have it.
+    /// Returns the endpoints of a destination's port. They are the proxies in this zone, and the ingresses of the other zones in which the
+    /// destination has a service.
     pub(super) fn of_port(
         &self,
         mesh: &MeshWorld,
@@ -294,7 +295,8 @@ fn local(
     }
 }
 
-/// If no ingress responds, gives the unreachable ones the normal priority. A lower priority would gain nothing.
+/// If no ingress of another zone is usable, raises the unreachable ingresses to `REMOTE_PRIORITY`. Their lower priority only matters when
+/// there is a better ingress to prefer.
 fn promote_unreachable_ingresses(groups: &mut Groups) {
     if !groups
         .iter()

@@ -47,7 +47,7 @@ const MAX_SIGNED_BODY: u64 = 10 * 1024 * 1024;
 /// Adds credentials to the requests that an egress forwards, if the external service is a function.
 ///
 /// # Errors
-/// The credentials are unavailable. The caller must then forward nothing.
+/// Fails if the credentials are unavailable. The egress must then forward no requests to the service.
 pub(super) fn authenticate(
     builder: &mut Builder<'_>,
     service: &Parsed<MeshExternalService>,
@@ -71,8 +71,8 @@ pub(super) fn authenticate(
                 host: function.url.authority(),
                 key,
             };
-            // Give the listener's filter a dummy key. Without a key, it would request one from the
-            // instance metadata service even while it is disabled.
+            // Give the listener's AWS signing filter a dummy key. Without a key, the filter would request one from the instance metadata
+            // service, even while the filter is disabled.
             http.filters
                 .push(Extension::new(SIGNING, signer(Some(Key::unused())), Signer::filter));
             let key = match function.secret {

@@ -186,7 +186,7 @@ fn encrypted(
     Ok(chains)
 }
 
-/// Restricts a chain to the connections that ask for a host.
+/// Restricts a filter chain to the connections whose SNI matches `host`.
 fn for_host(chain: FilterChain, name: &str, host: &str) -> FilterChain {
     FilterChain {
         name: Some(name.to_owned()),
@@ -205,8 +205,8 @@ fn for_http3(mut chain: FilterChain) -> FilterChain {
     chain
 }
 
-/// Adds a listener's certificates to the plan, and returns their secret names. An unusable
-/// certificate is skipped with a warning, unless no usable one is left.
+/// Adds a listener's certificates to the plan, and returns their secret names. An unusable certificate is skipped with a warning. Returns
+/// an error if all of them are unusable.
 fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &ModelListener) -> Result<Vec<String>, String> {
     let (mut names, mut problems) = (Vec::new(), Vec::new());
     for secret in listener.secrets() {

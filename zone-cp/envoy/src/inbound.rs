@@ -34,7 +34,7 @@ use crate::plan::protocol::HttpProtocol;
 /// Kuma's header with the caller's labels. It is removed before a request reaches the application.
 pub(super) const TAGS_HEADER: &str = "x-kuma-tags";
 
-/// Name of the route that takes every request.
+/// Name of the inbound's catch-all route.
 const ROUTE: &str = "inbound";
 
 pub(super) fn build(builder: &mut Builder<'_>) {
@@ -136,7 +136,7 @@ pub(super) struct InboundTarget {
     pub(super) cluster: Cluster,
 }
 
-/// Applies the policies of a section to an inbound or egress chain.
+/// Builds an inbound or an egress filter chain, and applies the policies that select it by its section name.
 pub(super) fn made_for(matched: &Matched, section: &str, way: InboundTarget) -> policy::Inbound {
     let InboundTarget {
         name,
@@ -246,7 +246,8 @@ fn application(inbound: &Inbound, own: &Socket, redirected: Redirected) -> Resul
     Ok(application)
 }
 
-/// Returns a warning for each inbound that is left out because no application can listen behind it. DNS names are not checked.
+/// Returns a warning for each inbound that gets no listener because the address of its application is invalid or is the proxy's own.
+/// Inbounds whose address is a DNS name are not checked.
 pub fn without_application(dataplane: &Dataplane) -> Vec<String> {
     let networking = &dataplane.networking;
     let reason = |inbound: &Inbound| {

@@ -29,13 +29,14 @@ pub fn zone_ingress(section: &str) -> String {
     format!("self_zoneingress_dp_{section}")
 }
 
-/// Name of the cluster through which an ingress reaches the egresses of an external service. It is used in a proxy that is both ingress and
-/// egress, because there the cluster of the external servers already has the name `service`.
+/// Name of the cluster through which a zone ingress reaches the egresses for an external service. Only a proxy that is both ingress and
+/// egress uses this name. In such a proxy, the plain name `service` already belongs to the cluster of the external servers.
 pub fn to_egresses(service: &str) -> String {
     format!("self_zoneingress_to_{service}")
 }
 
-/// Listener of a hidden zone's ingress that forwards calls to an HTTP proxy.
+/// Name of a zone ingress listener that sends calls to another zone through an HTTP proxy. Only hidden zones, which open no port to other
+/// zones, have such listeners.
 pub fn forward(port: u16) -> String {
     format!("self_zoneingress_forward_{port}")
 }
@@ -45,7 +46,7 @@ pub fn zone_egress(section: &str) -> String {
     format!("self_zoneegress_dp_{section}")
 }
 
-/// Listener of a gateway for one port, and its routes if it speaks plain HTTP.
+/// Name of a gateway's listener for one port. If the listener serves plain HTTP, its route configuration has the same name.
 pub fn gateway(port: u16) -> String {
     format!("self_gateway_dp_{port}")
 }

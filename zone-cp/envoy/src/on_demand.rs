@@ -78,8 +78,9 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     };
     let path = names::socket(&files.workdir, "on-demand");
     listener.chains.iter_mut().for_each(choose_by_matcher);
-    // After its wait, a connection continues at a second listener, which has copies of the outbound listener's chains. So a connection to
-    // an address without a service is handled as if it had not waited.
+    // After a connection has waited for its service's configuration, Envoy passes it to a second listener. That listener has copies of the
+    // outbound listener's filter chains. So if the address belongs to no service, the connection is handled like any other outbound
+    // connection.
     let second_pass = Listener {
         socket: Socket {
             port: 0,
@@ -94,8 +95,8 @@ pub(super) fn add_to(builder: &mut Builder<'_>, listener: &mut Listener, chosen:
     builder.plan.clusters.extend(demand.released.iter().map(cluster));
     let takes = match chosen {
         Some(chosen) => waiting_addresses(builder, demand, chosen),
-        // No connection has port 0, so this matches nothing. The chain itself must stay, because removing it would close its open
-        // connections.
+        // Match port 0, which no connection has, so that no new connection waits for configuration. The filter chain itself must stay,
+        // because removing it would close its open connections.
         None => Traffic {
             port: Some(0),
             ..Traffic::default()
@@ -166,7 +167,8 @@ fn to_second_pass(path: &str) -> Cluster {
         sends_addresses: true,
         ..Cluster::new(Members::Pipe(path.to_owned()), CONNECT_TIMEOUT)
     };
-    // Remove Envoy's default limit of 1,024, because the service's own cluster applies the limits.
+    // Lift Envoy's default limits of 1,024 connections and pending requests. The cluster of the called service applies its own limits
+    // later.
     cluster.breaker.limits = ConnectionLimits {
         max_connections: Some(u32::MAX),
         max_pending_requests: Some(u32::MAX),

@@ -46,7 +46,7 @@ pub(super) use shared::MeshCache;
 pub use shared::SharedParts;
 pub(super) use virtual_ips::own_address;
 
-/// Builds all outbounds. `chosen` has the services of a proxy that gets them on demand.
+/// Builds all outbounds. If the proxy loads its outbounds on demand, `chosen` lists the services to build them for.
 pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<Chosen>) {
     let networking = &builder.dataplane.spec.networking;
     if networking.outbound.is_empty() && builder.outbounds.is_none() {
@@ -257,7 +257,8 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
     let (tls, reach) = match tls::upstream(&builder.security, builder.mesh, backend) {
         Upstream::Plain => (None, Reach::Zone),
         Upstream::Tls(tls) => (Some(tls), Reach::Tls),
-        // Keep the cluster, so that requests fail here at once and are never sent unprotected.
+        // The destination cannot be called securely. Keep its cluster without endpoints, so that requests fail at once and are never sent
+        // in plaintext.
         Upstream::Closed(reason) => {
             // Do not warn about a new service. It has no identities until its first proxy is ready,
             // and that is not a fault of the caller.

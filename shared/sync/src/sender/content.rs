@@ -43,17 +43,18 @@ pub(super) enum Next {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct TypeState {
-    /// What the peer was sent; `None` before the first response.
+    /// The content that was last sent to the peer. `None` before the first response.
     pub(super) sent: Option<Arc<Distribution>>,
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) refused: BTreeMap<Arc<str>, Refused>,
-    /// Names to send again, one response per group.
+    /// Groups of resource names that must be sent again. Each group is sent in its own response.
     pub(super) retry: VecDeque<Vec<Arc<str>>>,
     /// Remaining parts of the content in [`TypeState::sent`].
     rest: VecDeque<Delta>,
     /// The sequence number of content whose complete set is too large to be sent.
     too_large: Option<u64>,
-    /// The peer subscribed again: the next response is a complete set, which has to be announced.
+    /// Set after the peer subscribes again. The next response then begins a complete set, and the sender must first tell the peer so in a
+    /// control message.
     announce: bool,
 }
 
@@ -64,7 +65,7 @@ pub(super) struct InFlight {
     pub(super) entries: Vec<Arc<Entry>>,
 }
 
-/// A resource that the peer refused, or that was in a response of which it refused a part.
+/// A resource that the peer rejected, or may have rejected: a peer can reject a response without naming the bad resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     pub version: Arc<str>,
@@ -92,7 +93,8 @@ impl TypeState {
         self.announce = true;
     }
 
-    /// Whether the response that was just returned begins a complete set that must be announced. Calling this clears the flag.
+    /// Whether the sender must send a control message to announce that the response just returned begins a complete set. Calling this
+    /// clears the flag.
     pub(super) fn announces_full_set(&mut self) -> bool {
         std::mem::take(&mut self.announce)
     }

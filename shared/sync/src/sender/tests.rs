@@ -163,7 +163,7 @@ fn a_peer_with_progress_gets_rounds_that_end_in_a_marker() {
     );
     let at = bench.memory.view().at_global();
     assert_eq!(round[1].system_version_info, crate::revision::format(at));
-    // Every change was filtered out: the marker is sent nevertheless.
+    // The sender sends a progress marker for a new revision, even if the peer may see none of that revision's changes.
     bench
         .memory
         .put(Site::Global, Kind::Config, "", "cp-catalog", json!({"config": "x"}));
@@ -352,8 +352,8 @@ fn a_large_first_set_comes_in_pieces_closed_by_one_marker() {
     assert_eq!(rest.iter().filter(|r| r.type_url == PROGRESS_TYPE_URL).count(), 1);
 }
 
-/// The global gets no marker for a revision that contains nothing for it. The sender must still report that revision as stored, because
-/// callers may wait for that report.
+/// A zone sends the global no progress marker for a revision that has no changes for the global. The sender must still report that revision
+/// as stored, because callers may wait for that report.
 #[test]
 fn what_is_not_for_the_peer_is_stored_when_all_before_it_is() {
     let mut bench = Bench::new();
@@ -420,7 +420,7 @@ fn what_a_peer_refuses_does_not_keep_it_from_going_on_where_it_was() {
     assert!(taken != 0 && as_it_stands != 0);
     assert!(shown.held_by(&kinds, &recipient, as_it_stands).is_none(), "it lacks something else");
     assert!(shown.held_by(&kinds, &recipient, 0).is_none());
-    // The receiver either lacks the refused resource, or has it from an earlier version.
+    // Test two cases: the receiver does not have the rejected resource, or it has a copy that an older version of Ursa stored.
     for sum in [taken, taken.wrapping_add(as_it_stands)] {
         let held = shown.held_by(&kinds, &recipient, sum).unwrap();
         let mut sender = Sender::new(bench.sender.config.clone());

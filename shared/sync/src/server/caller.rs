@@ -21,7 +21,7 @@ pub(super) struct Caller {
     pub(super) zone: ZoneName,
     /// The id of the zone's process. Empty for stock zones.
     pub(super) instance: String,
-    /// Number of the zone's session; 0 for stock zones.
+    /// The session number of the zone's process. A later connection of the same process has a higher number. It is 0 for stock Kuma zones.
     pub(super) session: u64,
     /// The features in the gRPC metadata. The features in the node metadata arrive later, with the first request.
     pub(super) features: Features,

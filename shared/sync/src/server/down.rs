@@ -56,7 +56,7 @@ pub(super) async fn run(
     .await;
 }
 
-/// Tells the peer how the stream ends, if it still reads.
+/// Sends the stream's final status to the peer. The status is dropped if the send queue is full or closed.
 pub(super) async fn finish<T>(tx: &mpsc::Sender<Result<T, Status>>, status: Status) {
     info!(code = ?status.code(), error = status.message(), "the stream ends");
     // A peer that no longer reads is disconnected without a status.

@@ -20,7 +20,7 @@ pub(super) const END_AFTER: Duration = Duration::from_secs(30);
 /// Interval at which the quorum is checked. It does not delay the delivery of changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why streams end.
+/// The reason why this node closes the streams of its zones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closing {
     NoQuorum,

@@ -36,7 +36,7 @@ struct OfClass {
     newest: watch::Sender<Distribution>,
 }
 
-/// The content for one stream.
+/// A stream's subscription to the hub. It yields the newest snapshot of the resources to send to the zone.
 pub(super) struct Subscription {
     newest: watch::Receiver<Distribution>,
     started: bool,
@@ -74,7 +74,8 @@ impl Hub {
         Subscription { newest, started: false }
     }
 
-    /// Returns the content of a class at an earlier revision of this history. It works only for classes that have subscribers.
+    /// Returns the resources that a class of zones was sent at an earlier revision of the store, so that a zone can resume from there.
+    /// Returns `None` if no zone of that class is connected.
     pub(super) fn at(&self, class: &Class, at: GlobalRevision) -> Option<Distribution> {
         self.classes.lock().get(class)?.distributor.at(at, MAX_RESUMED)
     }

@@ -86,7 +86,8 @@ impl Insights {
         }
     }
 
-    /// Records the start of a GlobalToZoneSync stream: opens a subscription and closes those that were left open. Returns its id.
+    /// Records the start of a GlobalToZoneSync stream in the ZoneInsight. Closes any subscriptions that were left open, opens a new one,
+    /// and returns the id of the new subscription.
     pub(super) fn opened(&self, zone: &ZoneName, peer: &Peer, token: bool) -> String {
         let id = uuid::Uuid::new_v4().to_string();
         let now = Timestamp::now().rfc3339();

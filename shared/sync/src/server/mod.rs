@@ -105,7 +105,7 @@ pub struct ServerParts {
 #[derive(Clone)]
 pub struct Group {
     pub quorum: Arc<dyn Quorum>,
-    /// The claims of the zones' streams. The host exchanges them with the other nodes.
+    /// Records which stream represents each zone. The program that runs this server exchanges these claims with the other nodes.
     pub claims: Claims,
 }
 
@@ -278,7 +278,7 @@ impl Inner {
         })
     }
 
-    /// Factor by which the intervals between an idle zone's checks are lengthened.
+    /// Returns the factor by which the intervals of health checks and digests are multiplied. It grows with the number of zones.
     fn slowdown(&self) -> u32 {
         slowdown(self.progress.lock().len())
     }
@@ -348,7 +348,8 @@ fn never_ok<T: Send + 'static>(inner: ReceiverStream<Result<T, Status>>) -> BoxS
 
 type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Answers in the encoding of the request, as grpc-go does, and announces this end's features.
+/// Builds the gRPC response for a stream, with the server's features in the headers. The response is compressed only if the request was, as
+/// in grpc-go.
 fn respond<T>(caller: &Caller, stream: BoxStream<T>) -> Response<BoxStream<T>> {
     let mut response = Response::new(stream);
     if !caller.compressed {
@@ -398,7 +399,7 @@ impl KdsSyncService for KdsServer {
 }
 
 impl KdsServer {
-    /// Admits the caller and claims the zone for its stream.
+    /// Checks that this node may serve zones, and registers the new stream as the one that represents the caller's zone.
     fn admit(&self, caller: &Caller, kind: StreamKind) -> Result<(ClaimGuard, Admission), Status> {
         let admission = self.inner.gate.admit().map_err(gate::Closing::status)?;
         let claimed = self.inner.claims.claim(&caller.zone, kind, &caller.instance, caller.session);

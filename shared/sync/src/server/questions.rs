@@ -243,8 +243,8 @@ pub(super) async fn run<E: Exchange>(
                     // The caller that asked the question may have stopped waiting.
                     if let Some((asker, is_extension)) = open.remove(&id) {
                         let outcome = match outcome {
-                            // The zone ignored the extension and answered a different question, so neither its result nor its error
-                            // applies.
+                            // The zone does not support Ursa's extension, so it treated the request as a plain request for the Envoy
+                            // configuration. Discard its result or error.
                             _ if is_extension && !extended => {
                                 Err("the control plane of the zone does not know this question: it is Kuma's, or of an earlier version".to_owned())
                             }

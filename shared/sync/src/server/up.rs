@@ -34,7 +34,7 @@ use crate::{
 
 /// Maximum size of a changeset from a zone, in bytes of its log entry. It is limited because every node receives and writes each entry.
 const MAX_ENTRY: usize = 1024 * 1024;
-/// How long to wait for the zone's previous stream to finish. Its proposals end within 30 s.
+/// How long a new stream waits for the zone's previous stream to finish storing. The previous stream stops retrying its writes within 30 s.
 const PREDECESSOR: Duration = Duration::from_secs(40);
 /// How long to wait for a previous stream on another node. It is short, because that node may have died unnoticed.
 const REMOTE_PREDECESSOR: Duration = Duration::from_secs(1);
@@ -253,7 +253,8 @@ impl storing::Guard for Fence<'_> {
     }
 }
 
-/// Stores a zone's batches: durable ops in changesets of about 1 MiB at most, observations all at once.
+/// Writes the batches that a zone sends to the store. Durable resources are written in changesets of up to about 1 MiB. Resources of the
+/// observed tier are written all at once.
 struct ToStore {
     inner: Arc<Inner>,
     zone: ZoneName,

@@ -18,12 +18,13 @@ use ursa_state::{Catalog, GlobalRevision};
 use super::{Inner, caller::Caller, gate::Closing};
 use crate::peer::{WAIT_HEADER, Zones};
 
-/// Maximum number of requests that may wait at the same time. Each of them checks all zones whenever any zone reports progress.
+/// Maximum number of requests that may wait for other zones to store a change. The limit is needed because each waiting request checks all
+/// zones whenever any zone reports progress.
 const MAX_WAITERS: usize = 64;
 /// Maximum time for which a request may wait.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
-/// Permits for waiting requests.
+/// A semaphore that limits how many requests may wait for other zones to store a change.
 pub(super) struct Waiters(Arc<Semaphore>);
 
 impl Default for Waiters {
@@ -32,7 +33,7 @@ impl Default for Waiters {
     }
 }
 
-/// How long the caller wants to wait, if it asks for acknowledgements.
+/// Returns how long the calling zone wants to wait for the other zones to store its change. `None` if the request has no valid wait header.
 pub(super) fn asked(metadata: &MetadataMap) -> Option<Duration> {
     let millis = metadata.get(WAIT_HEADER)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_millis(millis).min(MAX_WAIT))
@@ -62,7 +63,7 @@ pub(super) async fn answer(inner: &Inner, caller: &Caller, limit: Duration) -> R
     }
 }
 
-/// The other zones that lack the revision. Disabled zones do not count.
+/// Returns the zones, other than `asking`, that have not reported storing the revision `wanted`. Disabled zones are ignored.
 fn others(catalog: &Catalog, asking: &str, wanted: GlobalRevision) -> Zones {
     let mut out = Zones::default();
     let zones = catalog.durable.list(Kind::Zone).filter(|z| z.name() != asking);

@@ -1,4 +1,5 @@
-//! Tests of zone sync from outside: both ends of a stream, as pure machines (`convergence`) and over real gRPC and TLS (`grpc`).
+//! Integration tests of zone sync. `convergence` tests both ends of a stream as state machines without I/O. `grpc` tests them over real
+//! gRPC and TLS.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::unwrap_used, reason = "tests may")]
 
 mod convergence;

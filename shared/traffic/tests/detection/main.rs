@@ -22,7 +22,7 @@ use crate::incident::KINDS;
 use crate::rules::RULES;
 use crate::run::{outcome, quiet_day};
 
-/// The size of a measurement.
+/// Which meshes a measurement simulates, and how many edges they have.
 struct Size {
     /// The seeds of the meshes that are simulated for a quiet day.
     days: std::ops::Range<u64>,
@@ -41,7 +41,7 @@ struct Table {
     found: [Vec<u64>; 4],
     /// Seconds until the last notice ended after an incident.
     ended: Vec<u64>,
-    /// Notices that ended too early: their edge got another one in the same incident.
+    /// Number of notices that ended too early, so that the same edge got a second notice in the same incident.
     again: usize,
     /// How often the cause was identified correctly, as pairs of correct and total. The first pair counts incidents that no change caused,
     /// and the second counts incidents that a change caused.
@@ -86,7 +86,8 @@ fn median(sorted: &[u64]) -> u64 {
 }
 
 impl Table {
-    /// Returns the share of correctly identified causes, for whichever of the two pairs in `causes` is worse.
+    /// Returns the share of incidents whose cause was identified correctly. It is computed separately for incidents with and without a
+    /// causing change, and the lower share is returned.
     fn right(&self) -> f64 {
         self.causes
             .map(|(right, all)| right as f64 / all as f64)

@@ -10,14 +10,15 @@ use crate::rules::{BEGIN, Rules, SECONDS};
 
 /// The number of steps until an edge has a baseline.
 const WARM: u64 = HOUR + LAG;
-/// The number of steps after which the same trouble of a service counts as a new report.
+/// If a rule reports the same problem of a service again after a pause of this many steps, that counts as a new report.
 const GAP: u64 = 30;
 /// The number of steps from an incident's first notice until its cause is looked for.
 const ASKED: u64 = 2;
-/// Steps that are watched after an incident.
+/// The number of steps for which the simulation continues after an incident has ended.
 const AFTER: u64 = 60;
 
-/// Counts each rule's reports on a day without incidents. As for users, there is one report per service and kind of trouble.
+/// Counts the false alarms of each detection rule on a simulated day without incidents. Edges with the same called service and kind of
+/// problem count as one alarm, as they do for users.
 pub fn quiet_day(seed: u64, edges: usize) -> [usize; 4] {
     let mut mesh = Mesh::new(seed, edges, edges * 3 / 10);
     let mut rules = Rules::new(edges);

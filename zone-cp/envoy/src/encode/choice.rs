@@ -122,7 +122,7 @@ pub(super) fn inspectors(ports: &Ports) -> Vec<ListenerFilter> {
     ]
 }
 
-/// Returns the ports at which an inspector is disabled.
+/// Builds a predicate that matches all ports except `ports`. It tells Envoy where to disable a TLS or HTTP inspector.
 fn but(ports: &Ports) -> Option<PortMatch> {
     let rule = |rule: Rule| PortMatch { rule: Some(rule) };
     let (Ports::Only(listed) | Ports::AllBut(listed)) = ports;

@@ -47,7 +47,8 @@ use crate::plan::{
     cluster::{HttpVersion, Leg, Members, UpstreamHttp, UpstreamTls},
 };
 
-/// The ALPN protocol that mesh clients offer. Servers offer none: if `kuma` were negotiated, Envoy would speak HTTP/1.
+/// The ALPN protocol that a sidecar offers when it connects to another sidecar. The receiving sidecar does not offer it, because Envoy
+/// would speak HTTP/1 if `kuma` were negotiated.
 pub(super) const ALPN: &str = "kuma";
 
 pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
@@ -253,8 +254,8 @@ fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobu
     HashMap::from([("envoy.extensions.upstreams.http.v3.HttpProtocolOptions".into(), pack_any(options))])
 }
 
-/// Builds the TLS transport socket of a mesh cluster. `has_lanes` means that endpoints address single instances behind an ingress. Each
-/// endpoint's hostname is then used as its SNI.
+/// Builds the TLS transport socket of a mesh cluster. Set `has_lanes` if each endpoint stands for one instance behind another zone's
+/// ingress. Envoy then uses the endpoint's hostname as the SNI.
 fn tls(plan: &UpstreamTls, has_lanes: bool) -> TransportSocket {
     let accept = plan.sans.iter().cloned().map(TextMatch::Exact);
     let context = UpstreamTlsContext {

@@ -43,7 +43,7 @@ pub(super) fn ads() -> ConfigSource {
     }
 }
 
-/// Builds a reference to a secret of the plan.
+/// Builds a reference to the secret `name`, which Envoy gets from the control plane over SDS.
 pub(crate) fn sds(name: &str) -> SdsSecretConfig {
     SdsSecretConfig {
         name: name.into(),

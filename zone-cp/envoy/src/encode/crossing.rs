@@ -35,7 +35,7 @@ use ursa_zone_world::addresses::Socket;
 use super::common::{inline_text, uint};
 use crate::plan::cluster::Leg;
 
-/// Bytes that Envoy, and then the kernel, may queue for a connection.
+/// Maximum bytes that Envoy may queue for a connection. The kernel's queue of unsent bytes gets the same limit.
 const QUEUE: u32 = 64 * 1024;
 /// Bytes that Envoy may queue for a Unix socket of a tunnel. A call passes several of these sockets.
 const TUNNEL_QUEUE: u32 = 16 * 1024;
@@ -97,7 +97,8 @@ pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
 /// Adds the buffer and keep-alive settings to a listener. If the listener has its own socket, accepted connections inherit the socket's
 /// options.
 ///
-/// Never change these options for a running Envoy: it refuses that unless `enable_reuse_port` is set (`ListenerImpl::socketOptionsEqual`).
+/// Never change these socket options for a running Envoy. Envoy rejects such a change unless `enable_reuse_port` is set
+/// (`ListenerImpl::socketOptionsEqual`).
 pub(super) fn listener(message: &mut Listener, has_socket: bool) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
     let options = [
@@ -138,8 +139,9 @@ pub(super) fn purpose(format: &str) -> TlvEntry {
 
 /// Builds the network filter that stores, under `key`, the position of a connection's SNI on a hash ring.
 ///
-/// A host's first entry on the ring is the hash of `<hash_key>_0` (`source/extensions/load_balancing_policies/ring_hash/ring_hash_lb.cc`). So an SNI that
-/// is the `hash_key` of a host reaches that host, and any other SNI reaches the next one.
+/// Envoy places a host's first entry on the ring at the hash of `<hash_key>_0`
+/// (`source/extensions/load_balancing_policies/ring_hash/ring_hash_lb.cc`). The filter appends the same `_0` to the SNI. So a connection
+/// whose SNI equals a host's `hash_key` reaches that host. Any other connection reaches the next host on the ring.
 pub(crate) fn ring_position(key: &&str) -> Any {
     let value = FilterStateValue {
         key: Some(Key::ObjectKey((*key).into())),

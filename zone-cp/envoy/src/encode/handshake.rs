@@ -23,7 +23,7 @@ use crate::plan::{
 
 /// The name of a cluster that does not exist. Denied callers are sent to it.
 const DENIED: &str = "self_denied";
-/// Maximum length of the expression. CEL's parser accepts 100,000 characters.
+/// Maximum length of the CEL expression that checks a caller's permissions. CEL's parser accepts 100,000 characters.
 pub(crate) const MAX_LENGTH: usize = 90_000;
 const ID: &str = "connection.uri_san_peer_certificate";
 

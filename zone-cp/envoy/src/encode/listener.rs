@@ -80,12 +80,13 @@ const OFFERED_UPGRADES: [&str; 2] = ["TLS/", "HTTP/"];
 /// The default host for an HTTP/1.0 request without a `Host` header. Routes and applications see this value.
 const HOST_OF_HTTP_1_0: &str = "localhost";
 
-/// Maximum wait for a connection's first bytes; after it, the connection counts as neither TLS nor HTTP. A call to a mesh service also waits this
-/// long if the server speaks first and the port is inspected.
+/// How long Envoy waits for a connection's first bytes to detect the protocol. After this time, the connection counts as neither TLS nor
+/// HTTP. On a port with protocol detection, this also delays calls to a mesh service whose server speaks first.
 const FIRST_BYTES: Duration = Duration::from_secs(1);
 
 pub(super) fn encode(name: &str, listener: &Listener) -> Message {
-    // If the server speaks first, the client's first byte never arrives.
+    // In protocols where the server speaks first, the client sends nothing at the start. Protocol detection then times out, which must not
+    // close the connection.
     let may_stay_silent = listener.first_bytes.is_some() || listener.chains.iter().any(|chain| chain.of_mesh);
     let mut message = Message {
         name: name.into(),
@@ -300,7 +301,8 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
     }
 }
 
-/// Adds [`UNDELIVERED_HEADER`] to Envoy's own responses. Envoy does this after the routes have removed headers.
+/// Builds the setting that adds [`UNDELIVERED_HEADER`] to Envoy's own error responses for requests that it could not deliver. Envoy adds
+/// the header after the routes have removed headers, so a route cannot remove it.
 fn mark_undelivered() -> LocalReplyConfig {
     let flags = ResponseFlagFilter {
         flags: UNDELIVERED_FLAGS.map(str::to_owned).into(),

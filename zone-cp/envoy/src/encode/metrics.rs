@@ -36,7 +36,7 @@ use crate::plan::metrics::{MetricsListener, Tls};
 /// The path at which the sidecar process serves metrics. Source: Kuma, `PrometheusDataplaneStatsPath` in
 /// `pkg/plugins/policies/meshmetric/plugin/v1alpha1/plugin.go`.
 const PROGRAM: &str = "/meshmetric";
-/// Route timeout. The sidecar process takes at most a minute to read its sources.
+/// Timeout of a metrics request. It is longer than the minute that the sidecar process may need to collect the metrics.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) fn encode(name: &str, way: &MetricsListener) -> Listener {

@@ -88,8 +88,8 @@ impl fmt::Debug for EncodingCache {
 }
 
 impl EncodingCache {
-    /// Encodes a fallback without access logs for each listener that logs. It is needed because the
-    /// control plane cannot know which files an Envoy can open.
+    /// For each listener with access logs, encodes a copy without them. The copy is sent if Envoy rejects the listener, because the control
+    /// plane cannot know which log files an Envoy can open.
     pub(super) fn without_logs(&self, plan: &Plan) -> Fallbacks {
         let logging = plan
             .listeners

@@ -30,7 +30,7 @@ const SOCKET: &str = "kuma-mesh-metric-config";
 
 /// A document that `kuma-dp` polls.
 struct Document {
-    /// URL path without the slash. Route names contain it too.
+    /// The document's URL path, without the leading slash. It is also used in the names of the document's routes.
     name: &'static str,
     version: String,
     body: String,

@@ -36,7 +36,8 @@ use super::{
 };
 use crate::plan::Extension;
 
-/// Builds the filter that names a connection's cluster after its destination address.
+/// Builds the filter that selects a connection's cluster. The cluster name is a fixed prefix followed by the connection's destination IP
+/// address.
 pub(crate) fn name_cluster() -> Extension {
     Extension::new("envoy.filters.network.set_filter_state", WANTED, |prefix| {
         let name = format!("{prefix}%DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT%");
@@ -47,7 +48,8 @@ pub(crate) fn name_cluster() -> Extension {
     })
 }
 
-/// A limit on new connections: `burst` at once, and `more` in each `interval`. Further ones are closed.
+/// A rate limit for new connections, as a token bucket. It holds `burst` tokens, and gains `more` tokens in each `interval`. Envoy closes
+/// connections that exceed the limit.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Limit {
     pub(crate) stat_prefix: &'static str,

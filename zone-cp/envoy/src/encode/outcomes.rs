@@ -39,7 +39,7 @@ use super::{
     predicate::{act, single},
 };
 
-/// The action that a rule applies to a tag.
+/// The action that a stats logger takes when the value of a counter's tag matches a rule.
 #[derive(Clone, Copy)]
 enum Action {
     DropCounter,
@@ -80,7 +80,8 @@ fn escape(text: &str) -> String {
     text.replace('%', "%%")
 }
 
-/// Builds a logger with one counter. All listeners share its scope, so the counters outlive a listener that is replaced.
+/// Builds an access logger that increments one counter. All listeners share the logger's stats scope, so the counts survive when a listener
+/// is replaced.
 pub(super) fn logger((prefix, limit): (&str, u32), name: &str, tags: Vec<Tag>) -> AccessLog {
     let config = Config {
         stats_scope: Some(Scope {

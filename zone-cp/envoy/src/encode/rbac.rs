@@ -35,13 +35,13 @@ use super::{
 };
 use crate::plan::permission::{Permission, Permissions};
 
-/// Name of the action for a caller that matches no list.
+/// Name of the RBAC action for a caller that matches no allow list and no deny list.
 const DEFAULT: &str = "default";
 /// Name of the action that denies an ambiguous path, which servers interpret in different ways.
 const UNCLEAR: &str = "unclear_path";
 
-/// Builds the RBAC filter of an HTTP inbound, which denies everybody. The routes carry the permissions, so a change of them does not replace the
-/// listener.
+/// Builds the listener-level RBAC filter of an HTTP inbound, which denies all requests. Each route overrides it with the real permissions,
+/// so that changing a permission does not replace the listener.
 pub(super) fn deny_all() -> Any {
     pack_any(HttpRbac {
         matcher: Some(matcher(Vec::new(), Verdict::Deny)),
@@ -76,7 +76,8 @@ pub(crate) fn denials(permissions: &Permissions) -> Any {
     })
 }
 
-/// Builds the shadow matcher, in which shadow denials apply. Envoy only logs and counts its decisions.
+/// Builds the RBAC shadow matcher, which also treats the `shadow_deny` entries as denials. Envoy logs and counts this matcher's decisions,
+/// but does not enforce them.
 fn shadow(permissions: &Permissions) -> Option<Matcher> {
     (!permissions.shadow_deny.is_empty()).then(|| decisions(permissions, &permissions.shadow_deny, Verdict::Deny))
 }

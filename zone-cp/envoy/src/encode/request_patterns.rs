@@ -11,7 +11,7 @@ use ursa_model::kind::{
 /// `/admin`.
 pub(crate) const UNCLEAR_PATH: &str = r"[^?]*/(?:\.\.?;|;[^/?]*/)\C*";
 
-/// Which spellings of a request an entry matches.
+/// How strictly an allow or deny entry of a permission matches the method and path of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Spelling {
     /// Matches a method or path only as it is written. Allow entries use this.

@@ -223,8 +223,8 @@ pub(crate) fn header_options(edits: &HeaderEdits) -> Vec<HeaderValueOption> {
         .collect()
 }
 
-/// Escapes percent signs that form no command. Envoy reads header values as format strings, and one invalid value makes it reject the whole route
-/// configuration.
+/// Escapes the percent signs in a header value, unless the value is a valid Envoy format string. Envoy reads header values as format
+/// strings, and one invalid value makes it reject the whole route configuration.
 fn format_safe(value: &str) -> Cow<'_, str> {
     match header_format::read(value) {
         Reading::Formatted => Cow::Borrowed(value),

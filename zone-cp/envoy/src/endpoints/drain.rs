@@ -2,8 +2,9 @@
 //!
 //! A moved call goes where it would go if the drained zone had no endpoints, so a caller's locality and fail-over rules still apply.
 //!
-//! Invariants: no endpoint is removed, so a service that no other zone can serve stays reachable. The first priority keeps its number.
-//! Envoy's workers apply an update one priority at a time, and must always find a host while they do so.
+//! There are two invariants. First, no endpoint is removed, so a service that runs only in a drained zone stays reachable. Second, the
+//! number of the highest priority does not change. This matters because Envoy's workers apply an update one priority at a time, and must
+//! find a host at every moment.
 //!
 //! Source: Envoy, <https://www.envoyproxy.io/docs/envoy/latest/intro/arch_overview/upstream/load_balancing/priority>.
 
@@ -48,7 +49,8 @@ pub(crate) fn shift(endpoints: &Endpoints, unusable: &Unusable, percent: impl Fn
     (shifted != *endpoints).then_some(shifted)
 }
 
-/// Gives the groups of fully drained zones a priority after all other usable groups. Only unusable groups come later.
+/// Renumbers the priorities, so that the endpoint groups of fully drained zones come after all other usable groups. Groups without a usable
+/// endpoint come last.
 fn make_last_resort(groups: &mut [(Option<u8>, Group)], first: u32) {
     let rank = |moved: Option<u8>, group: &Group| (moved.is_none(), moved == Some(DRAINED), group.priority);
     let ranks: BTreeSet<_> = groups.iter().map(|(moved, group)| rank(*moved, group)).collect();
@@ -58,8 +60,8 @@ fn make_last_resort(groups: &mut [(Option<u8>, Group)], first: u32) {
     }
 }
 
-/// Handles the partly drained zones in the first priority. Their drained share of the calls goes to the undrained groups with the best
-/// priority, and those groups move into the first priority.
+/// Moves calls away from the partly drained zones in the highest priority, `first`. The drained share of their calls goes to the undrained
+/// endpoint groups that have the best priority. Those groups are moved into priority `first`.
 fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32) {
     let takers = groups.iter().filter(|(moved, _)| *moved == Some(0));
     let Some(best) = takers.map(|(_, group)| group.priority).min() else {
@@ -78,7 +80,8 @@ fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32) {
     if given == 0 {
         return;
     }
-    // Every weight is multiplied by 100 times `of_takers`, so that all shares are whole numbers.
+    // Scale all weights by `100 * of_takers`, so that the new weights are whole numbers. `of_takers` is the total weight of the groups that
+    // receive the moved calls.
     let whole = u128::from(DRAINED);
     let taker_factor = given + if best == first { whole * of_takers } else { 0 };
     let mut scaled: Vec<(u128, &mut u32)> = Vec::new();
@@ -136,7 +139,7 @@ mod tests {
         }
     }
 
-    /// Describes each priority after the shift, with the zones' shares of it in per cent.
+    /// Applies the drains, and describes the result as text: for each priority, the percentage of calls that each zone gets.
     fn after(groups: &[Group], drains: &[(&str, u8)], unusable: &[&str]) -> String {
         let endpoints = Endpoints {
             groups: groups.to_vec(),

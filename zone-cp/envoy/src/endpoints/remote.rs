@@ -37,8 +37,9 @@ pub(crate) fn lane_suffix(mesh: &MeshWorld, to: &Backend<'_>) -> Option<String> 
     with_lanes(to, relayed_sni(mesh, to, &mesh.zone, &sni).unwrap_or(sni))
 }
 
-/// Returns the SNI with which a call reaches the hidden zone `zone` through its relay. Returns `None` if the zone is not hidden, or if
-/// `sni` already names the zone. A relay and its hidden zones have one address, so only the SNI tells them apart.
+/// Returns the SNI for a call to `zone`, if that is a hidden zone: one that opens no port and is reached through the ingress of a relay
+/// zone. A relay and its hidden zones share one address, so the SNI must name the zone. Returns `None` if the zone is not hidden, or if
+/// `sni` already names it.
 pub(crate) fn relayed_sni(mesh: &MeshWorld, to: &Backend<'_>, zone: &str, sni: &str) -> Option<String> {
     mesh.relays.relay_of(zone)?;
     let is_shared = to.destination.outside().is_none() && relay::zone_of_sni(sni) != Some(zone);
@@ -55,8 +56,8 @@ fn with_lanes(to: &Backend<'_>, sni: String) -> Option<String> {
 /// The endpoints of one destination in other zones.
 #[derive(Default)]
 pub(super) struct RemoteEndpoints {
-    /// Each endpoint with its priority and zone. The ingresses of a zone split [`INSTANCE_WEIGHT`] among them, and an endpoint gets its
-    /// ingress' part once for each instance that it leads to.
+    /// Each endpoint with its priority and zone. For the weights, [`INSTANCE_WEIGHT`] is divided among the ingresses of a zone. An
+    /// endpoint's weight is the share of its ingress, multiplied by the number of instances that the endpoint leads to.
     all: Vec<(u32, String, Endpoint)>,
     /// Whether any of the services lists its instances.
     has_instances: bool,
@@ -75,8 +76,8 @@ impl RemoteEndpoints {
         let suffix = relayed.clone().or(sni).and_then(|sni| with_lanes(to, sni));
         let count = u32::try_from(ids.len()).unwrap_or(1).max(1);
         for (priority, ingress) in ingresses(mesh, zone, &service.resource, warnings) {
-            // Keep a zone without a ready instance as the last resort. Its state may be out of
-            // date, or a call may scale it up from zero.
+            // If a zone has no ready instance, keep its endpoints at the lowest priority. The zone's reported state may be out of date, or
+            // a call may scale the service up from zero.
             let is_empty = service.spec.state == ServiceState::Unavailable;
             let priority = if is_empty { SILENT_PRIORITY } else { priority };
             let Some(suffix) = suffix.as_ref().filter(|_| !ids.is_empty()) else {
@@ -95,7 +96,7 @@ impl RemoteEndpoints {
         }
     }
 
-    /// Adds the zone through whose egress an external service is called.
+    /// Adds the ingresses of `zone` as endpoints, for an external service that is called through that zone's egress.
     pub(super) fn add_zone(&mut self, mesh: &MeshWorld, zone: &str, service: &Resource, warnings: &mut Vec<String>) {
         let ingresses = ingresses(mesh, zone, service, warnings).into_iter();
         self.all

@@ -36,7 +36,7 @@ use crate::{
 pub(super) struct Backends<'a> {
     gateway: Kri,
     own: BTreeMap<&'a str, &'a GatewayBackend>,
-    /// The gateway's own backends that have a cluster. Policies treat them as external services.
+    /// The backends that are defined in the MeshGateway itself and whose cluster has been built. Policies treat them as external services.
     built: BTreeMap<Kri, Destination>,
 }
 
@@ -75,8 +75,8 @@ impl<'a> Backends<'a> {
         let found = resolve_backend(backend, &route.namespace, builder.destinations)?;
         outbound::build_cluster(builder, &found);
         let kri = found.kri();
-        // Use HTTP/1 for a TCP port. Its sidecar only forwards bytes, so the application gets
-        // exactly the protocol that the gateway sends.
+        // If the backend's port is declared as TCP, call it with HTTP/1. The backend's sidecar then only forwards bytes, so the application
+        // gets exactly the protocol that the gateway sends.
         if !found.port.is_http_like()
             && let Some(http) = builder
                 .plan
@@ -130,7 +130,7 @@ impl<'a> Backends<'a> {
         let mut way = policy::Inbound {
             protocol: HttpProtocol::parse(&service.spec.matching.protocol),
             chain: FilterChain::new(Handler::Tcp(TcpProxy::to(&name))),
-            // Without endpoints, requests get 503.
+            // If the cluster cannot be built, use one without endpoints, so that requests get status 503.
             cluster: outside::cluster(builder, &service, &name).unwrap_or_else(|_| Cluster::new(Members::Nobody, CONNECT_TIMEOUT)),
             routes: None,
             sni: None,
@@ -144,7 +144,8 @@ impl<'a> Backends<'a> {
     }
 }
 
-/// Returns the endpoints that the gateway calls, and its TLS settings for them. If some endpoints have a sidecar that accepts TLS, it calls only those.
+/// Returns the endpoints of a backend that the gateway calls, and the TLS settings for those calls. If some endpoints have a sidecar that
+/// accepts TLS, the gateway calls only those endpoints.
 fn callable<'a>(builder: &mut Builder<'_>, backend: &'a GatewayBackend) -> (Vec<&'a mesh_gateway::Endpoint>, Option<UpstreamTls>) {
     let (mut secured, mut all_ids) = (Vec::new(), BTreeSet::new());
     for endpoint in backend.endpoints.iter().filter(|endpoint| !endpoint.dataplane.is_empty()) {

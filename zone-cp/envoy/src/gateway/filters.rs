@@ -29,7 +29,7 @@ use crate::{
 const CORS: &str = "envoy.filters.http.cors";
 /// Name of the filter that wraps `body_size_limit`. A route cannot configure that filter directly.
 const CHAIN: &str = "envoy.filters.http.filter_chain";
-/// Name of a second wrapping filter. It comes after authentication, and runs a route's external authorization.
+/// Name of the HTTP filter that wraps the external authorization filters of a route. It runs after authentication.
 pub(super) const AUTHORIZATION: &str = "ursa.route_authorization";
 /// Name of the filter that removes the default port from a redirect, and of its Lua script.
 pub(super) const USUAL_PORT: &str = "ursa.redirect_port";

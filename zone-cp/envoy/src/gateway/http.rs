@@ -71,7 +71,7 @@ pub(super) fn chain(
             ..answering("", Vec::new())
         };
         for (domain, mut routes) in routes::by_host(builder, backends, port, listener) {
-            // A 404 route makes rate limits and authentication apply to unmatched requests too.
+            // Add a final route that returns 404, so that rate limits and authentication also apply to requests that match no other route.
             routes.push(respond(404));
             // Reject ambiguous paths. Otherwise a request could match an unprotected route, while
             // the backend reads it as a protected path.
@@ -114,8 +114,8 @@ pub(super) fn chain(
     let mut chain = first?;
     if let Handler::Http(http) = &mut chain.handler {
         http.forward_client_cert = false;
-        // Never tell the client that its request did not reach the application. A gateway retries, so an earlier attempt may have reached
-        // it.
+        // Do not mark error responses as undelivered, which would tell the client that its request never reached the application. A gateway
+        // retries, so an earlier attempt may have reached the application.
         http.marks_undelivered = false;
         http.clear_paths_only = clear_paths_only;
         http.filters.splice(0..0, filters::of_listener());

@@ -43,8 +43,8 @@ struct Rules<R> {
 }
 
 impl<R> HostRule<R> {
-    /// Returns each host name of the rule, paired with its intersection with the listener's host
-    /// name. Hosts that belong to a more specific listener are left out.
+    /// Returns a pair for each host name of the rule: that name, and the host name that both it and the listener's host name match. Hosts
+    /// that belong to a more specific listener are left out.
     pub(super) fn hosts<'a>(&'a self, port: &Port<'_>, listener: &'a Listener) -> Vec<(&'a str, &'a str)> {
         let any = self.hostnames.is_empty().then_some(hostname::ANY);
         let own = self.hostnames.iter().map(String::as_str).chain(any);

@@ -39,7 +39,8 @@ pub(crate) struct SharedOutbounds(Mutex<Vec<Arc<Outbounds>>>);
 #[derive(Debug)]
 pub(crate) struct Outbounds {
     basis: Basis,
-    /// The mesh's change marker at the time when the endpoints were built.
+    /// The value of the mesh's `as_of` marker when the endpoints were built. If the mesh now has a different pointer, the endpoints may be
+    /// out of date.
     as_of: Arc<()>,
     /// The listeners, clusters and routes. They are reused when only endpoints change.
     fixed: Arc<Part>,
@@ -54,7 +55,8 @@ struct Basis {
     caller: Caller,
     tracer: Option<Tracer>,
     counts_outcomes: bool,
-    /// The mesh's change marker for everything except this zone's endpoints.
+    /// The value of the mesh's `surroundings_as_of` marker, compared by pointer. It changes with everything in the mesh except policies and
+    /// this zone's proxies.
     surroundings: Arc<()>,
 }
 
@@ -77,7 +79,7 @@ struct EndpointsPart {
 /// Rebuilds the endpoints of a shared set of outbounds.
 struct CommonEndpoints {
     for_all: Arc<MeshCache>,
-    /// Identifies the set. The reference is weak, so that a set is freed when [`SharedOutbounds`] drops it.
+    /// Identifies the shared set of outbounds. The reference is weak, so that the set is freed when [`SharedOutbounds`] drops it.
     fixed: Weak<Part>,
     warnings: Vec<String>,
 }
@@ -148,7 +150,7 @@ impl Outbounds {
         })
     }
 
-    /// Returns the fallbacks for listeners that an Envoy rejects.
+    /// Returns copies of the listeners without access logs. A copy is sent if an Envoy rejects the original listener.
     pub(crate) fn fallbacks(&self, cache: &EncodingCache) -> &Fallbacks {
         self.fixed.fallbacks.get_or_init(|| cache.without_logs(&self.fixed.plan))
     }

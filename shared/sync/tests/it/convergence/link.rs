@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// The resources that the receiver should have, with labels and spec by key, and the keys of the resources that it must reject.
+/// The expected content of the receiver. `good` has the labels and spec of each resource that it must store. `bad` has the keys of the
+/// resources that it must reject.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Content {
     pub good: BTreeMap<ResourceKey, (Labels, Value)>,
@@ -27,7 +28,7 @@ pub struct Link {
     pub known: Option<GlobalRevision>,
     pub closed: bool,
     pub refusals: usize,
-    /// Whether the test has changed the target directly, so that digests may differ.
+    /// Whether the test has changed the receiver's store directly, so that the digests of sender and receiver may differ.
     pub corrupted: bool,
     /// Whether the stream has resumed, so that its first responses are changes instead of complete sets.
     pub resumed: bool,
@@ -46,7 +47,7 @@ pub fn class(way: Way) -> Class {
     }
 }
 
-/// Returns the recipient. Without `progress`, it has the features of a stock Kuma peer.
+/// Describes the receiving peer for a direction of sync. If `progress` is false, the peer has the features of stock Kuma.
 pub fn recipient(way: Way, progress: bool) -> Recipient {
     let stock = Features::HASH_SUFFIX
         .with(Features::HG_MZ_SELECTOR)
@@ -288,7 +289,8 @@ impl Link {
             }
         }
         for kind in ALL {
-            // Limit for the number of unanswered responses. A round has at most one response for each test resource.
+            // Upper bound for the number of unacknowledged responses. Each round of sending has at most one response for each test
+            // resource.
             let bound = if self.progress { SLOTS * (2 * MAX_ROUNDS + 2) } else { 1 };
             assert!(
                 self.sender.unanswered(*kind) <= bound,
@@ -392,7 +394,7 @@ impl Link {
         self.receive(receiver::Event::Stored { refused });
     }
 
-    /// Checks that the target has exactly the content of the revision that it acknowledges.
+    /// Checks that the receiver's store has exactly the content of the revision that the receiver acknowledges.
     pub fn check_claim(&self, at: GlobalRevision, refused: &[(ResourceKey, String)]) {
         if self.corrupted {
             return;

@@ -27,7 +27,8 @@ fn spec(kind: Kind) -> Value {
 #[derive(Default)]
 pub struct Rollouts {
     number: u32,
-    /// The current wave. 1 is west, 2 is a tenth of east, and 3 is the rest. 0 means that no rollout runs.
+    /// The current wave of the rollout. Wave 1 covers zone west, wave 2 adds 10% of the proxies in zone east, and wave 3 covers all
+    /// proxies. 0 means that no rollout is running.
     wave: u32,
     /// The number of the last rollout that succeeded.
     stored: Option<u32>,
@@ -71,7 +72,8 @@ impl Rollouts {
         Op::Put(put)
     }
 
-    /// Checks that east has the policies of the current wave. A stock zone is skipped in a wave for a percentage of the proxies.
+    /// Checks that zone east has the policies of the current wave. If east is a stock Kuma zone (`is_ours` is false), it keeps the old
+    /// policies during a wave that covers only a percentage of the proxies.
     pub fn check_end(&self, east: &Memory, is_ours: bool) {
         let form = |number: u32, share: Option<&str>| (number.to_string(), share.map(str::to_owned));
         let stored = |share| self.stored.map(|number| form(number, share));

@@ -38,7 +38,7 @@ pub enum Step {
     Grace,
     /// The sender repeats the digests.
     Heartbeat,
-    /// Deletes or changes a resource at the receiver that belongs to the sender.
+    /// Deletes or changes a synced resource directly in the receiver's store.
     Corrupt(usize, bool),
     /// The link breaks; the batch that was being stored is either stored or lost.
     Break {

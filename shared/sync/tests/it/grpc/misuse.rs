@@ -170,7 +170,7 @@ async fn garbage_gets_a_typed_status_and_changes_nothing() {
         .unwrap();
     let status = end_of(&mut stream).await;
     assert!(matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange), "{status:?}");
-    // Requests on the wrong stream: unknown types get no answer, and the stream still works after that.
+    // The server ignores requests for types that this stream does not serve, and the stream still works afterwards.
     let (tx, rx) = mpsc::channel(8);
     let mut stream = global
         .raw()

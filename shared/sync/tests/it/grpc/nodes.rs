@@ -8,7 +8,7 @@ use super::{
     *,
 };
 
-/// Three nodes that exchange their claims, as the host does.
+/// Three nodes of one global. Background tasks tell each node which zones' streams the other nodes hold.
 struct Nodes {
     all: Vec<Global>,
     _gossip: tokio::task::JoinSet<()>,

@@ -102,7 +102,8 @@ async fn a_stock_zone_answers_what_kuma_knows() {
         stats.send(answer(question.request_id)).await.unwrap();
     });
     assert_eq!(said, Some(Ok("a: 1".to_owned())));
-    // A stock zone ignores the extension that carries the real question, so its answer must not be used.
+    // A stock Kuma zone ignores Ursa's extension of the request, and answers as if asked for the Envoy configuration. The global must not
+    // use that answer.
     for result in [
         xds_config_response::Result::Config("{}".into()),
         xds_config_response::Result::Error("no such Dataplane".into()),

@@ -41,7 +41,7 @@ async fn a_zone_outlives_its_global_and_catches_up() {
         global.memory.view().list(Kind::MeshZoneAddress).count() == 1
     })
     .await;
-    // A zone that restarts with its store changes nothing.
+    // Restart the zone on its existing store. The resync must not write anything to that store.
     let revision = zone.memory.view().revision();
     let memory = zone.stop().await;
     let again = Zone::with(memory, &global, "east", Token::Text(global.token("east").into()));

@@ -79,7 +79,7 @@ async fn a_change_travels_in_both_directions() {
         east.memory.view().list(Kind::MeshTrust).any(|t| t.zone() == Some("west"))
     })
     .await;
-    // Deletions.
+    // Deletions are synced in both directions.
     global.memory.delete(Kind::MeshTrafficPermission, "default", "allow-frontend");
     wait::until("removed in west", async || {
         west.memory.get(Kind::MeshTrafficPermission, "default", hashed).is_none()
@@ -92,7 +92,7 @@ async fn a_change_travels_in_both_directions() {
             .is_none()
     })
     .await;
-    // ZoneInsights and metrics.
+    // Check the ZoneInsights and the metrics.
     wait::until("both are online and nothing was refused", async || {
         ["east", "west"].iter().all(|zone| {
             let insight = global.insight(zone);

@@ -54,7 +54,7 @@ async fn a_zone_learns_when_the_others_have_what_it_withdrew() {
     let own = west.memory.view().at_global();
     until(&west, own, patience::deadline(), |answer| answer == &Ok(Zones::default())).await;
 
-    // An offline zone is named, but not waited for.
+    // The response lists an offline zone, but the global does not wait for that zone.
     south.stop().await;
     wait::until("south is offline", async || !global.insight("south").is_online()).await;
     west.put(Kind::MeshZoneAddress, "zone-ingress", address(10002));
