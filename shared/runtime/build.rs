@@ -11,7 +11,7 @@ fn main() {
     let of_checkout = folder.split("/checkouts/").nth(1).and_then(|rest| rest.split('/').nth(1));
     let given = env::var("URSA_COMMIT").ok().or_else(|| of_checkout.map(str::to_owned));
     let commit = given.filter(|commit| !commit.is_empty() && commit.bytes().all(|digit| digit.is_ascii_hexdigit()));
-    // Cargo trims trailing spaces from a value, so the separator goes in front.
+    // Cargo trims trailing spaces from the value of an environment variable, so put the separator `, ` before the commit.
     let from = commit.map_or_else(String::new, |commit| format!(", commit {commit}"));
     println!("cargo:rustc-env=URSA_BUILT_FROM={from}");
 }

@@ -15,18 +15,20 @@ use ursa_traffic::{Caller, Counts, Edge};
 
 use crate::{Baseline, Sample, Scope};
 
-/// Natural logarithm of the likelihood ratio that one test needs. Independent calls reach it by chance in fewer than 1 of 100,000 tests.
+/// Evidence threshold of a single statistical test, as the natural logarithm of the likelihood ratio. If calls are independent, fewer than
+/// 1 in 100,000 tests reach the threshold by chance.
 const EVIDENCE: f64 = 10.0;
-/// Two thresholds at which a rollout pauses because it may be harmful: the rise in the share of failed or refused calls, and the
-/// log-likelihood ratio of that rise. The second is lower than `EVIDENCE`, because a small baseline cannot give a higher ratio.
+/// A rollout pauses as possibly harmful when both of these thresholds are reached. The first is the rise in the share of failed or refused
+/// calls. The second is the log-likelihood ratio of that rise. It is lower than `EVIDENCE`, because a baseline with few calls cannot give a
+/// higher ratio.
 const SUSPICION: (f64, f64) = (0.10, 3.0);
-/// Minimum number of bad calls for a finding.
+/// Minimum number of bad (for example failed or slow) calls before a health check reports a problem.
 const LEAST_BAD: f64 = 5.0;
 /// Minimum number of fast calls needed to conclude that earlier slow calls were only a brief stall.
 const LEAST_QUICK: f64 = 20.0;
 /// Minimum number of calls in a baseline.
 const LEAST_BASELINE: u64 = 10;
-/// Without a baseline, calls are compared with this many assumed good calls.
+/// If there are no statistics from before the rollout, the checks assume that this many calls were made then, and that all succeeded.
 const ASSUMED_CALLS: f64 = 100.0;
 /// A call is slow if it takes much longer than nearly all earlier calls.
 const SLOW_TAIL: Slow = Slow {
@@ -43,10 +45,11 @@ const SLOW_TYPICAL: Slow = Slow {
 };
 /// If the share of slow calls rises by this much, the gate fails even if calls through unchanged proxies are slow too.
 const MOSTLY_SLOW: f64 = 0.5;
-/// Proxies may not have reported the calls of this many seconds at the end of a sample yet.
+/// Reporting delay in seconds. Calls made this close to the end of a sample may still be missing from the statistics.
 const UNREPORTED: u64 = 4;
 
-/// Defines a slow call. It takes at least `factor` times the `quantile` of the earlier calls, and at least `milliseconds` more than that quantile.
+/// The definition of a slow call. Let `q` be the latency of earlier calls at `quantile`. A call is slow if its latency is at least `q *
+/// factor` and at least `q + milliseconds`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Slow {
     quantile: f64,
@@ -96,7 +99,7 @@ impl Measure {
     }
 }
 
-/// Calls that are tested together.
+/// A set of calls that one statistical test covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Group {
     Edge(Box<Edge>),
@@ -140,7 +143,7 @@ struct Tally {
     expected: f64,
     /// The number of baseline calls from which the prediction was made.
     baseline: f64,
-    /// Bad calls of edges without a baseline.
+    /// The number of bad calls on edges (pairs of caller and callee) that have no statistics from before the rollout.
     unexplained: f64,
     /// Latency in milliseconds from which a call is slow. Set only for a single edge.
     limit: Option<f64>,
@@ -164,11 +167,11 @@ fn evidence((n, p): (f64, f64), (m, q): (f64, f64)) -> f64 {
 }
 
 impl Tally {
-    /// Counts an edge's bad calls. `share` is the fraction of its calls that pass a proxy with the changes. Returns `None` if the measure cannot
-    /// judge this edge.
+    /// Counts the bad calls of one edge (a caller and a callee). `share` is the fraction of the edge's calls that go through a changed
+    /// proxy. Returns `None` if `measure` does not apply to this edge.
     fn of(measure: Measure, now: &Counts, baseline: Option<&Counts>, share: f64) -> Option<Self> {
         let limit = match measure {
-            // Inconclusive calls are normal for streams, so they can only be judged against a baseline.
+            // Streams often end without a clear success or failure. So test such calls only if there is a baseline to compare with.
             Measure::Inconclusive if baseline.is_none() => return None,
             // Do not test TCP latency. It is the time of the TLS handshake, which depends on the machine's load and not on any policy.
             Measure::Slow(_) if now.requests == 0 => return None,
@@ -182,7 +185,8 @@ impl Tally {
                 let bad = match measure {
                     Measure::Refused => counts.refused(),
                     Measure::Inconclusive => counts.inconclusive,
-                    // If the proxy counts no outcomes, include timeouts. A timeout after the response headers has no error status.
+                    // If the proxy does not classify calls as successful or failed, also use its timeout counter. A timeout after the
+                    // response headers has no error status.
                     _ if counts.classified == 0 => counts.failed().max(counts.timeouts),
                     _ => counts.failed(),
                 };
@@ -264,7 +268,7 @@ impl Tally {
     }
 }
 
-/// The calls before and since a wave began.
+/// The inputs of a rollout's health checks: the call statistics from before the current wave, and those since the wave began.
 #[derive(Clone, Copy, Debug)]
 pub struct Comparison<'a> {
     pub scope: &'a Scope,
@@ -273,7 +277,8 @@ pub struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// Returns the findings of `gates`. Findings that blame the rollout come first, then single edges, then those with the most evidence.
+    /// Runs the health checks in `gates`, and returns the problems found. Sort order: problems that the rollout probably caused come first,
+    /// then problems of a single caller and callee, then problems with stronger statistical evidence.
     pub fn findings(&self, gates: &BTreeSet<Gate>) -> Vec<Finding> {
         self.findings_with_allowance(gates, Duration::ZERO)
     }
@@ -410,10 +415,11 @@ impl Comparison<'_> {
         findings
     }
 
-    /// Finds callers that make fewer than half of their usual calls. A call is missing from the statistics if its listener was removed, if
-    /// it never ends, or if a proxy that does not count outcomes responds to it directly. The caller may also just have finished its work.
+    /// Finds callers that make fewer than half of their usual calls. A call is missing from the statistics in three cases: its listener was
+    /// removed, the call never ends, or a proxy that does not classify call results responds to the call directly. But a drop can also be
+    /// harmless: the caller may have finished its work.
     fn lost_calls(&self) -> Vec<Finding> {
-        // For each caller: its calls now, the calls that the baseline predicts, and the baseline's own calls.
+        // Three counts for each caller: current calls, calls expected from the baseline, and calls in the baseline period.
         let mut callers: BTreeMap<(&Caller, bool), [f64; 3]> = BTreeMap::new();
         let touched = |edge: &Edge| Some(self.scope.of_caller(edge)).filter(|exposure| *exposure > crate::scope::Exposure::Never);
         let Baseline { wave, last_seconds, .. } = self.before;
@@ -450,7 +456,7 @@ impl Comparison<'_> {
         let some_go_on = with.any(|(_, [calls, expected, _])| *calls >= expected * 0.75 && *calls > 0.0);
         let needed = EVIDENCE + float(callers.len() as u64).ln();
         let finding = |(&(caller, has_changes), &[calls, expected, baseline]): (&(&Caller, bool), &[f64; 3])| {
-            // Test whether the current period has a smaller share of the calls of both periods than the baseline predicts.
+            // Take the current period's share of all calls (current plus baseline). Test whether that share is smaller than expected.
             let evidence = (calls + baseline) * divergence(calls / (calls + baseline), expected / (expected + baseline));
             let group = Group::From(caller.clone());
             (has_changes && calls < expected / 2.0 && evidence >= needed).then(|| Finding {

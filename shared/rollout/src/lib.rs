@@ -1,5 +1,5 @@
-//! Rollouts: a change goes to some zones first, their calls are watched, and then it continues or is rolled back. The crate has no clock and no I/O:
-//! callers pass the time, and a respondent that asks the zones for their traffic.
+//! Staged rollouts: a change goes to some zones first, their traffic is monitored, and then the change continues or is rolled back. The
+//! crate has no clock and no I/O. Callers pass in the time, and a `Respondent` that fetches traffic statistics from the zones.
 //!
 //! ```text
 //! request ── [`start`] ──> Rollout in the store ──> zone sync sends its changes to the zones of the waves that have begun

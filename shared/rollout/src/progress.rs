@@ -1,5 +1,5 @@
-//! The progress report of a rollout: its waves, and statistics of the calls through changed proxies. They are compared with earlier calls
-//! and with calls through unchanged proxies.
+//! The progress report of a rollout: its waves, and statistics of the calls through changed proxies. The report compares these calls with
+//! earlier calls and with calls through unchanged proxies.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::{
     waves::{describe, some_of},
 };
 
-/// Maximum number of findings to show.
+/// Maximum number of detected problems that a progress report shows.
 const FINDINGS: usize = 5;
 
 /// A rollout's state for display: its phase, its waves and its call statistics.
@@ -56,7 +56,7 @@ pub struct Progress {
 pub struct Calls {
     /// Calls through proxies that have the changes, since the wave began but at most in the last two minutes.
     pub with: Figures,
-    /// Calls on the edges of `with`, before the wave began.
+    /// Calls between the same callers and callees as in `with`, but from before the wave began.
     pub before: Figures,
     /// Calls in the same period as `with`, through proxies that get the changes later.
     pub without: Figures,
@@ -144,7 +144,7 @@ impl Calls {
             now: &sample,
         };
         let findings = comparison.findings(&gates(rollout, &sample, now));
-        // Edges have different normal failure rates, so compare only the edges that have calls now.
+        // Normal failure rates differ between pairs of caller and callee. So take the baseline only from the pairs that have calls now.
         let earlier = sample
             .edges
             .keys()

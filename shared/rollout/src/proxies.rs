@@ -63,8 +63,8 @@ impl Proxies {
         own.fold(0, |sum, one| sum.saturating_add(one.refusals.count))
     }
 
-    /// Returns the step to take if proxies have refused their configuration since the wave began. If proxies without the changes refuse too, another
-    /// change may be the cause, so the rollout only pauses.
+    /// Returns the rollout's next step if changed proxies have rejected their configuration since the wave began. If unchanged proxies
+    /// reject theirs too, another change may be the cause, so the rollout is paused and not rolled back.
     pub(crate) fn step_for_refusals(&self, status: &RolloutStatus) -> Option<Step> {
         // If the stored list of rejecting proxies is incomplete, compare only the totals. The list is incomplete if it is full, or if an
         // earlier release of Ursa began the wave.

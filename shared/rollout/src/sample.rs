@@ -10,11 +10,11 @@ use crate::{Active, Scope};
 
 /// Length of the baseline before a wave, in seconds, if the zones still have that period in memory.
 const BASELINE: u64 = 90;
-/// The shortest baseline from the zones' memory, in seconds.
+/// Minimum length in seconds of a baseline (the period before a wave) that is read from the zones' recent in-memory statistics.
 const SHORTEST_BASELINE: u64 = 30;
 /// A caller that made no calls in this many seconds before a wave is assumed to have finished its work.
 const LAST_SECONDS: u64 = 12;
-/// Length of the baseline in seconds when it comes from the zones' history, which has whole minutes.
+/// Length in seconds of the baseline (the period before a wave) when it is read from the zones' saved per-minute statistics.
 const SAVED_BASELINE: u64 = 300;
 
 /// Call counts per edge for one period, merged from the zones' reports.
@@ -37,12 +37,12 @@ pub struct Baseline {
     pub(crate) last_seconds: Sample,
     /// The calls before the first wave.
     pub(crate) start: Sample,
-    /// The scope of the previous wave.
+    /// The proxies and calls that already had the rollout's changes in the previous wave.
     earlier: Scope,
 }
 
 impl Baseline {
-    /// Returns an empty baseline for the next wave of the same rollout. It keeps the calls before the first wave.
+    /// Returns the initial baseline for the next wave of the same rollout. Only `start`, the calls before the first wave, is kept.
     pub(crate) fn next_wave(self) -> Self {
         Self {
             start: self.start,
@@ -67,15 +67,15 @@ impl Baseline {
         }
     }
 
-    /// Returns the baseline of an edge: its calls from before any of its proxies got the changes. A later baseline would hide the harm that
-    /// an earlier wave has done.
+    /// Returns the call counts of `edge` from before any proxy on that edge got the rollout's changes. Later counts would hide the harm
+    /// that an earlier wave has done.
     pub(crate) fn of(&self, edge: &Edge) -> Option<&Counts> {
         let at_start = self.start.edges.get(edge).filter(|_| self.earlier.has_changes(edge));
         at_start.or_else(|| self.wave.edges.get(edge))
     }
 }
 
-/// The query for the calls of a rollout's mesh before a time.
+/// Builds the query for the calls in the rollout's mesh during the baseline period that ends at `time`.
 fn before(rollout: &Active, time: Timestamp, now: Timestamp) -> Query {
     Query {
         mesh: Some(rollout.resource.mesh().to_owned()),
@@ -83,7 +83,7 @@ fn before(rollout: &Active, time: Timestamp, now: Timestamp) -> Query {
     }
 }
 
-/// The query for the calls of all meshes before a time.
+/// Builds the query for the calls in all meshes during the baseline period that ends at `time`.
 pub(crate) fn period_before(time: Timestamp, now: Timestamp) -> Query {
     // Add one second, so that rounding cannot include a later call.
     let ago = seconds(time, now) + 1;

@@ -30,7 +30,8 @@ use ursa_traffic::{Callee, Caller, Edge};
 
 use crate::Active;
 
-/// Whether a proxy, or a proxy at one end of an edge, has the changes, and since which wave.
+/// Whether a proxy has the rollout's changes, and since which wave. Also used for a pair of caller and callee, where it describes the
+/// proxies that the calls go through.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exposure {
     /// The changes never apply to the proxy.
@@ -53,24 +54,25 @@ impl Exposure {
 /// The proxies and calls that a rollout affects, and which of them have its changes so far.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
-    /// The calling workloads. Each value says whether the workload's outbound calls have the changes.
+    /// The workloads that make calls. Each value says whether the rollout's changes already apply to the workload's outbound calls.
     callers: BTreeMap<Caller, Group>,
     /// Names of the services that the affected calls go to. `None` stands for all services.
     called: Option<BTreeSet<String>>,
-    /// Services whose inbound handling changes. The keys have no port.
+    /// The services whose inbound configuration the rollout changes. The `Callee` keys name no port.
     services: BTreeMap<Callee, Group>,
-    /// Zones whose ingress or egress changes, each with the label of that listener.
+    /// The zone ingresses and egresses that the rollout changes. The key is the zone's name and the label that marks an ingress or an
+    /// egress listener.
     zone_proxies: BTreeMap<(String, &'static str), Group>,
     /// The proxies that the changes apply to, now or later.
     pub(crate) proxies: Vec<(Arc<Resource>, Exposure)>,
-    /// The set of `Exposure` values among the proxies whose configuration changes.
+    /// The distinct `Exposure` values (in which wave a proxy gets the changes) of all proxies whose configuration the rollout changes.
     changed: BTreeSet<Exposure>,
 }
 
 /// The proxies of one workload or service.
 #[derive(Clone, Copy, Debug, Default)]
 struct Group {
-    /// The highest `Exposure` value among the group's proxies.
+    /// The highest `Exposure` among the group's proxies, in the order `Never`, `Later`, `Earlier`, `Now`.
     exposure: Exposure,
     with_changes: u32,
     all: u32,
@@ -121,7 +123,8 @@ impl Targets {
         }
     }
 
-    /// Adds the services that an item of `to` names, as its target or as the backends of its routes.
+    /// Adds to `called` the services that `part` refers to. `part` is an entry of a policy's `to` list, or a part of one. It can name a
+    /// service as its target or as a route's backend.
     fn add_called(&mut self, part: &Value) {
         match part {
             Value::Array(items) => items.iter().for_each(|item| self.add_called(item)),
@@ -140,8 +143,8 @@ impl Targets {
 /// A proxy, and whether its inbounds have the rollout's changes.
 type Serving = (Arc<Resource>, Exposure);
 
-/// Whether a proxy can call one of the `called` services. `None` stands for all services. Set `has_routes` if a route may send an outbound's calls to
-/// any service.
+/// Whether the proxy can call any service in `called`, where `None` means all services. Pass `has_routes = true` if a route may redirect
+/// the proxy's calls to any service.
 fn can_call(dataplane: &Resource, called: Option<&BTreeSet<String>>, has_routes: bool, catalog: &Catalog) -> bool {
     let Ok(spec) = dataplane.spec::<Dataplane>() else { return true };
     let networking = &spec.networking;
@@ -240,8 +243,8 @@ impl Scope {
         scope
     }
 
-    /// Whether this wave can be skipped. That is the case if it changes no proxy but another wave does. If no wave changes a proxy, no wave
-    /// is skipped, because the changes are then untested.
+    /// Whether the current wave can be skipped, because it changes no proxy while another wave does. If the whole rollout changes no proxy,
+    /// returns `false`, so that untested changes do not skip all waves.
     pub(crate) fn is_empty_wave(&self) -> bool {
         !self.changed.is_empty() && !self.changed.contains(&Exposure::Now)
     }
@@ -305,12 +308,14 @@ impl Scope {
             .flatten()
     }
 
-    /// Whether the caller of an edge has the changes, and since which wave. The other proxies on the edge are ignored.
+    /// Whether the calling workload of `edge` has the rollout's changes, and since which wave. The other proxies that the calls go through
+    /// are ignored.
     pub(crate) fn of_caller(&self, edge: &Edge) -> Exposure {
         self.caller_of(edge).map(|group| group.exposure).unwrap_or_default()
     }
 
-    /// The highest `Exposure` value among the proxies that the calls of an edge go through.
+    /// Whether any proxy that the calls of `edge` go through has the rollout's changes, and since which wave. Returns the highest
+    /// `Exposure` among those proxies.
     pub(crate) fn of_edge(&self, edge: &Edge) -> Exposure {
         self.groups(edge).map(|group| group.exposure).max().unwrap_or_default()
     }
@@ -320,7 +325,8 @@ impl Scope {
         self.of_edge(edge).has_changes()
     }
 
-    /// The share of an edge's calls that pass a proxy with the changes, if all proxies of a workload have the same load.
+    /// The estimated fraction of the calls of `edge` that go through a changed proxy. The estimate assumes that all proxies of a workload
+    /// have the same load.
     pub(crate) fn share(&self, edge: &Edge) -> f64 {
         self.groups(edge).map(|group| group.share()).fold(0.0, f64::max)
     }

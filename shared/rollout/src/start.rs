@@ -21,9 +21,10 @@ pub const MAX_ACTIVE: usize = 8;
 pub const MAX_BYTES: usize = 512 * 1024;
 /// Number of ended rollouts that are kept in each mesh.
 pub const KEPT: usize = 20;
-/// Minimum bake time. Sidecars report their calls every 2 s at best.
+/// Minimum bake time (how long each wave is monitored). Sidecars report their call statistics at most once every 2 s.
 const SHORTEST_BAKE: Duration = Duration::from_secs(5);
-/// Maximum bake time. The baseline needs the zones' per-minute traffic data, and zones keep that data for only one day.
+/// Maximum bake time (how long each wave is monitored). The health checks need traffic statistics from before the wave, and zones keep
+/// those for only one day.
 const LONGEST_BAKE: Duration = Duration::from_secs(12 * 3600);
 
 /// A user's request for a rollout.
@@ -58,7 +59,8 @@ pub enum Error {
 /// # Errors
 /// An [`Error`] if the request is invalid, or conflicts with another rollout.
 pub fn start(request: &Request, writes: &[Op], catalog: &Catalog, now: Timestamp) -> Result<(Active, Vec<Op>), Error> {
-    // Check all writes for conflicts, even those that equal the stored resource. Such a write still contradicts a rollout that is changing the resource.
+    // Check every write for a conflict with an active rollout. Even a write that equals the stored resource conflicts, because the other
+    // rollout is about to change that resource.
     for other in Active::all(&catalog.durable) {
         if let Some(key) = writes.iter().map(Op::key).find(|key| other.changes(key)) {
             return Err(Error::Conflict(other.conflict_message(key)));

@@ -31,7 +31,7 @@ pub struct Active {
 /// The next step of a rollout. The string in a variant is the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The zones of the wave have the changes: the bake time begins.
+    /// The zones of the current wave have received the changes, so the bake time (the monitoring period) begins.
     Watch,
     Pause(String),
     /// The bake time of the wave begins again.
@@ -88,7 +88,8 @@ impl Active {
         percent_in(self.spec.first_waves(wave), zone) > percent_in(self.spec.first_waves(wave.saturating_sub(1)), zone)
     }
 
-    /// Returns why the rollout must stop, if a concurrent write or an older rollout changes one of its resources.
+    /// Returns the reason why this rollout must stop, or `None`. It must stop if another writer has changed one of its resources, or if an
+    /// older active rollout changes the same resource.
     pub fn overtaken(&self, view: &View) -> Option<String> {
         let changed = self.spec.changes.iter().find_map(|change| {
             let key = change.key(self.resource.mesh())?;
@@ -101,7 +102,8 @@ impl Active {
         older.find_map(|other| Some(other.conflict_message(&self.keys().find(|key| other.changes(key))?)))
     }
 
-    /// Zones of the wave that do not have the changes yet. An offline zone counts only if the wave names it.
+    /// The zones of the current wave that have not received the changes yet. An offline zone is included only if the wave lists that zone
+    /// explicitly.
     pub(crate) fn waiting_for(&self, catalog: &Catalog) -> Vec<String> {
         let named = self.wave().map(|wave| wave.zones.clone()).unwrap_or_default();
         let history = catalog.durable.history_id().to_string();
@@ -127,7 +129,7 @@ impl Active {
         waiting.map(str::to_owned).collect()
     }
 
-    /// The ops of a step. The first one writes the Rollout.
+    /// Returns the store operations that carry out `step`. The first operation writes the Rollout resource.
     pub fn ops(&self, step: &Step, catalog: &Catalog, now: Timestamp) -> Vec<Op> {
         let with = |phase, message: String| RolloutStatus {
             phase,
@@ -161,8 +163,8 @@ impl Active {
         ops
     }
 
-    /// Returns the next wave that changes proxies in at least one zone. The wave `rest` changes none if earlier waves have covered all
-    /// zones.
+    /// Returns the number of the next wave that changes proxies in at least one zone. The final wave, `rest`, is skipped if earlier waves
+    /// have covered all zones.
     fn next_wave(&self, view: &View) -> Option<usize> {
         (self.status.wave + 1..=self.spec.waves.len()).find(|wave| view.list(Kind::Zone).any(|zone| self.reaches(*wave, zone.name())))
     }

@@ -26,21 +26,22 @@ use crate::{
 const DELIVERY: u64 = 60;
 /// Seconds to wait before a wave without proxies is skipped. The proxies of a zone that has just connected may still be unknown.
 const PROXIES_KNOWN: u64 = 2;
-/// Seconds before the baseline is requested again from zones that have not reported it.
+/// Retry interval in seconds for fetching the baseline (the traffic statistics from before the wave) from zones that have not sent it.
 const BASELINE_AGAIN: u64 = 30;
-/// Maximum interval between two checks, in seconds. It is also the maximum delay between a gate's first failure and the calls that must
-/// confirm it.
+/// Maximum interval between two health checks of a rollout, in seconds. After a check fails, the supervisor also waits at most this long
+/// before it starts to collect the calls that must confirm the failure.
 const LONGEST_PAUSE: u64 = 5;
-/// After a brief stall, all of its slow calls are reported within this many seconds of the first report.
+/// When a proxy freezes briefly, all the resulting slow calls are assumed to be reported within this many seconds of the first one.
 const STALL: u64 = 2;
 /// Maximum seconds by which a short bake time is extended, to see whether slow calls become quick again.
 const AFTER_STALL: u64 = 8;
-/// Seconds before the volume gate applies. A sidecar with many services may report only every 30 s.
+/// Seconds after the start of a wave before the volume gate (the check for a drop in the number of calls) applies. A sidecar with many
+/// services may report only every 30 s.
 const VOLUME_AFTER: u64 = 45;
-/// Seconds after which the volume gate is no longer checked. A bad change reduces the number of calls at once, whereas later drops come
-/// from the time of day.
+/// Seconds after the start of a wave at which the check for a drop in call volume stops. A bad change reduces the number of calls at once.
+/// A later drop is more likely normal daily variation.
 const VOLUME_UNTIL: u64 = 600;
-/// Maximum seconds of the bake time that the final check covers.
+/// Maximum length in seconds of the traffic sample for the final health check of a wave.
 const LONGEST_SAMPLE: u64 = 3600;
 
 /// Seconds between two checks: one sixtieth of the bake time, at most `LONGEST_PAUSE`. It is zero if the bake time is shorter than one
@@ -49,11 +50,12 @@ fn pause(rollout: &Active) -> u64 {
     (rollout.spec.bake.0.as_secs() / 60).min(LONGEST_PAUSE)
 }
 
-/// The gates that judge calls at this time.
+/// Returns the health checks (gates) that apply to the rollout's calls at time `now`.
 pub(crate) fn gates(rollout: &Active, sample: &Sample, now: Timestamp) -> BTreeSet<Gate> {
     let age = seconds(rollout.status.wave_started(), now);
     let least = VOLUME_AFTER.min(rollout.spec.bake.0.as_secs());
-    // Apply the volume gate only if every zone's sample is long enough. After a zone control plane starts, its proxies are still connecting.
+    // Check for a drop in call volume only if every zone has reported a long enough period. A zone control plane that has just started sees
+    // few calls, because its proxies are still connecting.
     let has_volume = (least..=VOLUME_UNTIL).contains(&age) && sample.seconds.values().all(|seconds| *seconds >= least);
     let all = [Gate::Failed, Gate::Refused, Gate::Slow]
         .into_iter()
@@ -70,12 +72,13 @@ pub struct Supervisor {
     last_look: Timestamp,
     baseline: Baseline,
     baseline_asked: Option<Timestamp>,
-    /// The start of the bake time, if this supervisor has set it.
+    /// When the current wave's bake time (monitoring period) began. `None` if this supervisor has not started it, for example after a
+    /// leader change.
     watched_since: Option<Timestamp>,
-    /// After a gate has failed: the time from which new calls must confirm the failure. It is the time of the first failure plus the check
-    /// interval.
+    /// Set after a health check (gate) has failed once, to the time of that failure plus the check interval. Calls made after this time
+    /// must confirm the failure.
     confirm_from: Option<Timestamp>,
-    /// When calls were first seen to be slow, plus [`STALL`].
+    /// The time by which a brief latency spike should be over: [`STALL`] seconds after slow calls were first seen.
     stall_end: Option<Timestamp>,
 }
 
@@ -153,7 +156,7 @@ impl Supervisor {
         if !is_baked || is_undecided {
             return None;
         }
-        // The history has whole minutes, so subtract one minute to exclude calls from before the wave.
+        // Older traffic statistics have a resolution of one minute. Shorten the window by one minute to exclude calls from before the wave.
         let whole = rollout.spec.bake.0.as_secs().saturating_sub(60).min(LONGEST_SAMPLE);
         if whole > RECENT && findings.is_empty() {
             sample = Sample::last(whole, rollout, zones).await;
@@ -190,7 +193,8 @@ impl Supervisor {
     /// Removes findings of slow calls if a brief stall caused them. A busy machine may stop a proxy for a second, which is a large part of
     /// a short bake time.
     ///
-    /// A finding is removed if later calls are fast, and blames the rollout only if later calls confirm it. Returns whether more calls are needed to decide.
+    /// If later calls are fast, the finding is removed. The finding is attributed to the rollout only if later calls are slow too. Returns
+    /// `true` if more calls are needed to decide.
     async fn excuse_stall(
         &mut self,
         rollout: &Active,
@@ -234,7 +238,8 @@ impl Supervisor {
             self.confirm_from = None;
             return None;
         };
-        // The volume gate already covers a long period (45 s, or the bake time), so it needs no confirmation.
+        // The check for a drop in call volume already covers a long period (45 s, or the whole bake time if that is shorter), so its result
+        // needs no confirmation.
         if pause(rollout) == 0 || first.gate == Gate::Volume {
             return Some(first);
         }

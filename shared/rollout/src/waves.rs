@@ -45,7 +45,8 @@ pub fn parse(text: &str, view: &View) -> Result<Vec<Wave>, Error> {
     for text in text.split([';', '\n']).map(str::trim).filter(|text| !text.is_empty()) {
         let wave = parse_one(text, view)?;
         let adds = |zone: &str| percent_in(&waves, zone) < wave.percent;
-        // The empty zone name stands for all remaining zones. No real zone has that name, so only the wave `rest` covers it.
+        // Reject a wave that adds no proxies to the earlier waves. The wave `rest` lists no zones, so test it with the empty zone name,
+        // which only an earlier `rest` can cover.
         if !(wave.zones.iter().any(|zone| adds(zone)) || wave.zones.is_empty() && adds("")) {
             return Err(Error::Repeated(text.to_owned()));
         }

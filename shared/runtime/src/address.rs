@@ -5,7 +5,7 @@ use std::net::Ipv6Addr;
 /// URL schemes that imply TLS. A plain `host:port` implies TLS too, in every setting and flag.
 const SCHEMES: [&str; 2] = ["https://", "grpcs://"];
 
-/// Why a text is not an address. Print the message after the text: `"a" is not host:port`.
+/// Why a string is not a valid address. The message is meant to follow the quoted string, as in `"a" is not host:port`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAddress {
     #[error("is not host:port, such as cp.example.com:5682")]
@@ -71,7 +71,8 @@ pub enum Server {
 }
 
 impl Server {
-    /// Returns a message that says that this server is not at `address`, and names its default port.
+    /// Returns an error message for a user who gave the wrong address. It says that this kind of server does not listen at `address`, and
+    /// names the server's default port.
     pub fn is_not_at(self, address: impl Display) -> String {
         let (port, default) = match self {
             Self::Api => ("REST API port of a control plane", 5682),

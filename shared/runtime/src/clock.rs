@@ -4,7 +4,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// HTTP header or gRPC metadata with the sender's clock, in milliseconds since 1970.
 pub const HEADER: &str = "ursa-clock";
-/// The largest difference that is not reported, in milliseconds. Kuma's certificates allow no more.
+/// The largest clock difference that is tolerated without a report, in milliseconds. Kuma's certificates tolerate no more clock skew than
+/// this.
 const TOLERANCE: u64 = 10_000;
 
 /// Returns this machine's clock, in milliseconds since 1970.
@@ -13,7 +14,7 @@ pub fn now_ms() -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// How far one clock is ahead of another, in milliseconds. It is negative if the clock is behind.
+/// Clock skew: how far one machine's clock is ahead of another's, in milliseconds. Negative if the first clock is behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockError(i64);
 
@@ -23,8 +24,8 @@ impl ClockError {
         (ahead_ms.unsigned_abs() > TOLERANCE).then_some(Self(ahead_ms))
     }
 
-    /// Compares a peer's clock with ours. The peer read its clock between `sent` and `received`, which are times of our clock. Network delay never
-    /// counts as a clock error.
+    /// Computes a peer's clock skew from its timestamp `theirs`. `sent` and `received` are the local times of our request and of the peer's
+    /// response. Network delay is never counted as skew.
     pub fn of_peer(theirs: u64, sent: u64, received: u64) -> Option<Self> {
         let nearest = theirs.max(sent).min(received);
         Self::new(theirs.checked_signed_diff(nearest)?)

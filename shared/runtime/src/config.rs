@@ -1,7 +1,7 @@
 //! Configuration, read once at start: defaults < YAML file < environment `URSA_…` < flags.
 //!
-//! The result is the program's own struct, or every problem found, each with its source. Nothing else reads the environment. Unknown keys are errors
-//! (structs are `deny_unknown_fields`), and secrets are printed as `***`.
+//! Loading returns the program's configuration struct, or a list of all problems, each with the place that the value came from. No other
+//! code reads the environment. Unknown keys are errors (the structs use `deny_unknown_fields`), and secrets are printed as `***`.
 use std::fmt;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -103,8 +103,8 @@ fn extract<C: DeserializeOwned>(layers: &mut [Layer], problems: &mut Vec<String>
             Ok(config) => return Some(config),
             Err(problem) => problem,
         };
-        // The invalid value comes from the layer with the highest precedence that has the key. Never remove it from the defaults, because
-        // the next attempt needs them.
+        // Remove the invalid value from the highest-precedence layer that has the key, because the value came from there. Skip the first
+        // layer (the defaults), which the next attempt needs.
         let source = layers.iter_mut().skip(1).rev().find_map(|layer| layer.remove(&problem.path));
         problems.push(problem.sentence(source.as_deref()));
         source?;
@@ -172,8 +172,8 @@ pub fn log_effective(config: &impl Serialize) {
 /// Printed in place of a secret.
 const REDACTED: &str = "***";
 
-/// A value that is never printed: Debug, Display and Serialize give `***`.
-/// In a config struct, use `Option<Secret<…>>`: the defaults are serialized too, and deserialization refuses the redacted form.
+/// A value that is never printed: Debug, Display and Serialize give `***`. In a config struct, use `Option<Secret<…>>` with the default
+/// `None`. A default secret would be serialized as `***`, and deserialization rejects that text.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Secret<T>(T);
 
@@ -219,7 +219,7 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Secret<T> {
         if value.as_str() == Some(REDACTED) {
             return Err(serde::de::Error::custom("the secret itself is needed here, not its redacted form"));
         }
-        // Replace the error, because it would quote the value.
+        // Replace the parser's error with a generic one, because the original would quote the secret.
         value::read(value)
             .map(Self)
             .map_err(|_| serde::de::Error::custom("a secret must be text: put it in quotes"))

@@ -31,14 +31,15 @@ pub fn new_registry_of(zone: Option<&str>) -> SharedRegistry {
     Arc::new(Mutex::new(Registry::with_labels([("zone".into(), zone.into())].into_iter())))
 }
 
-/// Maximum number of entries in one `/stages` response. The reader continues from the last one.
+/// Maximum number of entries in one `/stages` response. To get more, the client repeats the request with `since` set to the last entry's
+/// number.
 const MAX_STAGES: usize = 10_000;
 /// Content type of the text that prometheus-client writes.
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// The number of guards of each part that is not ready, by the part's name.
+    /// For each component that is not ready, by name: the number of `ReadinessGuard`s that still exist for it.
     parts: BTreeMap<String, usize>,
     stopping: bool,
     /// systemd has been notified that the process is ready.
@@ -52,7 +53,7 @@ pub struct Readiness {
     cancel: Option<CancellationToken>,
 }
 
-/// Marks the named part of the process as not ready until it is dropped.
+/// A guard that marks one named component of the process as not ready, until the guard is dropped.
 #[derive(Debug)]
 #[must_use = "dropping the guard says that the part is ready"]
 pub struct ReadinessGuard {
@@ -171,7 +172,7 @@ struct Since {
     since: u64,
 }
 
-/// Response of `/stages`. If `oldest` is above `since + 1`, the reader has missed entries.
+/// Response of `GET /stages?since=N`. If `oldest` is greater than `N + 1`, entries were evicted before the client read them.
 #[derive(Serialize)]
 struct StagesAnswer {
     oldest: u64,

@@ -42,14 +42,14 @@ fn is_deeper(value: &serde_json::Value, levels: usize) -> bool {
     }
 }
 
-/// Explains how to rewrite a Kubernetes object in Kuma's universal format. `identity` lists the keys that replace its metadata, and `spec` says where
-/// its spec goes.
+/// Returns a message that tells the user how to rewrite a Kubernetes object in Kuma's universal (non-Kubernetes) format. `identity` lists
+/// the keys to use in place of `metadata`, and `spec` says where to put the object's `spec`.
 pub fn for_kubernetes(identity: &str, spec: &str) -> String {
     format!("this is an object for Kubernetes; here, {identity} and `labels` replace apiVersion, kind and metadata, and {spec}")
 }
 
-/// Returns a message if a template placeholder explains an error in `line` (counted from 1). Also checks the line before, because a parser may fail
-/// one line late.
+/// Returns an error message if `line` (counted from 1) contains a template placeholder that was never filled in, such as `{{ x }}`. Also
+/// checks the previous line, because a parser may report an error one line late.
 fn unfilled(text: &str, line: usize) -> Option<String> {
     [line, line.saturating_sub(1)].into_iter().find_map(|number| {
         let placeholder = placeholder(text.lines().nth(number.checked_sub(1)?)?)?;

@@ -1,5 +1,5 @@
-//! Prints an error with all of its causes on one line: `outer: middle: inner`. A cause that the outer error's text already ends with is not repeated,
-//! since some libraries print their source themselves.
+//! Prints an error with all of its causes on one line: `outer: middle: inner`. Some libraries include the cause in their own message. So a
+//! cause is skipped if the text before it already ends with it.
 use std::error::Error;
 use std::fmt;
 

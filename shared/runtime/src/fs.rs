@@ -18,7 +18,7 @@ pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     let (dir, aside) = aside(path)?;
     let written = write_new(&aside, bytes, mode).and_then(|()| std::fs::rename(&aside, path));
     if written.is_err() {
-        // No other process uses this name, so a leftover file can be removed.
+        // No other process uses this temporary file name, so an existing file is a leftover and is safe to remove.
         let _ = std::fs::remove_file(&aside);
     }
     written?;

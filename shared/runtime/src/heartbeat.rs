@@ -1,5 +1,5 @@
-//! Timers for periodic work: heartbeats, resyncs and renewal checks. A configuration change never waits for a tick. Ticks only repair or
-//! report state.
+//! Timers for periodic work: heartbeats, resyncs and renewal checks. They are used only to repair or report state. Configuration changes
+//! are propagated at once, and never wait for a timer.
 //!
 //! One of the three modules that may use a timer; the others are `backoff` and `lease`.
 use std::time::Duration;

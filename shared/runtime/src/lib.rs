@@ -3,7 +3,7 @@
 //!
 //! All timers and all spawned tasks of the workspace are in this crate. Checks in `chaos-tests` and clippy enforce that.
 //!
-//! A program puts it together like this:
+//! A typical program uses the crate like this:
 //! ```no_run
 //! # use std::time::Duration;
 //! # use ursa_runtime::tasks::{OnExit, Tasks};

@@ -1,7 +1,8 @@
 //! Connections to servers that may be outside of the company's network: TCP, through the proxy in `HTTPS_PROXY` unless `NO_PROXY` names the server.
 //!
-//! The variables mean what they mean to Go programs such as kubectl and Helm (<https://pkg.go.dev/golang.org/x/net/http/httpproxy>): upper case wins,
-//! loopback addresses are never proxied, and an entry of `NO_PROXY` may have a port. TLS runs end to end, inside a `CONNECT` tunnel.
+//! The two variables have the same meaning as in Go programs such as kubectl and Helm
+//! (<https://pkg.go.dev/golang.org/x/net/http/httpproxy>): the upper-case name takes precedence over the lower-case one, loopback addresses
+//! are never proxied, and an entry of `NO_PROXY` may have a port. TLS runs end to end, inside a `CONNECT` tunnel.
 use std::io;
 use std::net::IpAddr;
 use std::task::{Context, Poll};
@@ -21,7 +22,7 @@ use tower::{Service, ServiceExt, util::BoxCloneService};
 use crate::error::Chain;
 use crate::progress::{MeteredStream, Progress};
 
-/// Timeout for one TCP connection, shared by all addresses of a name.
+/// Total timeout for opening a TCP connection. If a host name resolves to several addresses, the time is divided among them.
 const CONNECT: Duration = Duration::from_secs(10);
 /// Idle time before the first TCP keep-alive probe. Azure's load balancers forget a connection after 240 s, AWS's after 350 s.
 const KEEPALIVE: Duration = Duration::from_secs(30);
@@ -85,7 +86,7 @@ impl Connector {
         self.connect(server).await.map(TokioIo::into_inner)
     }
 
-    /// Returns a connector whose connections record in `progress` when they move bytes.
+    /// Returns a connector whose connections record in `progress` the time at which they last transferred data.
     pub fn metered(self, progress: Progress) -> BoxCloneService<Uri, TokioIo<MeteredStream>, io::Error> {
         BoxCloneService::new(self.map_response(move |stream| TokioIo::new(MeteredStream::new(stream.into_inner(), progress))))
     }

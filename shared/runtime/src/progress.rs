@@ -1,5 +1,5 @@
-//! Timeouts that expire only when a connection moves no bytes. On a slow link, a large message takes longer than any fixed limit, and delays the
-//! small messages behind it.
+//! Idle timeouts, which expire only when a connection transfers no data. A fixed timeout does not work on a slow link: a large message can
+//! take any amount of time, and it also delays the small messages queued behind it.
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -13,9 +13,11 @@ use tokio::time::Instant;
 
 use crate::lease::{self, Expired};
 
-/// Maximum number of unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). It is small, so that a successful write shows that the link is moving bytes.
+/// Maximum number of unsent bytes in the kernel's socket buffer (`TCP_NOTSENT_LOWAT`). The limit is small, so that a successful write
+/// proves that data is really being transmitted.
 const UNSENT: u32 = 64 << 10;
-/// Smallest read or write that counts as progress. Pings and requests without data are smaller.
+/// Minimum size in bytes of a read or write that resets the idle timeout. Pings and requests without a payload are smaller, so they do not
+/// reset it.
 const BULK_BYTES: usize = 1024;
 
 /// The last time at which a connection sent or received a part of a large message. Clones share it.
@@ -68,7 +70,8 @@ pub struct MeteredStream {
 impl MeteredStream {
     /// Wraps a connection, and limits its queue of unsent bytes in the kernel.
     pub fn new(stream: TcpStream, progress: Progress) -> Self {
-        // Some sandboxes lack this option. Progress then seems to stop as soon as the kernel has buffered a large message.
+        // Some sandboxes do not support `TCP_NOTSENT_LOWAT`. There, the connection looks idle while the kernel is still sending a large
+        // buffered message.
         if let Err(error) = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT) {
             tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
         }

@@ -39,7 +39,8 @@ use connection::{Connection, Server};
 /// Maximum number of concurrent TLS handshakes. Further handshakes wait for a slot, in order of arrival. Without a limit, thousands of
 /// reconnecting peers would share the CPU, all handshakes would finish late, and most peers would time out and start again.
 const HANDSHAKES_AT_ONCE: usize = 128;
-/// Maximum time for which a handshake holds its slot. A slower handshake continues without a slot, so that it delays no other peer.
+/// Maximum time for which one TLS handshake counts against the limit on concurrent handshakes. A slower handshake continues outside the
+/// limit, so that it does not delay other peers.
 const TURN: Duration = Duration::from_millis(250);
 
 /// Limits of one listener. The defaults suit a control plane's public ports.
@@ -55,8 +56,9 @@ pub struct Limits {
     pub header_read_timeout: Duration,
     /// Maximum number of concurrent HTTP/2 streams per connection. Default 256.
     pub max_concurrent_streams: u32,
-    /// Maximum number of open connections. Further ones are closed at accept. Default 131,072, which is enough for 20,000 sidecars. Each has up to
-    /// six: for configuration, names, metrics settings, admin queries, traffic reports and rate limits.
+    /// Maximum number of open connections. Further connections are closed as soon as they are accepted. The default of 131,072 is enough
+    /// for 20,000 sidecars. Each sidecar opens up to six connections: for configuration, names, metrics settings, admin queries, traffic
+    /// reports and rate limits.
     pub max_connections: usize,
     /// Maximum size of the request headers. Default 64 KiB.
     pub max_header_bytes: u32,
@@ -144,7 +146,7 @@ impl Listeners {
     }
 }
 
-/// The peer of a connection: a request extension, beside axum's `ConnectInfo<SocketAddr>`.
+/// Information about the peer of a connection. Handlers get it as a request extension, in addition to axum's `ConnectInfo<SocketAddr>`.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
     /// Remote address.
@@ -155,8 +157,8 @@ pub struct ConnectionInfo {
     pub tls: Option<Arc<PeerTls>>,
 }
 
-/// A request extension that is cancelled when the server begins to shut down. Running requests then have [`Limits::drain_timeout`] left, so a handler
-/// that may wait longer should respond with what it has.
+/// A request extension with a token that is cancelled when the server begins to shut down. Running requests then have
+/// [`Limits::drain_timeout`] to finish. A handler that might wait longer should respond early with a partial result.
 #[derive(Clone, Debug, Default)]
 pub struct ShutdownSignal(pub CancellationToken);
 
@@ -242,8 +244,8 @@ pub fn http(listener: TcpListener, app: Router, limits: Limits, tasks: Tasks, ca
 }
 
 async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, app: Router, limits: Limits, tasks: Tasks, cancel: CancellationToken) {
-    // Use a child group, so that the connection tasks can be awaited. They ignore the group's token, because running requests may still
-    // finish after the process begins to shut down.
+    // Run the connection tasks in a child task group, so that the server can wait for them. The tasks ignore the group's cancellation
+    // token, because running requests are allowed to finish during a shutdown.
     let tasks = tasks.child();
     let slots = Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS)));
     let (draining, kill) = (CancellationToken::new(), CancellationToken::new());

@@ -1,7 +1,8 @@
-//! Records when a revision reached which stage, in a ring buffer. From this, the latency of a change can be measured across processes.
+//! A ring buffer that records when each store revision reached each stage of propagation (committed, sent to a zone, pushed to a proxy and
+//! so on). The entries of several processes together give the end-to-end latency of a change.
 //!
-//! Served at `GET /stages?since=` of the diagnostics port. Recording is quick and never grows the ring. The oldest entry is dropped first, and
-//! readers can detect that.
+//! The entries are served at `GET /stages?since=` on the diagnostics port. Recording is fast, and the buffer has a fixed size. When it is
+//! full, the oldest entry is dropped, and readers can detect the gap.
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,23 +14,24 @@ use serde::Serialize;
 pub const RECEIVED: &str = "received";
 /// The global control plane committed the revision.
 pub const COMMITTED: &str = "committed";
-/// The global control plane sent the revision to the zone that the subject names.
+/// The global control plane sent the revision to a zone. The entry's `subject` is the zone's name.
 pub const SENT: &str = "sent";
 /// A zone has stored the revision on disk.
 pub const STORED: &str = "stored";
-/// A zone built the config of the proxy named by the subject.
+/// A zone built a proxy's configuration. The entry's `subject` is the proxy's ID.
 pub const BUILT: &str = "built";
-/// A zone pushed the config to the proxy that the subject names.
+/// A zone pushed the configuration to a proxy. The entry's `subject` is the proxy's ID.
 pub const PUSHED: &str = "pushed";
 /// The proxy's Envoy acknowledged the config.
 pub const ACKED: &str = "acked";
 
-/// One stage of one revision.
+/// A record of the time at which a store revision reached one stage of propagation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StageEntry {
     /// Position in this process's sequence; starts at 1, no gaps.
     pub seq: u64,
-    /// History id of the store that numbered the revision.
+    /// The ID of the store's revision history. It changes when the store is replaced, so `revision` is comparable only between entries with
+    /// the same ID.
     pub history: Arc<str>,
     /// The revision in the store of the **global** control plane, even if a zone records the entry.
     pub revision: u64,
@@ -48,7 +50,7 @@ struct Ring {
     next_seq: u64,
 }
 
-/// Handle to the ring of this process.
+/// A shared handle to this process's ring buffer, which records when each revision reached each stage of propagation.
 #[derive(Clone, Debug)]
 pub struct Stages(Arc<Mutex<Ring>>);
 
@@ -93,8 +95,8 @@ impl Stages {
         });
     }
 
-    /// Returns the sequence number of the oldest kept entry, and all entries after `seq`. If the ring is empty, the number is that of the next entry.
-    /// A number above `seq + 1` means that the reader has missed entries.
+    /// Returns the sequence number of the oldest entry in the buffer, and all entries after `seq`. If the buffer is empty, returns the
+    /// number that the next entry will get. If the returned number is greater than `seq + 1`, the caller has missed entries.
     pub fn since(&self, seq: u64) -> (u64, Vec<StageEntry>) {
         self.since_at_most(seq, usize::MAX)
     }

@@ -101,7 +101,7 @@ impl ExitStatus {
     }
 }
 
-/// State shared by all scopes of one process.
+/// State shared by all task groups (`Scope`s) of one process.
 struct Root {
     stop: Mutex<Option<StopReason>>,
     /// Cancelled when the process should stop. The token of every scope is derived from this one.
@@ -118,7 +118,8 @@ struct Scope {
     parent: Option<Arc<Scope>>,
 }
 
-/// Owner of tasks. Clones are handles to the same owner; [`Tasks::child`] makes a group below it.
+/// A handle to a group of tasks, used to spawn, cancel and await them. Clones refer to the same group, and [`Tasks::child`] creates a
+/// subgroup.
 #[derive(Clone)]
 pub struct Tasks {
     root: Arc<Root>,
@@ -397,7 +398,8 @@ struct Registration {
 }
 
 impl Drop for Registration {
-    // This runs before the tokens are dropped, so a caller that has waited for the group no longer sees the task's name.
+    // Remove the task's name here, before the fields that signal the task's end are dropped. So a caller that has waited for the group
+    // never sees the task listed as running.
     fn drop(&mut self) {
         let mut scope = Some(&self.scope);
         while let Some(current) = scope {

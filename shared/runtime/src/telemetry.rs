@@ -16,9 +16,9 @@ const DEFAULT_LEVEL: &str = "info,openraft=warn,openraft::core::heartbeat=error,
 pub struct Config {
     /// A level, or directives such as `info,ursa_sync=debug`. `RUST_LOG` overrides it. The default is `info`, with two kinds of openraft messages turned off.
     ///
-    /// The first kind is logged for each Raft message or vote request that an unreachable node does not answer, hundreds of times per
-    /// second. The store logs such an outage once instead. The second kind reports a late leadership transfer, and the caller gets that
-    /// error anyway.
+    /// The first disabled message is logged for every Raft request that an unreachable node does not answer, hundreds of times per second.
+    /// Ursa's store logs such an outage once instead. The second disabled message reports a late leadership transfer, which the caller also
+    /// gets as an error.
     pub level: String,
     /// Format of the log lines. Default `text`.
     pub format: Format,

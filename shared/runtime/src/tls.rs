@@ -1,8 +1,9 @@
-//! TLS for a program's own servers and for their clients. A server uses either a private CA and a certificate that it creates at its first start, or
-//! the operator's files.
+//! TLS configuration for Ursa's servers and for their clients. A server either generates a private CA and a certificate at its first start,
+//! or uses files that the operator provides.
 //!
-//! TLS 1.3, unless a peer supports only 1.2. The only crypto provider is aws-lc-rs. Keys have mode 0600 and are never logged. A running server uses a
-//! renewed certificate without a restart. The identities of workloads are in ursa-pki.
+//! TLS 1.3 is used, unless a peer supports only 1.2. The only crypto provider is aws-lc-rs. Key files have mode 0600, and keys are never
+//! logged. A running server uses a renewed certificate without a restart. Workload certificates are handled in the crate ursa-pki, not
+//! here.
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -65,7 +66,7 @@ pub enum Versions {
     /// TLS 1.3 alone.
     #[default]
     Tls13,
-    /// TLS 1.2 and 1.3, for Envoys with an unmodified bootstrap, which allows clients at most TLS 1.2.
+    /// TLS 1.2 and 1.3. Use it for Envoys with an unmodified bootstrap, because Envoy as a client supports at most TLS 1.2 by default.
     Tls12AndTls13,
 }
 
@@ -111,7 +112,7 @@ struct Loaded {
     not_after: OffsetDateTime,
 }
 
-/// Hands the newest certificate to each handshake.
+/// The current server certificate. rustls reads it for each handshake, so a renewed certificate is used at once.
 struct Current(RwLock<Arc<Loaded>>);
 
 impl fmt::Debug for Current {
@@ -128,7 +129,7 @@ impl ResolvesServerCert for Current {
     }
 }
 
-/// The identity of a program's servers. Clones share one certificate, also after its renewal.
+/// The TLS certificate and key of a program's servers. Clones share them, so all clones see a renewed certificate.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     origin: Arc<CertificateSource>,
@@ -284,8 +285,8 @@ pub fn public_client_config(ca_pem: Option<&[u8]>) -> Result<ClientConfig, Error
     Ok(config.with_no_client_auth())
 }
 
-/// Returns one TLS record with a ClientHello for `server_name`. Send it so that proxies that route by SNI forward the connection. No
-/// handshake follows. Returns `None` if `server_name` is not a DNS name.
+/// Returns one TLS record with a ClientHello for `server_name`, or `None` if that is not a DNS name. Send the record to make a proxy that
+/// routes by SNI forward the connection. The handshake is not meant to be completed.
 pub fn client_hello(server_name: &str) -> Option<Vec<u8>> {
     let config = ClientConfig::builder_with_provider(provider()).with_protocol_versions(Versions::Tls13.list());
     let config = config.ok()?.with_root_certificates(RootCertStore::empty()).with_no_client_auth();

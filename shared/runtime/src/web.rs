@@ -1,7 +1,7 @@
 //! An HTTPS client for small documents on other servers, such as the keys of an OIDC provider.
 //!
-//! It follows no redirects, and limits the size and the time of a response. Error messages never quote a response, because the user who chose the
-//! address may not be allowed to read it.
+//! The client follows no redirects, and limits the size and duration of a response. Error messages never quote a response, because the user
+//! who supplied the URL may not be allowed to read its content.
 
 use std::time::Duration;
 

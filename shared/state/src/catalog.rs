@@ -66,8 +66,9 @@ impl Catalog {
         }
     }
 
-    /// Returns the kinds whose resources may differ between `older` and this view. The result is exact for durable kinds. All observed
-    /// kinds are listed if any of them has changed. If the store no longer has the changes since `older`, every kind is listed.
+    /// Returns the resource kinds that may differ between `older` and this view. For kinds in the Raft store, only those that changed are
+    /// listed. The in-memory kinds are all listed if any of them has changed. If the store no longer has the changes since `older`, every
+    /// kind is listed.
     pub fn changed_kinds(&self, older: &Self) -> Vec<Kind> {
         let mut changed = std::collections::BTreeSet::new();
         if self.durable.history_id() != older.durable.history_id() {

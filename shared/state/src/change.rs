@@ -61,11 +61,13 @@ macro_rules! id128 {
 pub struct InvalidId(&'static str);
 
 id128! {
-    /// Identifies the history that a revision belongs to. It changes when a store is restored or recovered.
+    /// Identifies a store's sequence of revisions (its history). A store gets a new ID when it is restored from a backup or recovered, so
+    /// that old and new revision numbers are not confused.
     HistoryId, "history"
 }
 id128! {
-    /// Identifies a request. The proposer chooses it, and a retry with the same id gets the first result.
+    /// The idempotency key of a write request. The node that proposes the write chooses it. A retry with the same ID gets the result of the
+    /// first attempt.
     RequestId, "request"
 }
 
@@ -111,7 +113,7 @@ pub enum Mode {
     Guarded,
 }
 
-/// Puts and deletes that become one revision. `id` and `at` are set once, by the proposer.
+/// Puts and deletes that are committed together as one revision. The node that proposes the changeset sets `id` and `at`, once.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Changeset {
     pub id: RequestId,
@@ -119,8 +121,8 @@ pub struct Changeset {
     #[serde(default)]
     pub mode: Mode,
     pub ops: Vec<Op>,
-    /// Set only in a zone: the global revision that the zone has fully stored once this changeset is applied. It advances
-    /// [`crate::View::global`] even when `ops` is empty.
+    /// Set only in a zone's store: the revision of the global control plane up to which the zone has stored all changes once this changeset
+    /// is applied. It advances [`crate::View::global`] even when `ops` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub global: Option<GlobalRevision>,
     /// The user who requested the change, for the audit trail. Empty for the control plane itself.
@@ -160,7 +162,8 @@ pub fn pieces(ops: impl IntoIterator<Item = Op>, max_bytes: usize) -> Vec<Vec<Op
     out
 }
 
-/// Creates or replaces a resource. The spec must be canonical already, because `apply` only compares it for equality.
+/// Creates or replaces a resource. The caller must normalize the spec first, because `apply` detects a change by plain equality with the
+/// stored spec.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Put {
     pub key: ResourceKey,
@@ -178,7 +181,7 @@ pub struct Put {
     pub expect: Expect,
 }
 
-/// Precondition of an op on its own key.
+/// A precondition of a put or delete, checked against the resource that the operation writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Expect {
@@ -233,7 +236,7 @@ pub struct Applied {
     pub rejected: Option<(usize, OpError)>,
 }
 
-/// One key that changed.
+/// The change of one resource: its key, and its values before and after.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Change {
     pub key: ResourceKey,

@@ -70,9 +70,11 @@ reasons! {
     ConfigRefused: Warning,
     /// Parts of a proxy's configuration were left out, such as an outbound to a service that does not exist.
     ConfigIncomplete: Warning,
-    /// An application called a service for the first time, and its zone did not send that service in time.
+    /// An application's first call to a service failed, because the zone control plane did not send the on-demand configuration for that
+    /// service to the proxy in time.
     FirstCallFailed: Warning,
-    /// An application called too many mesh addresses that belong to no service. Its proxy now gets the addresses of all services instead.
+    /// An application called too many addresses in the mesh's IP ranges that belong to no service, as a port scanner does. Its proxy now
+    /// gets the full list of service addresses instead of loading them on demand.
     AddressesScanned: Warning,
     /// A proxy got a certificate.
     CertificateIssued: Normal,
@@ -104,11 +106,13 @@ reasons! {
     ResourceCreated: Normal,
     ResourceChanged: Normal,
     ResourceRemoved: Normal,
-    /// A resource is not used: the other end of zone sync rejected it, or it is invalid on this control plane.
+    /// A resource is not in effect. Either the other control plane (global or zone) rejected it during zone sync, or it is invalid on this
+    /// control plane.
     ResourceRefused: Warning,
     /// In a zone: the zone's store rejected resources that the zone generates itself.
     ResourceNotStored: Warning,
-    /// The peer in zone sync no longer has some resources, but their deletion is delayed until a timeout expires or an operator decides.
+    /// Some synced resources no longer exist on the control plane that sent them. This control plane delays deleting its copies until a
+    /// timeout expires or an operator decides.
     RemovalsHeld: Warning,
     NodeStarted: Normal,
     LeaderElected: Normal,
@@ -131,9 +135,9 @@ reasons! {
     RolloutProgressed: Normal,
     /// A rollout has paused and waits for a user's decision.
     RolloutPaused: Warning,
-    /// The changes of a rollout are stored for all zones.
+    /// A rollout has completed, and its changes now apply to all zones.
     RolloutSucceeded: Normal,
-    /// A gate has rolled back a rollout.
+    /// A rollout was rolled back automatically, because a health check (gate) failed.
     RolloutTakenBack: Warning,
     /// A user has aborted a rollout.
     RolloutAborted: Normal,
@@ -141,21 +145,21 @@ reasons! {
     DrainProgressed: Normal,
     /// A zone's drain or undrain has paused and waits for a user's decision.
     DrainPaused: Warning,
-    /// A gate has rolled back a zone's drain or undrain.
+    /// A zone's drain or undrain was rolled back automatically, because a health check (gate) failed.
     DrainRolledBack: Warning,
-    /// The calls of a zone go to other zones.
+    /// A zone's drain has completed: calls that the zone served now go to other zones.
     ZoneDrained: Normal,
-    /// A zone gets all its calls again.
+    /// A zone's undrain has completed: the zone serves its normal traffic again.
     ZoneUndrained: Normal,
     /// A request has started a Deployment that had no replicas.
     ScaledFromZero: Normal,
-    /// Requests were held for a service that did not start.
+    /// Requests waited for a service to scale up from zero replicas, but the service did not start.
     ScaleFromZeroFailed: Warning,
     /// A zone has written its Kubernetes admission webhooks again, after somebody removed or changed them.
     WebhooksRestored: Warning,
     /// A zone cannot register its Kubernetes admission webhooks, so new Pods may get no sidecar.
     WebhooksMissing: Warning,
-    /// A zone cannot send the objects of its Kubernetes cluster to the global control plane.
+    /// A zone cannot send Kubernetes objects with the label `ursa.io/scope: global` to the global control plane.
     GlobalObjectsFailed: Warning,
     /// The global control plane keeps some resources, although their Kubernetes objects no longer exist in the cluster that owns them.
     GlobalResourcesKept: Warning,
@@ -209,7 +213,8 @@ impl Subject {
         }
     }
 
-    /// Whether the subject was synced from another control plane, where it is called `name`. Zone sync appends a hash to the name.
+    /// Whether the subject is a resource that was synced from another control plane, where it is called `name`. The local name differs,
+    /// because zone sync appends a hash to it.
     fn has_original_name(&self, name: &str) -> bool {
         is_hashed_from(&self.name, name) && self.kind.parse::<Kind>().is_ok_and(|kind| kind.descriptor().hashed)
     }
@@ -324,7 +329,7 @@ impl Event {
 pub struct Filter {
     /// The kind of the event's subject.
     pub kind: String,
-    /// The subject's name, either as stored here or as on the control plane that created it.
+    /// The name of the event's subject. For a synced resource, both its local name and its original name match.
     pub name: String,
     /// Matches subjects in this mesh, and the Mesh itself.
     pub mesh: String,

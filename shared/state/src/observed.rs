@@ -1,5 +1,5 @@
-//! The observed tier: facts that are true only while a control plane observes them. Examples are connections, ACKs and, on the global control
-//! plane, the Dataplanes of a zone.
+//! The observed tier: an in-memory store for facts that are true only while a control plane observes them. Examples are connections, ACKs
+//! and, on the global control plane, the Dataplanes of a zone.
 //!
 //! The tier is kept in memory and never written to the Raft log. Writers change it in batches. Readers get immutable views and are woken by a
 //! watch. A reader never sees half of a batch.
@@ -31,7 +31,8 @@ pub use follower::Follower;
 pub use offline::{OBSERVED_AS_OF, ReaderViews};
 pub use subscriptions::{Subscription, subscriptions};
 
-/// Maximum number of batches in the journal of changed keys. A node that is further behind gets full copies.
+/// Maximum number of write batches for which the journal remembers the changed keys. A peer node that is further behind gets a zone's full
+/// state instead of a delta.
 const MAX_JOURNAL: usize = 1_024;
 /// Maximum number of keys in the journal.
 const MAX_JOURNAL_KEYS: usize = 65_536;
@@ -46,7 +47,7 @@ pub struct ObservedView {
     /// Number of batches applied so far. A resource's `mod_revision` is the number of the batch that changed it.
     sequence: u64,
     copies: RedBlackTreeMapSync<Zone, Copy>,
-    /// The keys in each zone's copy.
+    /// An index of the resource keys that belong to each zone.
     members: RedBlackTreeMapSync<(Zone, ResourceKey), ()>,
     /// The journal: for each batch number, the keys that the batch changed. It covers only the zones that this node serves.
     journal: RedBlackTreeMapSync<u64, Arc<Vec<(Zone, ResourceKey)>>>,
@@ -86,8 +87,8 @@ impl ObservedView {
         later.map(|(_, r)| r).take_while(move |r| r.kind() == kind)
     }
 
-    /// Returns the changes of one kind since an older view, ordered by key. This tier has no history, so all resources of the kind are compared.
-    /// Comparing pointers is enough for resources that both views share.
+    /// Returns the changes to resources of one kind since the view `older`, ordered by key. The in-memory tier keeps no history, so this
+    /// compares all resources of the kind. Resources that both views share need only a pointer comparison.
     pub fn changes(&self, older: &Self, kind: Kind) -> Vec<Change> {
         let (mut before, mut after) = (older.list(kind).peekable(), self.list(kind).peekable());
         let mut found = Vec::new();
@@ -172,15 +173,15 @@ pub enum Observation {
     Delete(ResourceKey),
 }
 
-/// Decides whether this node may write a zone's observations. It is called while the tier is locked, so it must be quick, do no I/O, and not call
-/// back into the tier.
+/// Decides whether this node may write a zone's in-memory (observed) resources. It is called while `Observed` is locked, so it must be
+/// quick, do no I/O, and not call `Observed`.
 pub trait Authority: Send + Sync + 'static {
-    /// Returns the epoch of this node's newest claim to serve the zone. Returns `None` if this node has no claim, or knows of a newer claim
-    /// by another node.
+    /// Returns the epoch in which this node most recently took over the sync stream of `zone`. Returns `None` if this node has not taken
+    /// over the zone, or knows that another node took it over later.
     fn claimed(&self, zone: &str) -> Option<u64>;
 }
 
-/// The identity of this node among the nodes that share the tier.
+/// This control plane node's ID and write authority, used when several nodes replicate the in-memory resources.
 struct Node {
     id: u64,
     authority: Arc<dyn Authority>,
@@ -258,12 +259,12 @@ impl Observed {
         merged
     }
 
-    /// Records that node `from` is unreachable. The zone copies that it holds are marked as last confirmed at `as_of`.
+    /// Records that node `from` is unreachable. The data of the zones that it served is marked as last confirmed at `as_of`.
     pub fn lost(&self, from: u64, as_of: Timestamp) {
         self.newest.send_if_modified(|view| copy::lost(view, from, as_of));
     }
 
-    /// Removes the copies of the zones for which `gone` returns true, because their Zones were deleted.
+    /// Removes the in-memory resources of deleted zones. `gone` returns whether the zone with a given name was deleted.
     pub fn forget(&self, gone: impl Fn(&str) -> bool) {
         self.newest.send_if_modified(|view| copy::forget(view, gone));
     }

@@ -29,7 +29,7 @@ impl OriginKind {
 #[serde(rename_all = "camelCase")]
 pub struct HistoryOrigin {
     pub by: OriginKind,
-    /// The id of the old history. `revision` is its last revision that the new history contains.
+    /// The ID of the history before the restore or recovery. The field `revision` is the last revision that was carried over from it.
     pub history: HistoryId,
     pub revision: Revision,
     /// The first revision of the new history.

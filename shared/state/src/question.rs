@@ -1,4 +1,5 @@
-//! Questions about a running proxy that only its Envoy or its zone control plane can answer, and the trait that answers them.
+//! Diagnostic queries (`Question`s) about a running proxy, which only its Envoy or its zone control plane can answer. Also defines the
+//! trait that answers them.
 //!
 //! A zone control plane asks the proxy, or computes the answer itself. A global control plane forwards the question to the zone. No
 //! question changes traffic. Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
@@ -18,7 +19,8 @@ pub const PROXY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a global control plane waits for a zone. It is longer than the zone's own timeout, so that the zone's error can arrive. Kuma's
 /// zones need at most 10 s.
 pub const ZONE_TIMEOUT: Duration = Duration::from_secs(11);
-/// Maximum number of concurrent questions at a control plane. Further ones are refused, because each answer may take [`MAX_ANSWER`] bytes.
+/// Maximum number of concurrent proxy queries on one control plane. Further queries are rejected, because each response may take up to
+/// [`MAX_ANSWER`] bytes of memory.
 pub const MAX_QUESTIONS: usize = 8;
 /// Maximum length of a logger name. Envoy's longest name is half as long.
 const MAX_LOGGER: usize = 64;
@@ -44,7 +46,7 @@ pub enum Question {
     Config { shadow: bool, diff: bool },
     /// The services that the proxy has loaded on demand, as JSON: a [`ursa_model::on_demand::Loaded`].
     Destinations,
-    /// The zone's traffic, as JSON: a [`Window`]. This question and the following ones are about the zone, not about one proxy.
+    /// The zone's traffic statistics, as JSON: a [`Window`]. This variant and the later ones query a whole zone, not one proxy.
     Traffic(Query),
     /// The effect that these resource changes would have on the zone's proxies, as JSON: a `ZonePlan` of the module `survey`.
     Plan { changes: Vec<Planned> },
@@ -224,9 +226,9 @@ pub type Traffic = Pin<Box<dyn Future<Output = Vec<Result<Window, Missing>>> + S
 /// A future that returns the name and the answer of each zone.
 pub type Answers = Pin<Box<dyn Future<Output = Vec<(String, Result<Bytes, NoAnswer>)>> + Send>>;
 
-/// Answers questions about proxies.
+/// Answers diagnostic queries about running proxies, such as config dumps and traffic statistics.
 pub trait Respondent: Send + Sync + 'static {
-    /// Asks about one proxy. Pass `dataplane` as this control plane stores it.
+    /// Runs a query about one proxy. `dataplane` must be the proxy's resource as stored on this control plane.
     fn ask(&self, dataplane: &Resource, question: Question) -> Answer;
 
     /// Returns the traffic of this zone. A global control plane returns that of all zones.

@@ -1,8 +1,9 @@
 //! Starts a new history after a backup was restored or the majority of a group was lost. The new state has the same resources, a new history id and a
 //! much higher revision.
 //!
-//! Invariants: a pair of history id and revision always identifies one state. The new history reuses no revision number of the old history,
-//! unless the old history later advanced by [`GAP`] more revisions. Retained past revisions stay readable.
+//! Invariants: a pair of history ID and revision always identifies one state. The new history starts [`GAP`] revisions after the last known
+//! revision of the old one, so their revision numbers overlap only if the old history advanced by that much more. Retained past revisions
+//! stay readable.
 
 use ursa_model::{ResourceKey, Timestamp};
 
@@ -12,19 +13,19 @@ use crate::{
     state::State,
 };
 
-/// Distance between the last known revision of the old history and the first revision of the new one. It is larger than the number of
-/// writes between any backup and the loss of the store. It is also easy to recognize in a revision number.
+/// The jump in the revision number at a restore or recovery. It is larger than the number of writes that can happen between a backup and
+/// the loss of the store, so revision numbers are not reused. The round value makes the jump easy to recognize.
 pub const GAP: u64 = 1_000_000_000;
 
 /// Parameters of [`State::begin_anew`].
 #[derive(Clone, Debug)]
 pub struct RecoveryOrigin {
     pub by: OriginKind,
-    /// The new history.
+    /// The ID of the new history, which the restore or recovery starts.
     pub history: HistoryId,
     /// The log index at which the new history starts. It is larger than any index that the state has applied.
     pub index: u64,
-    /// The amount that is added to the revision base, and so to every later revision.
+    /// How much all later revision numbers are increased. A revision is a log index plus a base, and this amount is added to the base.
     pub gap: u64,
     pub at: Timestamp,
     /// Resources to delete, because they describe only the old Raft group.
@@ -41,7 +42,7 @@ impl State {
         next.applied_index = next.applied_index.max(anew.index);
         next.revision_base = next.revision_base.saturating_add(anew.gap);
         next.view.history_id = anew.history;
-        // Make sure that the revision increases, because a state from a file may have any revision base.
+        // Make sure that the new revision is greater than the old one. A state that was read from a file may have any `revision_base`.
         let revision = next
             .revision_base
             .saturating_add(next.applied_index)

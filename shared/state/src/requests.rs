@@ -13,15 +13,17 @@ use crate::change::{Applied, RequestId};
 /// Minimum time for which a result is kept, in milliseconds, measured by the timestamps of log entries. A proposal is retried for up to 10
 /// s, and its caller may then retry again with the same id.
 pub const REQUEST_MILLIS: u64 = 60_000;
-/// Minimum number of results that are kept, regardless of age. Without it, one proposer whose clock is far ahead would expire all results.
+/// Minimum number of request results that are kept, regardless of age. Without this minimum, one write from a node whose clock is far ahead
+/// would expire all results.
 pub const MIN_REQUESTS: usize = 8_192;
-/// Maximum number of results, at about 300 bytes each. This covers 10 s at 13,000 changesets per second.
+/// Maximum number of request results that are kept, at about 300 bytes each. This is enough for 10 s of writes at 13,000 changesets per
+/// second.
 pub const MAX_REQUESTS: usize = 131_072;
 
 /// The results of recent requests by id, so that a retry gets the first result. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Requests {
-    /// Never iterate over this map: its order differs between processes.
+    /// The result of each request, by request ID. Never iterate over this map: its order differs between processes.
     answers: HashTrieMapSync<RequestId, Arc<Applied>>,
     /// The requests by log index, oldest first. Their times never decrease.
     order: RedBlackTreeMapSync<u64, Answered>,
@@ -33,7 +35,8 @@ pub(crate) struct Requests {
 struct Answered {
     id: RequestId,
     at: Timestamp,
-    /// The result. It is also stored here, so that writing a snapshot does not need a lookup for each of 100,000 requests.
+    /// The request's result. It duplicates the entry in `answers`, so that writing a snapshot does not need a map lookup for each of
+    /// 100,000 requests.
     answer: Arc<Applied>,
 }
 

@@ -8,7 +8,8 @@
 //! number of blocks  8
 //! blocks                packed history, oldest first, see [`crate::history`]
 //! ```
-//! Format 1 was the JSON alone; it is read, never written. A newer format is refused with an error that names it.
+//! Format 1 consisted only of JSON. It can still be read, but is never written. A snapshot in an unknown, newer format is rejected with an
+//! error that names the format.
 
 use std::{
     io::{Read, Write},
@@ -164,7 +165,7 @@ impl State {
         for changes in document.changes {
             state.view.history.restore(changes);
         }
-        // A snapshot may lack the times of requests. They then get the time of the newest changeset.
+        // A snapshot may have no timestamps for its remembered requests. Such requests get the time of the newest changeset.
         let times = document.request_times.into_iter().chain(std::iter::repeat(document.time));
         for ((index, id, answer), at) in document.requests.into_iter().zip(times) {
             state.requests.remember(index, id, at, Arc::new(answer));

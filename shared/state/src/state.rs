@@ -101,8 +101,8 @@ impl State {
         let revision = self.revision_base.saturating_add(index);
         // The store's time never goes back, even if the proposer's clock does.
         let at = set.at.max(self.view.time);
-        // An op checks its preconditions before it changes anything, so only an atomic changeset with several ops may need a rollback.
-        // Clone the state only in that case, because without a clone the persistent maps can be changed in place.
+        // Clone the state for a rollback only if the changeset is atomic and has several ops. A single op needs no rollback, because it
+        // checks its preconditions before it changes anything. Avoiding the clone lets the persistent maps be changed in place.
         let before = (set.mode == Mode::Atomic && set.ops.len() > 1).then(|| self.clone());
         let mut touched = Touched::new();
         let mut results = Vec::with_capacity(set.ops.len());

@@ -138,12 +138,12 @@ pub struct IdentityAuthority {
     pub identity: String,
     /// Whether the MeshIdentity was created in this zone.
     pub is_local: bool,
-    /// The CA that issues certificates. If it is `None`, `problem` may give the reason.
+    /// The CA that currently issues certificates. If there is none, the field `problem` may give the reason.
     pub ca: Option<Authority>,
     pub problem: Option<String>,
     /// The new CA that a rotation has created. It does not issue certificates yet.
     pub next: Option<Authority>,
-    /// Whether roots that a rotation has replaced are still trusted.
+    /// Whether the root certificates from before a CA rotation are still trusted.
     pub has_old_roots: bool,
     /// Number of connected proxies with a certificate from `ca`. `old_certificates` counts those with a certificate from another CA.
     pub certificates: usize,

@@ -1,7 +1,8 @@
 //! Fast deserialization of internally tagged enums, such as `{"command":"change",...}`.
 //!
-//! Every replica reads every log entry. serde buffers an entry in a tree before it looks for the tag, which takes a third of the time. This crate
-//! writes the tag first, so the content can be read directly. Any other input takes serde's usual path.
+//! Every replica deserializes every log entry, so speed matters. For an internally tagged enum, serde first buffers the whole entry in a
+//! tree, which takes a third of the deserialization time. This crate writes the tag first, so that the content can be read without
+//! buffering. Input with the tag in another position takes serde's usual path.
 use std::{fmt, marker::PhantomData};
 
 use serde::{

@@ -29,8 +29,8 @@ use crate::net::{Peers, Refusal, admission};
 use crate::raft::SnapshotRequests;
 use crate::store::{Inner, Store, size};
 
-/// Interval between hello messages to the other members. A hello lets both nodes detect a configuration mistake. With only Raft's own
-/// messages, just one of them would notice it.
+/// Interval between `hello` requests, in which a Raft node identifies itself to the other members. A `hello` lets both sender and receiver
+/// detect a misconfiguration. With Raft messages alone, only one of the two would notice it.
 const HELLO_PERIOD: Duration = Duration::from_secs(2);
 /// Minimum and maximum backoff between retries, such as those to set or store the history id.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -173,8 +173,8 @@ async fn health(
 /// Publishes the id of the current leader, and detects when the Raft core has stopped. This is the only place that records a panic of the
 /// core.
 ///
-/// In a single-node store, it stops openraft's clock while this node leads, because nobody receives heartbeats and leadership does not expire. In a
-/// group, [`clock`] decides when the clock runs.
+/// In a single-node store, this task also stops openraft's tick timer while the node is leader, because nobody receives heartbeats and
+/// leadership does not expire. With several nodes, [`clock`] decides when the timer runs.
 async fn leader(inner: Weak<Inner>, mut metrics: crate::raft::ServerMetrics, leader: watch::Sender<Option<u64>>) {
     loop {
         let now = metrics.borrow_watched().current_leader;
@@ -196,7 +196,7 @@ async fn leader(inner: Weak<Inner>, mut metrics: crate::raft::ServerMetrics, lea
     }
 }
 
-/// Stores the id of the history in the data folder as soon as it is known.
+/// Writes the store's history ID to the data folder as soon as the ID is known.
 async fn history(inner: Weak<Inner>, mut views: watch::Receiver<View>, tasks: Tasks, closing: CancellationToken) {
     if views.wait_for(|view| view.history_id() != HistoryId::default()).await.is_err() {
         return;
@@ -290,7 +290,8 @@ async fn grow(inner: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, 
     }
 }
 
-/// Sends hello messages to the other members periodically. Each member checks that this node's data folder is the one that it has recorded.
+/// Periodically sends a `hello` request, which identifies this node, to the other Raft members. Each receiver checks that this node still
+/// has the data folder that the receiver has recorded for it.
 async fn hellos(peers: Peers, closing: CancellationToken) {
     let mut ticker = heartbeat::every_spread(HELLO_PERIOD, &closing);
     while ticker.tick().await {

@@ -12,14 +12,14 @@ use super::{
     zones::{self, Lag},
 };
 
-/// Default time for which each step is watched.
+/// Default bake time: how long each step of a drain is monitored before the next step begins.
 const BAKE: Duration = Duration::from_secs(60);
 /// Default of [`Request::extra_latency`]: a round trip between two continents.
 const EXTRA_LATENCY: Duration = Duration::from_millis(200);
-/// Limits of the bake time. Sidecars report their calls every 2 s at best.
+/// Minimum and maximum bake time (how long each step is monitored). Sidecars report their call statistics at most once every 2 s.
 const BAKE_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(3600);
-/// Minimum and maximum duration of a drill. A new leader needs the zones' per-minute traffic data for the baseline, and zones keep that
-/// data for only one day.
+/// Minimum and maximum duration of a drill (a drain that is undone automatically). The maximum exists because a new leader must read the
+/// traffic statistics from before the drill, and zones keep those for only one day.
 const DRILL_LIMITS: RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(12 * 3600);
 const EXTRA_LATENCY_LIMITS: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(60);
 
@@ -29,13 +29,13 @@ const EXTRA_LATENCY_LIMITS: RangeInclusive<Duration> = Duration::ZERO..=Duration
 pub struct Request {
     /// Return the plan, and do not start the drain.
     pub dry_run: bool,
-    /// How long each step is watched.
+    /// How long each step of the drain is monitored before the next step begins.
     pub bake: Option<GoDuration>,
-    /// The latency that a call may gain before the gate for slow calls counts the call as slow.
+    /// How much longer than before a call may take during the drain without counting as slow.
     pub extra_latency: Option<GoDuration>,
-    /// Gates that must not stop the drain.
+    /// The health checks (gates) to ignore. Their failure does not stop the drain.
     pub ignore: Option<BTreeSet<Gate>>,
-    /// Makes the drain a drill: the calls come back after the zone has been drained for this time.
+    /// If set, the drain is a drill: traffic returns to the zone automatically after the zone has been drained for this duration.
     #[serde(rename = "for")]
     pub drill: Option<GoDuration>,
     /// Move all calls at once, without steps and gates.
@@ -91,7 +91,7 @@ impl Request {
         if found.is_empty() { Ok(()) } else { Err(Refusal::Invalid(found)) }
     }
 
-    /// Returns the state in which a drain begins or continues, or `None` if the zone is drained already.
+    /// Returns the record to store in order to begin or continue a drain. Returns `None` if the zone is already drained.
     ///
     /// # Errors
     /// [`Refusal::Conflict`].
@@ -113,7 +113,7 @@ impl Request {
         Ok(Some(self.start(record, Goal::Drain, catalog, now)))
     }
 
-    /// Returns the state in which an undrain begins or continues, or `None` if the zone has all its calls already.
+    /// Returns the record to store in order to begin or continue an undrain. Returns `None` if no traffic is shifted away from the zone.
     ///
     /// # Errors
     /// [`Refusal::Conflict`].
@@ -128,8 +128,8 @@ impl Request {
         Ok(Some(self.start(stored, Goal::Undrain, catalog, now)))
     }
 
-    /// Returns the record that starts moving calls towards `goal`. If `record` is already active with the same goal, its current step is
-    /// watched again, and settings that the request omits keep their values.
+    /// Returns the record that starts moving traffic towards `goal`. If `record` is already active with the same goal, monitoring of its
+    /// current step restarts, and settings that the request omits keep their values.
     fn start(&self, mut record: Record, goal: Goal, catalog: &Catalog, now: Timestamp) -> Record {
         let continues = record.is_active() && record.goal == goal;
         if !continues {

@@ -45,7 +45,7 @@ pub(super) struct Spanning {
 #[derive(Debug, Default)]
 pub(super) struct Services {
     pub(super) spanning: Vec<Spanning>,
-    /// Maps a mesh and a name that callers use for a service to the service's index in `spanning`.
+    /// Index into `spanning`. The key is a mesh and one of the names under which callers reach the service.
     called_as: BTreeMap<(String, Callee), usize>,
     /// The zone's services that have ready instances and are not part of a multi-zone service.
     pub(super) alone: Vec<Arc<Resource>>,
@@ -138,7 +138,7 @@ impl Services {
                 };
                 service.unable.insert(format!("{other} {why}"));
             }
-            // If a label joined the services into a multi-zone service, callers also reach it under the name of each member.
+            // A multi-zone service that was generated from a label is also reachable under the name of each of its member services.
             let joined = own.iter().chain(&others).filter(|_| Group::of_generated(multi).is_some());
             for name in joined.map(|member| callee(member)).chain([callee(multi)]) {
                 self.called_as.insert((mesh.to_owned(), name), self.spanning.len());
@@ -194,8 +194,8 @@ impl Services {
         self.called_as.keys().map(|(_, callee)| callee)
     }
 
-    /// Returns the index in `spanning` of the service that an edge calls. Returns `None` if the edge names a zone other than the caller's,
-    /// because such calls cannot move.
+    /// Returns the index in `spanning` of the service that `edge` (a caller and a callee) leads to. Returns `None` if the caller explicitly
+    /// addresses another zone, because a drain cannot redirect such calls.
     pub(super) fn index_of(&self, edge: &Edge) -> Option<usize> {
         let index = self.called_as.get(&(edge.mesh.clone(), edge.to.without_port())).copied();
         index.filter(|_| edge.to.zone.is_empty() || edge.to.zone == edge.from.zone)

@@ -22,14 +22,14 @@ use crate::{
     waves::some_of,
 };
 
-/// Maximum seconds for which a step waits for a zone, or for an obstacle to end.
+/// Maximum seconds for which a step of a drain waits for a zone to apply the step, or for another blocking problem to clear.
 const MAX_WAIT_SECONDS: u64 = 60;
 /// Delay in seconds after a gate first fails. Only calls after this delay can confirm the failure, because a restart of one instance fails
 /// calls only briefly.
 const CONFIRM_AFTER: u64 = 2;
 /// Maximum seconds between two checks of the calls.
 const LONGEST_PAUSE: u64 = 5;
-/// Seconds before the baseline is requested again from zones that have not reported it.
+/// Retry interval in seconds for fetching the baseline (the traffic statistics from before the drain) from zones that have not sent it.
 const BASELINE_AGAIN: u64 = 30;
 /// Minimum and maximum length, in seconds, of the final sample that must show that the drained zone gets no more calls. Sidecars report
 /// every 2 to 30 s.
@@ -40,13 +40,13 @@ const LEFT_BELOW: f64 = 0.05;
 /// Seconds at the start of a step that are left out of the step's statistics. During that time, sidecars still report calls that were made
 /// before the step.
 const REPORT_DELAY: u64 = 3;
-/// Maximum number of zones in one period of a report.
+/// Maximum number of zones that a drain's report lists for one period of time.
 const REPORTED_ZONES: usize = 8;
 
 /// Watches one drain on the leader and decides its next step. It holds only state that a new leader can rebuild.
 #[derive(Debug, Default)]
 pub struct Supervisor {
-    /// The start time of the drain or undrain that `baseline` belongs to.
+    /// The start time of the drain or undrain for which `baseline` was collected.
     started: String,
     baseline: Baseline,
     baseline_asked: Option<Timestamp>,
@@ -62,7 +62,7 @@ struct StepWatch {
     last_look: Timestamp,
     /// When the supervisor first saw that all zones had stored the step.
     since: Option<Timestamp>,
-    /// After a gate has failed: the time from which new calls must confirm the failure.
+    /// Set after a health check (gate) has failed once. The failure counts only if calls made after this time fail the same check.
     confirm_from: Option<Timestamp>,
 }
 
@@ -150,8 +150,8 @@ impl Supervisor {
         }
     }
 
-    /// Returns the gates' findings for the calls in `sample`. Failures inside the draining zone are ignored, because a zone is often
-    /// drained for that very reason.
+    /// Runs the health checks (gates) on the calls in `sample`, and returns the problems found. Failures inside the draining zone are
+    /// ignored, because such failures are often the reason for the drain.
     fn findings(&self, check: &Check<'_>, mut sample: Sample) -> Vec<Finding> {
         let Drain { zone, record, .. } = check.drain;
         let is_fault_of_zone = |edge: &Edge, counts: &Counts| {
@@ -207,7 +207,8 @@ impl Supervisor {
             (_, Goal::Drain) => "draining",
             (_, Goal::Undrain) => "undraining",
         };
-        // The history has whole minutes, so subtract one minute to exclude calls from before the step.
+        // Older traffic statistics have a resolution of one minute. Shorten a long window by one minute to exclude calls from before the
+        // step.
         let elapsed = seconds(record.step_started(), check.now).saturating_sub(REPORT_DELAY);
         let window = elapsed.min(RECENT).max(elapsed.saturating_sub(60)).min(Query::MAX_WINDOW);
         record.add_period(check.period(name, record.shift.percent, &check.last(window).await));
@@ -216,7 +217,7 @@ impl Supervisor {
 }
 
 /// Returns a message about the zones that have not applied the current step yet. An undrain does not wait for other zones that are offline
-/// or do not support drains, because they do no harm.
+/// or do not support drains, because such zones do no harm.
 fn lag(drain: &Drain, catalog: &Catalog) -> Option<String> {
     let matters = |(zone, lag): &(&str, Lag)| match (lag, drain.record.goal) {
         (Lag::Behind, _) => true,
@@ -328,7 +329,8 @@ impl Check<'_> {
         Some(record)
     }
 
-    /// Pauses the drain because of an obstacle. A drill does not wait for a user: it fails, and its calls move back.
+    /// Pauses the drain because it cannot continue. A drill (a temporary drain) is not paused: it fails, and traffic moves back to the
+    /// zone.
     fn stop(&self, mut record: Record, why: &str) -> Record {
         if record.drill.is_some() && record.goal == Goal::Drain {
             record.problem = Some(why.to_owned());
@@ -338,7 +340,7 @@ impl Check<'_> {
         record
     }
 
-    /// Ends a drill: its calls come back in steps.
+    /// Ends a drill (a temporary drain): starts moving traffic back to the zone in steps.
     fn bring_back(&self, mut record: Record, why: &str) -> Record {
         if self.is_zone_online() {
             record.turn(Goal::Undrain, self.now);

@@ -142,7 +142,7 @@ fn only_calls_that_the_changes_apply_to_count() {
             json!({"targetRef": target, "rules": [{"default": {"idleTimeout": "1s"}}]}),
         )
     };
-    // Calls to `payments` fail in each case. Nobody calls `web`.
+    // In every case, calls to `payments` fail. No service calls `web`, so a change to `web` cannot be tested.
     for (workload, phase) in [("payments", Phase::TakenBack), ("search", Phase::Succeeded), ("web", Phase::Paused)] {
         let mut mesh = Mesh::new(3, USUAL);
         mesh.changed.failed = 0.5;

@@ -57,7 +57,8 @@ pub(super) struct Mesh {
     /// Whether the sidecars count the outcome of each call.
     pub(super) has_outcomes: bool,
     pub(super) offline: BTreeSet<&'static str>,
-    /// The number of calls that the changes made worse. `all` counts all calls since the rollout began.
+    /// The number of simulated calls that the rollout's changes have harmed. The field `all` is the total number of calls since the rollout
+    /// began.
     pub(super) hurt: f64,
     pub(super) all: f64,
 }
@@ -235,7 +236,8 @@ impl Mesh {
             let percent = rollout
                 .as_ref()
                 .map_or(0, |rollout| percent_in(rollout.spec.first_waves(rollout.status.wave), zone));
-            // Model a wave of `percent` % by changing all calls in that share of the seconds.
+            // Simulate a wave that changes `percent` % of the proxies: in `percent` % of the simulated seconds, all calls behave as
+            // changed.
             let is_changed = service == "payments" && self.seconds.len() * 37 % 100 < percent.into();
             let calls = if is_changed { self.changed } else { self.usual };
             let mut counts = Counts::default();

@@ -1,4 +1,4 @@
-//! Rollouts in a simulated mesh: the real state and supervisor, made-up calls.
+//! Tests rollouts in a simulated mesh. The stored state and the supervisor are the real code, and the calls are simulated.
 
 mod ca;
 mod drain;

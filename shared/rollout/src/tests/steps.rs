@@ -1,4 +1,4 @@
-//! The life of a rollout: waves, pauses, a new leader, other writers.
+//! Tests the life cycle of a rollout: waves, pauses, leader changes and concurrent writes.
 
 use ursa_model::{Kind, kind::rollout::Phase};
 use ursa_state::Op;
@@ -82,7 +82,8 @@ fn a_new_leader_watches_the_whole_wave_and_compares_with_the_time_before_it() {
     mesh.pass(290);
     assert_eq!(mesh.status().wave, 1);
 
-    // Each leader is replaced before it can confirm a failed gate. This continues for longer than the length of a baseline.
+    // Replace the leader every second, so that no leader has time to confirm a failed health check. Continue until the calls from before
+    // the wave are older than the length of a baseline.
     mesh.changed.failed = 0.5;
     for _ in 0..320 {
         mesh.supervisor = Supervisor::default();

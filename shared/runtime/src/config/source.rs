@@ -46,7 +46,7 @@ impl Layer {
         }
     }
 
-    /// Merges this layer into `below`. The values of this layer win.
+    /// Merges this layer's values into the map `below`. If both have a key, this layer's value is used.
     pub(super) fn cover(&self, below: &mut Map<String, Value>) {
         cover(&self.values, below);
     }
@@ -89,7 +89,7 @@ fn cover(values: &Map<String, Value>, below: &mut Map<String, Value>) {
     }
 }
 
-/// Removes the value, and returns how many keys of `path` led to it.
+/// Removes the value at `path`, or a plain value at a prefix of `path`. Returns the length of the path to the removed value.
 fn remove(values: &mut Map<String, Value>, path: &[String]) -> Option<usize> {
     let (first, rest) = path.split_first()?;
     match values.get_mut(first)? {
@@ -138,8 +138,8 @@ pub(super) fn of_process(problems: &mut Vec<String>) -> Vec<(String, String)> {
     variables
 }
 
-/// Whether Kubernetes set the variable. Kubernetes describes every Service in variables that begin with the Service's name, so the variables of a
-/// Service `ursa-global` look like Ursa's settings.
+/// Whether Kubernetes injected this environment variable. Kubernetes adds variables for every Service, prefixed with the Service's name.
+/// For a Service `ursa-global` they begin with `URSA_`, and so look like Ursa's settings.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let is_link = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
     let of_port = name.contains("_PORT_") && ["_TCP", "_UDP", "_SCTP"].iter().any(|protocol| name.contains(protocol));

@@ -3,8 +3,8 @@
 //! The error describes the first problem: which key is wrong, and what a correct value looks like. It uses the user's terms, and never
 //! contains phrases of serde or names of Rust types.
 //!
-//! A scalar is converted to the type that the field needs, with or without quotes, because variables of the environment are always text. Only text
-//! fields require text, since a number does not preserve how it was written (`2.10`, `007`).
+//! A scalar is converted to the type that the field needs, whether or not it is quoted, because environment variables are always strings.
+//! The exception is a string field, which rejects a number: a parsed number has lost its spelling (`2.10`, `007`).
 use std::fmt;
 
 use serde::de::value::StringDeserializer;
@@ -80,7 +80,7 @@ fn shown_path(path: &[String]) -> String {
 
 /// The known name that was probably meant, if one is similar enough. `dataDir` and `data-dir` are similar to `data_dir`.
 fn nearest(wrong: &str, known: &[&'static str]) -> Option<&'static str> {
-    /// Minimum similarity. Below it, two names share little more than a few letters.
+    /// Minimum similarity (0 to 1) between a misspelt name and a known name for the known name to be suggested.
     const NEAR: f64 = 0.8;
     let wrong = wrong.to_lowercase();
     let near = known.iter().map(|name| (strsim::jaro_winkler(&wrong, name), *name));

@@ -33,14 +33,14 @@ fn reason(text: &str, error: &Error) -> String {
     }
     let (line, column) = (error.line(), error.column());
     let position = match column {
-        // The parser stopped after the end of a line.
+        // Column 0 means that the parser stopped just after a line break, so report the previous line.
         0 => format!(" at line {}", line.saturating_sub(1)),
         _ => format!(" at line {line} column {column}"),
     };
     let told = error.to_string();
     let what = match error.classify() {
         Category::Eof => CUT.to_owned(),
-        // `Unique` wrote these messages. serde_json has appended the position.
+        // Data errors come from our own `Unique` deserializer, so keep their text. Only remove the position that serde_json has appended.
         Category::Data => told.strip_suffix(&position).unwrap_or(&told).to_owned(),
         Category::Syntax | Category::Io if told.starts_with("recursion limit") => return too_deep(MAX_DEPTH),
         Category::Syntax | Category::Io => syntax(&told, next(text, error)).to_owned(),

@@ -2,7 +2,7 @@
 use super::*;
 use serde_json::{Value, json};
 
-/// Phrases of serde_json, of the YAML parser, and of specifications that users do not read.
+/// Jargon from serde_json, the YAML parser and the format specifications. Error messages for users must not contain it.
 const FOREIGN: [&str; 24] = [
     "expected",
     "trailing",
@@ -43,7 +43,7 @@ fn mismatch(parsed: Result<Value, String>, text: &str, wanted: &str) -> Option<S
     if !told.contains(wanted) {
         return Some(format!("{text:?}: {told}"));
     }
-    // Quoted parts come from the user's text, so they are not checked.
+    // Check only the text outside backticks. The text inside backticks is quoted from the user's document.
     let ours: String = told.split('`').step_by(2).collect();
     let foreign: Vec<_> = FOREIGN.iter().filter(|phrase| ours.contains(**phrase)).collect();
     (!foreign.is_empty()).then(|| format!("{text:?}: {foreign:?} in {told}"))

@@ -47,7 +47,7 @@ pub fn all_from_yaml(text: &str) -> Result<Vec<Value>, String> {
         .collect()
 }
 
-/// Rejects a document that was parsed as a single string only because it has a no-break space after a key.
+/// Rejects a document that has a no-break space after a key's colon. YAML parses such a document as one string instead of a map.
 fn without_pasted_marks(text: &str, value: Value) -> Result<Value, String> {
     match value.is_string().then(|| pasted_mark(text)).flatten() {
         Some(why) => Err(why),
@@ -55,7 +55,7 @@ fn without_pasted_marks(text: &str, value: Value) -> Result<Value, String> {
     }
 }
 
-/// Describes the first trace of copy and paste from a web page or a chat: a Markdown code fence, or a no-break space where YAML needs a
+/// Returns a message about the first copy-and-paste artifact in `text`: a Markdown code fence, or a no-break space where YAML needs a
 /// normal space.
 fn pasted_mark(text: &str) -> Option<String> {
     text.lines().zip(1..).find_map(|(line, number)| {

@@ -1,4 +1,4 @@
-//! Handles one accepted connection: TLS handshake, choice of the protocol, requests, end. The app gets each request with a
+//! Handles one accepted connection: the TLS handshake, protocol selection, requests and closing. The app gets each request with a
 //! [`ConnectionInfo`]. Every phase before the first request has a deadline.
 use std::convert::Infallible;
 use std::future::Future;
@@ -74,7 +74,7 @@ impl Drop for Open {
 impl Server {
     /// Waits for a handshake slot, then performs the TLS handshake.
     async fn handshake(&self, acceptor: &TlsAcceptor, stream: TcpStream) -> io::Result<Box<TlsStream<TcpStream>>> {
-        // Give the peer a slot only after it has sent something.
+        // Wait for the peer's first bytes before acquiring a handshake permit, so that an idle connection does not hold one.
         stream.readable().await?;
         let turn = self.turns.acquire().await;
         let mut accepting = std::pin::pin!(acceptor.accept(stream));
@@ -191,7 +191,8 @@ where
     }
 }
 
-/// Returns hyper's settings, and whether the protocol is known. If it is not, the first bytes decide, within a deadline.
+/// Returns hyper's connection builder, and whether the HTTP version is already known. If it is not known, hyper detects it from the
+/// client's first bytes, which must arrive before a deadline.
 fn builder(alpn: Option<&str>, server: &Server) -> (auto::Builder<StreamTasks>, bool) {
     let limits = &server.limits;
     let builder = auto::Builder::new(StreamTasks {

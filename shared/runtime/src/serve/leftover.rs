@@ -4,8 +4,8 @@
 //! 8.1), and curl 7.88 reports the reset instead of the response. On HTTP/1.1, closing a connection with unread bytes can have the same
 //! effect.
 //!
-//! Discarding is limited in bytes and time. It never happens while the handler still reads, since a gRPC stream continues after its
-//! response has begun.
+//! Discarding has a size limit and a time limit. Nothing is discarded while the handler still holds the body, because a gRPC handler keeps
+//! reading after its response has begun.
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -30,7 +30,7 @@ const AFTER_ANSWER_TIME: Duration = Duration::from_secs(10);
 /// Holds the unread rest of a request body, if the handler drops the body before its end.
 pub(super) struct Leftover(Arc<Mutex<Option<Incoming>>>);
 
-/// The body as the app sees it.
+/// The request body that the handler receives. If the handler drops it early, the unread rest is saved so that it can be discarded.
 struct Watched {
     /// The body, or `None` once it has ended.
     inner: Option<Incoming>,
@@ -82,7 +82,8 @@ impl Drop for Watched {
 /// The properties of a request that decide whether the rest of its body may be discarded.
 pub(super) struct RequestInfo {
     version: Version,
-    /// The client sent `Expect`. It sends its body only after `100 Continue`, and not after a final response.
+    /// The client sent an `Expect` header. Such a client waits for `100 Continue` before it sends the body, and sends no body after a final
+    /// response.
     waits: bool,
     grpc: bool,
 }

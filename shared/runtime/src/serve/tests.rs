@@ -432,7 +432,8 @@ impl Frames {
         (head[3], head[4], length)
     }
 
-    /// Records the stream's frames. After the response it sends a ping, and stops at the ping's reply.
+    /// Reads and records frames until the response is complete. Then sends a ping and reads until the ping is acknowledged, to catch frames
+    /// that follow the response.
     async fn until_settled(&mut self) -> Vec<u8> {
         let mut seen = Vec::new();
         loop {

@@ -4,7 +4,7 @@ use tokio::time::Instant;
 
 const GRACE: Duration = Duration::from_secs(10);
 
-/// A source without signals. Real signals would reach all tests of this process.
+/// A signal source that never fires. Tests cannot use real signals, because those would reach every test in the process.
 struct NoSignal;
 
 impl SignalSource for NoSignal {

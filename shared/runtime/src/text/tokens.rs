@@ -1,7 +1,8 @@
 //! Extracts a token (or key) from text that a user copied from a terminal, a mail, a header or a secret store.
 //!
-//! Quotes and white space around the token are ignored. An error says how to correct the text, and never contains any part of the token. A damaged
-//! token is detected here, because a server could only refuse it. The control plane decides whether a complete token is valid.
+//! Quotes and white space around the token are ignored. An error says how to correct the text, and never contains any part of the token. A
+//! truncated or malformed token is detected here, because a server would reject it without saying what is wrong. Whether a well-formed
+//! token is valid is for the control plane to decide.
 //!
 //! Source: RFC 7515, 3.1 (three parts in base64url, joined by dots); Kuma signs tokens with RS256.
 use base64::Engine;
@@ -16,7 +17,8 @@ const SCHEME: &str = "bearer ";
 const DOTS: usize = 2;
 /// Prefix of every JWT: `{"` in base64url.
 const JWT: &str = "eyJ";
-/// Minimum length and length step of an RSA signature, in bytes. A signature is as long as its key: at least 1024 bits, in steps of 256 bits.
+/// The plausible lengths of an RSA signature in bytes, as (minimum, step). A signature is as long as its key, and keys have at least 1024
+/// bits, in multiples of 256 bits.
 const RSA_BYTES: (usize, usize) = (128, 32);
 
 /// Why a text is not a usable token.

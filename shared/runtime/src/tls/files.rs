@@ -1,4 +1,4 @@
-//! The four files of a server's TLS folder: checks, creates and renews them.
+//! Checks, creates and renews the files in a server's TLS folder: `ca.crt`, `ca.key`, `server.crt` and `server.key`.
 //!
 //! The key is written before the certificate that needs it. An existing CA is never replaced, because clients trust it.
 use std::collections::BTreeSet;
@@ -55,7 +55,7 @@ fn load_folder(dir: &Path, sans: &[String], now: OffsetDateTime) -> Result<Loade
     let (ca_cert, ca_key) = (dir.join("ca.crt"), dir.join("ca.key"));
     let (cert, key) = (dir.join("server.crt"), dir.join("server.key"));
     if !ca_cert.exists() {
-        // Create the CA even if its key exists. A crash between the two writes leaves a key without a certificate.
+        // Create a new CA even if `ca.key` exists. A crash after writing the key and before writing the certificate leaves only the key.
         make_ca(&ca_cert, &ca_key, now)?;
     }
     let ca_pem = read_pem(&ca_cert)?;

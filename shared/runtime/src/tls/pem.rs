@@ -50,7 +50,7 @@ pub(super) fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, String> 
     }
 }
 
-/// Describes the content of a text that lacks the expected section.
+/// Describes what a PEM text contains instead of the expected certificate or key, for an error message.
 fn instead(text: &str) -> String {
     let labels: Vec<&str> = text
         .lines()

@@ -31,8 +31,8 @@ pub fn reason(error: &(dyn StdError + 'static)) -> String {
 pub fn cause(error: &(dyn StdError + 'static)) -> Cause {
     match handshake(error) {
         Some(Error::InvalidCertificate(_)) => Cause::Certificate,
-        // If the server requires a client certificate, the port is wrong too. Only the port for connections between control plane nodes
-        // requires one.
+        // `CertificateRequired` also means that the client used the wrong port. Only the port for connections between control plane nodes
+        // requires a client certificate.
         Some(
             Error::InvalidMessage(_)
             | Error::NoApplicationProtocol

@@ -90,7 +90,7 @@ fn bad_input_has_typed_errors() {
     assert!(der.contains("openssl x509 -inform der"), "{der}");
 }
 
-/// `openssl req -x509` makes a server certificate that is also a CA.
+/// A client must accept a third-party server whose certificate is itself the trusted CA. `openssl req -x509` creates such certificates.
 #[test]
 fn a_server_of_others_may_have_the_given_certificate_itself() {
     let mut params = rcgen::CertificateParams::new(sans(&["sso.example"])).unwrap();
@@ -196,7 +196,7 @@ fn files_are_read_as_they_are_meant_and_a_wrong_one_is_named() {
     );
 }
 
-/// Two CAs are in one file, and each begins with a byte-order mark.
+/// Both CAs of a bundle must be read, even if each begins with a byte-order mark.
 #[test]
 fn no_ca_of_a_bundle_is_lost() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
@@ -210,7 +210,8 @@ fn no_ca_of_a_bundle_is_lost() {
     assert_eq!(given(bundle.as_bytes()).unwrap().len(), 2);
 }
 
-/// A node was down until after its certificate had expired.
+/// The error for an expired operator-provided certificate must name the file and the remedy. This happens when a node restarts after a long
+/// downtime.
 #[test]
 fn an_expired_file_of_the_operator_is_named_with_the_way_out() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,8 +1,9 @@
 //! Decides which servers a client accepts. The server's certificate must either be signed by a trusted CA, or be one of the trusted
 //! certificates itself.
 //!
-//! Name and validity are always checked. The second case exists because Kuma 2.14 makes one self-signed certificate at its first start that is both
-//! CA and server certificate. WebPKI refuses a CA as a server's certificate, although it is exactly what the operator configured (docs/guides/migrate-from-kuma.md).
+//! The server name and the validity period are always checked. A trusted certificate is accepted as a server certificate because of Kuma
+//! 2.14: at its first start, it creates one self-signed certificate that is both CA and server certificate. WebPKI rejects a CA as a server
+//! certificate, even if the operator configured exactly that certificate (docs/guides/migrate-from-kuma.md).
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -18,7 +19,7 @@ use super::{Error, given, provider, unusable_ca};
 struct PinnedOrSignedVerifier {
     certificates: Vec<CertificateDer<'static>>,
     signed: Arc<WebPkiServerVerifier>,
-    /// Server names that are accepted in addition to the one that the client used.
+    /// Additional names for which a server's certificate may be valid, instead of the name that the client connected to.
     names: Vec<ServerName<'static>>,
 }
 

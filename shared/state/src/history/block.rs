@@ -1,4 +1,4 @@
-//! A block of packed revisions: compressed, with an index that tells whether a key may have changed in it.
+//! A compressed block of old store revisions. Each block has an index that tells whether a given key may have changed in those revisions.
 //!
 //! Each change stores only the old value. The new value is the old value of the next change of the same key, or the current value if there
 //! is no later change.
@@ -38,7 +38,7 @@ pub(crate) struct Head {
     pub(crate) revisions: u32,
     /// Size of the data before compression.
     pub(crate) bytes: u32,
-    /// The newest global revision in the block.
+    /// Set only in a zone's store: the newest revision of the global control plane that the block's revisions record.
     pub(crate) global: Option<GlobalRevision>,
     /// The sorted [`hash`]es of the keys that changed.
     keys: Box<[u32]>,
@@ -218,7 +218,7 @@ fn part(input: &mut impl Read) -> Result<Vec<u8>, Damaged> {
 mod tests {
     use super::*;
 
-    /// Blocks that any earlier version wrote must stay readable.
+    /// A golden test of the block encoding. Blocks that any earlier version of Ursa wrote must stay readable.
     #[test]
     fn golden_change() {
         let change = PackedChange {

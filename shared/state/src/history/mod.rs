@@ -1,12 +1,12 @@
-//! Stores the changes of each revision. The newest revisions are kept as they were applied, and older ones are packed into blocks.
+//! Stores the changes of each revision. The newest revisions are kept uncompressed, and older ones are compressed ("packed") into blocks.
 //! [`crate::past`] reads them.
 //!
 //! The stored history depends only on the calls that add and forget revisions, so every replica packs the same revisions into the same blocks.
 //! Clones share all data. Memory is always bounded ([`MAX_REVISIONS`], [`MAX_BYTES`]). `apply` never reads a block.
 //!
-//! Memory per revision, besides its log entry: each of the newest [`RECENT`] revisions takes 2 to 4 KiB for its old values. An older revision
-//! keeps its old values as packed JSON, with 4 bytes of index per change. That is 90 to 250 bytes for policies of half a KiB, as measured by
-//! `tests/it/history_cost.rs`.
+//! Memory use per revision, not counting its Raft log entry: each of the newest [`RECENT`] revisions takes 2 to 4 KiB for the values that
+//! it replaced. An older revision stores those values as compressed JSON, plus 4 bytes of index per change. For policies of half a KiB, an
+//! older revision takes 90 to 250 bytes, as measured by `tests/it/history_cost.rs`.
 mod block;
 #[cfg(test)]
 mod tests;
@@ -23,20 +23,22 @@ use crate::{
 
 pub(crate) use block::{Block, Damaged, Packed, PackedChange, hash};
 
-/// Number of recent revisions that stay unpacked. Watchers, resuming zones and the cache catch up from these.
+/// Number of recent revisions that are kept uncompressed. Watchers, reconnecting zones and the cache read these revisions to catch up.
 pub const RECENT: usize = 10_000;
-/// Maximum number of changes in the recent revisions, since one revision may change many resources. The newest revision stays unpacked in any case.
+/// Maximum total number of resource changes in the uncompressed recent revisions. This limit is needed because one revision may change many
+/// resources. The newest revision is never compressed, even if it exceeds the limit.
 const RECENT_CHANGES: usize = 50_000;
-/// Maximum size of the old values in the recent revisions, since 10,000 changes of a large resource would fill the memory. The newest revision stays
-/// unpacked in any case.
+/// Maximum total size of the replaced values that the uncompressed recent revisions keep. Without it, 10,000 changes of a large resource
+/// would fill the memory. The newest revision is never compressed, even if it exceeds the limit.
 const RECENT_BYTES: u64 = 256 << 20;
 /// Number of revisions in a block. A block is large enough to compress well, and small enough to unpack in much less than a millisecond.
 const BLOCK: usize = 64;
-/// Maximum size of the old values in a block, which is packed and unpacked as a whole. A block with one revision may be larger.
+/// Maximum uncompressed size of the replaced values in one history block. It limits the work per block, which is compressed and
+/// decompressed as a whole. A block with a single revision may be larger.
 const BLOCK_BYTES: u64 = 4 << 20;
 /// Maximum number of revisions that are kept, regardless of the configured retention.
 pub const MAX_REVISIONS: u64 = 1_000_000;
-/// Maximum uncompressed size of the old values in all blocks, regardless of the configured retention.
+/// Maximum uncompressed size of the replaced resource values in all history blocks, regardless of the configured retention.
 pub const MAX_BYTES: u64 = 1 << 30;
 
 /// The size limits of a [`History`]. Only tests use other values than the defaults.
@@ -69,7 +71,8 @@ impl Default for HistoryLimits {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistorySize {
     pub revisions: u64,
-    /// Size of the old values in blocks before compression. `packed_bytes` is the size of the blocks themselves.
+    /// Size of the replaced resource values in the compressed history blocks, before compression. `packed_bytes` is the size after
+    /// compression.
     pub bytes: u64,
     pub packed_bytes: u64,
     pub blocks: u64,
@@ -106,7 +109,7 @@ impl History {
         Self { floor, ..Self::default() }
     }
 
-    /// Adds a recent revision from a snapshot, without packing.
+    /// Adds a revision to the uncompressed part of the history, without enforcing any limit. Used when a snapshot is loaded.
     pub(crate) fn restore(&mut self, entry: Arc<RevisionChanges>) {
         self.recent_changes += entry.changes.len();
         self.recent_bytes += old_values(&entry);
@@ -129,7 +132,7 @@ impl History {
         }
     }
 
-    /// Moves the oldest recent revisions, but never the newest, into a block.
+    /// Compresses the oldest uncompressed revisions into a block. The newest revision always stays uncompressed.
     fn pack(&mut self) {
         let most = self.window.block.min(self.recent.size().saturating_sub(1));
         let mut bytes = 0;
@@ -192,7 +195,7 @@ impl History {
         recent.or_else(|| self.blocks.last().map(|(r, b)| (*r, Timestamp(b.head.last_at))))
     }
 
-    /// The newest global revision that is kept.
+    /// In a zone's store: the newest revision of the global control plane that the retained history records.
     pub(crate) fn newest_global(&self) -> Option<GlobalRevision> {
         let recent = self.recent.values().rev().find_map(|c| c.global);
         recent.or_else(|| self.blocks.values().rev().find_map(|b| b.head.global))
@@ -206,7 +209,7 @@ impl History {
         self.recent_bytes
     }
 
-    /// The revision after which all changes are still unpacked.
+    /// The revision at which the uncompressed part of the history starts. The changes of all later revisions are available uncompressed.
     pub(crate) fn recent_floor(&self) -> Revision {
         self.floor.max(self.blocks.last().map_or(0, |(last, _)| *last))
     }

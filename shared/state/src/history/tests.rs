@@ -162,7 +162,7 @@ fn compare(model: &Model, state: &State) -> Result<(), TestCaseError> {
         if revision > past.oldest() {
             prop_assert_eq!((then.revision(), then.time()), (revision, time));
         }
-        // For a state older than the compacted part of the history, the global revision may no longer be known.
+        // Compaction may have removed the record of the global control plane's revision for this state, so also accept `None`.
         prop_assert!(then.global() == global || then.global().is_none() && revision <= newest);
         for key in all_keys() {
             prop_assert_eq!(past.get(&key, at).unwrap(), content.get(&key).cloned());
@@ -280,7 +280,7 @@ proptest! {
         let floor = past.floor_for(Retention { revisions, age: long }, Timestamp(u64::MAX));
         let left = kept(floor.unwrap_or(past.oldest()));
         prop_assert!(left >= revisions.min(kept(past.oldest())) && left < revisions + SMALL.block as u64, "{left}");
-        // With so few revisions, age alone removes none.
+        // The age limit never removes the newest `Retention::ALWAYS` revisions, and this script has fewer than that.
         let age = std::time::Duration::from_millis(age);
         prop_assert_eq!(past.floor_for(Retention { revisions: 99, age }, Timestamp(1_000_000)), None);
     }

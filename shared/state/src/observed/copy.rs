@@ -1,8 +1,9 @@
 //! Replicates each zone's observed resources (its *copy*) between nodes. Decides which node holds a copy, which of two copies is newer, and
 //! which updates a node accepts.
 //!
-//! The position of a copy, which is the pair (fence, version), only increases. The node that serves a zone never accepts another node's
-//! copy of that zone, even if it has a larger position. It raises the position of its own copy above the received one instead.
+//! The position of a copy is the pair (fencing token, version), and it only increases. The node that serves a zone never accepts another
+//! node's copy of that zone, even one with a larger position. Instead, the serving node raises the position of its own copy above the
+//! received position.
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -34,7 +35,7 @@ pub enum Holder {
     Here,
     /// Another node serves the zone, and that node is reachable.
     Node(u64),
-    /// No reachable node has held the copy since [`Copy::as_of`].
+    /// No reachable node has kept the zone's resources up to date since [`Copy::as_of`].
     Nobody,
 }
 
@@ -45,8 +46,8 @@ pub struct Copy {
     pub holder: Holder,
     /// When the zone's resources were last known to be up to date. Only meaningful with [`Holder::Nobody`].
     pub as_of: Timestamp,
-    /// The number of the batch in which this node took over the zone. Another node that has received only earlier batches needs a full
-    /// copy.
+    /// The sequence number of the write batch in which this node took over the zone. A peer node that has received only earlier batches
+    /// needs the zone's full state instead of a delta.
     pub(super) since: u64,
 }
 
@@ -70,7 +71,7 @@ pub enum Update {
         puts: Vec<Arc<Resource>>,
         deletes: Vec<ResourceKey>,
     },
-    /// The Zone was deleted. The receiver removes its copy, unless the copy's fencing token is above `up_to`.
+    /// The Zone resource was deleted. The receiver removes the zone's resources, unless their fencing token is greater than `up_to`.
     Drop { zone: Zone, up_to: Fence },
 }
 
@@ -140,7 +141,7 @@ impl ObservedView {
         }
     }
 
-    /// Copies a received resource, and sets its revisions from this node's own sequence.
+    /// Clones a resource that another node sent, and replaces its revision numbers with this node's own batch sequence numbers.
     fn received(&self, resource: &Resource) -> Arc<Resource> {
         let sequence = self.sequence + 1;
         let old = self.objects.get(&resource.key);
@@ -244,8 +245,8 @@ pub(super) fn write(
     changed
 }
 
-/// Returns whether this node may write the zone's observations. If this node has claimed the zone but does not hold its copy yet, it
-/// becomes the holder.
+/// Returns whether this node may write the zone's in-memory resources. If the zone has just connected to this node, first records this node
+/// as their writer (`Holder::Here`).
 fn hold(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone) -> bool {
     let claimed = authority.claimed(zone);
     let (fence, since) = match (view.copies.get(zone).copied(), claimed) {
@@ -261,7 +262,7 @@ fn hold(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zo
             (Fence { epoch, node }, view.sequence + 1)
         }
         (None, Some(epoch)) => (Fence { epoch, node }, view.sequence + 1),
-        // These are late observations from the stream of a Zone that was deleted. Drop them.
+        // The zone has been deleted, so these observations are late messages from its old stream. Drop them.
         (None, None) => return false,
     };
     let version = view.copies.get(zone).map_or(0, |copy| copy.at.version) + 1;
@@ -391,7 +392,8 @@ fn take(view: &mut ObservedView, zone: &Zone, resource: &Resource) {
     }
 }
 
-/// Handles an update that is not newer than the local copy. It can still confirm the copy's holder or time.
+/// Handles an update that is not newer than the local copy of the zone's resources. An update of the same version can still tell which node
+/// serves the zone, or when the copy was last current.
 fn confirm(view: &mut ObservedView, zone: Zone, current: Copy, at: CopyAt, by: Option<u64>, as_of: Timestamp) -> Merged {
     let mut copy = current;
     match by {
@@ -407,8 +409,9 @@ fn confirm(view: &mut ObservedView, zone: Zone, current: Copy, at: CopyAt, by: O
     Merged::Taken
 }
 
-/// If this node serves the zone, keeps the local copy and raises its position above `at`. Returns whether it did so. The other node's copy
-/// only looks newer: that node does not know yet that this node has taken over, or its clock is ahead.
+/// Handles another node's copy of a zone that has a larger position, `at`. If this node serves the zone, keeps the local copy, raises its
+/// position above `at`, and returns `true`. The other copy only looks newer, because the other node has not heard of this node's takeover
+/// yet, or has a clock that is ahead.
 fn keep_mine(view: &mut ObservedView, node: u64, authority: &dyn Authority, zone: &Zone, current: Copy, at: CopyAt) -> bool {
     if current.holder != Holder::Here || at.fence == current.at.fence || authority.claimed(zone).is_none() {
         return false;

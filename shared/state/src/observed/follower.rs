@@ -1,5 +1,5 @@
-//! Tracks which updates were sent to one other node, and computes the next updates. The other node ends up with the content of the newest view, even
-//! if views were skipped.
+//! Tracks which updates of the in-memory resources were sent to one peer node, and computes the next updates. The peer always converges to
+//! the newest state, even if intermediate states were never sent.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,8 +29,9 @@ impl Follower {
         }
     }
 
-    /// Returns the updates that bring the other node up to `view`. The first call sends the copies of all zones, except those that the
-    /// other node holds itself. Later calls skip copies that a third node holds, because that node sends its own updates.
+    /// Returns the updates that bring the peer node up to date with `view`. The first call includes the resources of all zones, except the
+    /// zones that the peer serves itself. Later calls also skip zones that a third node serves, because that node sends the updates for
+    /// them.
     pub fn updates(&mut self, view: &ObservedView, now: Timestamp) -> Vec<Update> {
         let mut updates = Vec::new();
         let last = self.sequence.replace(view.sequence);
@@ -65,7 +66,8 @@ impl Follower {
 }
 
 impl ObservedView {
-    /// The keys of locally held copies that changed after batch `last`. `None` if the journal does not reach back that far.
+    /// For each zone that this node serves, the keys that changed after the batch numbered `last`. Returns `None` if the journal does not
+    /// reach back that far.
     fn changed_after(&self, last: u64) -> Option<BTreeMap<&Zone, BTreeSet<&ResourceKey>>> {
         if last < self.journal_floor {
             return None;

@@ -1,5 +1,5 @@
-//! Shows a zone that no node serves as offline, with its last observed resources and the time of that observation. This changes only the view for
-//! readers. Stored content, streams and copies stay as they are.
+//! Presents a zone as offline if it is connected to no node, with its last known resources and the time when they were last seen. Only the
+//! view for readers is changed. The stored and replicated data stays as it is.
 
 use std::{mem, sync::Arc};
 
@@ -12,8 +12,9 @@ use super::{Copy, Holder, ObservedView, Zone, subscriptions};
 /// which is valid in a label.
 pub const OBSERVED_AS_OF: &str = "ursa.io/observed-as-of";
 
-/// Builds the views that readers see. A zone without a live stream to a live node is marked as offline, and so are its proxies. The result is cached
-/// per zone: every change of a zone's resources changes its [`Copy`], so a zone with an unchanged `Copy` is not read again.
+/// Builds the views that readers see, in which disconnected zones and their proxies are marked as offline. A zone is disconnected if it has
+/// no open stream to a running node. The result is cached per zone, and rebuilt only if the zone's [`Copy`] (its version metadata) has
+/// changed.
 #[derive(Debug, Default)]
 pub struct ReaderViews {
     view: ObservedView,
@@ -30,7 +31,8 @@ struct ShownZone {
 }
 
 impl ReaderViews {
-    /// The view for readers. If an earlier call passed a newer view than `newest`, the result of that call is returned.
+    /// Returns `newest` with disconnected zones marked as offline. If an earlier call has already processed a newer view, returns that
+    /// call's result instead.
     pub fn of(&mut self, newest: &ObservedView) -> ObservedView {
         if self.view.sequence >= newest.sequence {
             return self.view.clone();
@@ -81,7 +83,8 @@ impl ObservedView {
         };
         match copy.holder {
             Holder::Here | Holder::Node(_) if open => None,
-            // For a zone that has only begun to connect, this gives `None`: it has no subscription yet, and no data that could be outdated.
+            // `closed()` returns `None` for a zone that is still connecting for the first time. Such a zone is not marked as offline,
+            // because it has no data that could be outdated.
             Holder::Here | Holder::Node(_) => closed(),
             Holder::Nobody if open => Some(copy.as_of),
             Holder::Nobody => Some(closed().unwrap_or(copy.as_of)),

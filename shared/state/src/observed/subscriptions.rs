@@ -30,7 +30,7 @@ impl Subscription {
         self.connect_time.is_some() && self.disconnect_time.is_none()
     }
 
-    /// How many responses were rejected, as text.
+    /// The number of responses that the subscriber has rejected. It is a decimal string, as stored in the insight.
     pub fn rejected(&self) -> Option<&str> {
         self.status.as_ref()?.total.as_ref()?.responses_rejected.as_deref()
     }

@@ -339,7 +339,7 @@ struct World {
     nodes: Vec<(Observed, Claims)>,
     links: BTreeMap<(usize, usize), Link>,
     checkpoints: Vec<Vec<Update>>,
-    /// The node that has each zone's newest stream.
+    /// For each zone, the index of the node that the zone connected to last.
     truth: BTreeMap<&'static str, usize>,
     clock: u64,
     deleted: BTreeSet<&'static str>,
@@ -478,8 +478,8 @@ proptest! {
             world.play(step);
         }
         ZONES.iter().for_each(|zone| world.learn(zone));
-        // Every node must end with the content of the node that has the zone's newest stream. First write once on that node, which makes it
-        // the holder of the copy.
+        // All nodes must converge to the data of the node that the zone connected to last. First write once on that node, so that it takes
+        // over as the zone's writer.
         let mut wanted = BTreeMap::new();
         for (zone, n) in world.truth.clone() {
             world.nodes[n].0.apply(Timestamp(world.clock), [put(zone, "last", 1)]);

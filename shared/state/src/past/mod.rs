@@ -46,7 +46,7 @@ pub enum Operation {
     Delete,
 }
 
-/// One revision of the log of changes.
+/// One entry of the change log: a revision and the resources that it changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     pub revision: Revision,
@@ -306,7 +306,8 @@ impl Past<'_> {
         Ok(found)
     }
 
-    /// The revision up to which `keep` allows compaction at time `now`. `None` if the whole history must stay.
+    /// Returns the newest revision that the retention policy `keep` allows to be compacted at time `now`. Returns `None` if nothing may be
+    /// compacted.
     pub fn floor_for(&self, keep: Retention, now: Timestamp) -> Option<Revision> {
         let oldest_kept = now.0.saturating_sub(u64::try_from(keep.age.as_millis()).unwrap_or(u64::MAX));
         let mut left = self.0.history.revisions();

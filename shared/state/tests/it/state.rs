@@ -200,7 +200,7 @@ fn an_earlier_picture_knows_its_global_revision() {
     for then in &views {
         assert_eq!(node.state.view().at(then.revision()).unwrap().global(), then.global());
     }
-    // After compaction, the remaining history has no global revision. The view must still report the stored global revision.
+    // Compact away all revisions that recorded a revision of the global control plane. `global()` must still return the last recorded one.
     node.run(Command::Compact {
         floor: views[2].revision(),
     });
@@ -280,7 +280,7 @@ fn a_snapshot_of_the_first_format_is_read() {
     assert_eq!((view.revision(), view.past().oldest(), state.feature_level()), (3, 2, 1));
     assert_eq!(view.past().get(&mesh, 2).unwrap().unwrap().spec, json!({"value": 1}));
     assert_eq!(view.get(&mesh).unwrap().spec, json!({"value": 2}));
-    // From then on the state is written in the newest format, with the same content.
+    // A state that was read from the old format is written in the newest format, with the same content.
     let again = State::read_snapshot(snapshot(&state).as_slice()).unwrap();
     assert_eq!((snapshot(&again), again.applied_index()), (snapshot(&state), 3));
 }

@@ -2,14 +2,14 @@
 //! dissertation, section 6.2). Otherwise its heartbeats would keep the others from electing a leader that can reach them.
 //!
 //! The rules use no clock and no I/O:
-//! - The leader is muted after one and a half leases without a response from a majority. The condition must last for several ticks, so that
-//!   a pause of this process is not mistaken for unreachable members.
-//! - The leader stays muted for as long as the other members need to elect a new leader, even if they respond to hello messages in the
-//!   meantime.
-//! - After the leader is unmuted, it gets as much time to receive responses as a newly elected leader.
+//! - The leader is muted (stops acting as leader) if no majority has responded for 1.5 times the leader lease. The condition must last for
+//!   several ticks, so that a pause of this process is not mistaken for unreachable members.
+//! - The leader stays muted for as long as the other members need to elect a new leader. This applies even if they respond to its
+//!   reachability probes (`hello` requests) in the meantime.
+//! - When the leader resumes its role (is unmuted), it gets the same grace period for responses as a newly elected leader.
 //!
 //! With the default timings, the next write succeeds 0.8 s after the leader has lost its majority. `tests/group/faults.rs` tests three
-//! cases: the leader gets no responses, gets responses only to hello messages, or gets late responses.
+//! cases: the leader gets no responses, gets responses to its `hello` probes but not to Raft messages, or gets late responses.
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -19,8 +19,8 @@ use crate::raft::Timings;
 /// The leader stops acting as leader only after this many consecutive ticks at which the last response from a majority was older than the
 /// lease. A tick is one heartbeat period.
 const STALE_TICKS: u32 = 3;
-/// Number of heartbeat periods that the other members need to elect a new leader and commit its first entry. The time counts from the end
-/// of their leases and election timeouts.
+/// Time allowed for the other members to elect a new leader and commit its first entry, in heartbeat periods. It starts when the old
+/// leader's lease and their election timeouts have expired.
 const VOTES: u32 = 3;
 
 /// Timeouts, derived from [`Timings`].
@@ -31,7 +31,7 @@ pub(super) struct Limits {
     lease: Duration,
     /// After this time without a response from a majority, the leader stops acting as leader (it is muted).
     timeout: Duration,
-    /// Minimum time for which a muted leader sends no leader messages.
+    /// Minimum time for which a leader that has lost its quorum stops sending heartbeats and other leader messages.
     mute_for: Duration,
 }
 
@@ -57,7 +57,8 @@ pub(super) struct TickState {
     pub(super) age: Duration,
     /// Whether the node has started a leadership transfer. It then accepts no writes, even if a majority responds.
     pub(super) handed_over: bool,
-    /// Whether a majority responds to hello messages. These responses do not renew the leader's lease.
+    /// Whether a majority of members responds to reachability probes (`hello` requests). Unlike Raft responses, these do not renew the
+    /// leader's lease.
     pub(super) answered: bool,
 }
 
@@ -67,12 +68,12 @@ pub(super) enum Action {
     Nothing,
     /// Stop sending leader messages, and ask the other members to elect a new leader.
     Mute,
-    /// Send a hello message to the other members.
+    /// Send a `hello` request to the other members, to test whether they are reachable.
     Probe,
     Unmute,
 }
 
-/// State of the check.
+/// State of the check that makes a leader stop leading when a majority no longer responds to it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum CheckQuorum {
     Follower,
@@ -221,8 +222,9 @@ mod tests {
         assert_eq!(leader.tick(true, true), Action::Unmute);
     }
 
-    /// An unmuted leader gets a grace period. Otherwise a leader whose responses come slightly late would be muted again at every tick. If
-    /// its log is the longest, no other node could be elected either.
+    /// A leader that resumes its role after losing its quorum gets a grace period. Otherwise, if its responses arrive slightly late, it
+    /// would be suspended again at every tick. If that node also has the longest log, no other node could be elected, and the group would
+    /// have no working leader.
     #[test]
     fn an_unmuted_leader_gets_time_for_an_answer() {
         let mut leader = Leader::elected();

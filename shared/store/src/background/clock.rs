@@ -1,5 +1,5 @@
-//! Stops openraft's clock while it is not needed, to save CPU. The clock ticks five times per heartbeat period and each tick wakes the Raft core,
-//! which would be a quarter of an idle node's CPU use.
+//! Stops openraft's tick timer (its "clock") while it is not needed, to save CPU. The timer fires five times per heartbeat period, and each
+//! tick wakes the Raft core. These wake-ups would be a quarter of an idle node's CPU use.
 //!
 //! A tick does only two things (`RaftCore::handle_tick`): a follower starts an election if its election timeout has passed, and a leader sends a
 //! heartbeat if one is due. Once per heartbeat period, [`super::quorum`] asks this module whether the clock must run.
@@ -32,8 +32,9 @@ pub(super) enum Action {
 /// Decides, once per heartbeat period, whether openraft's clock must run or can be stopped.
 #[derive(Debug)]
 pub(super) struct Clock {
-    /// The clock is started after this long without contact: 1.5 heartbeat periods. The next check may come one period later, which is
-    /// still before the shortest election timeout of three periods.
+    /// openraft's tick timer is restarted after this long without contact with the leader or, on the leader, with a majority. The value is
+    /// 1.5 heartbeat periods. The check may run up to one period later, which is still within the shortest election timeout of three
+    /// periods.
     late: Duration,
     last_entry: Option<u64>,
 }
@@ -48,8 +49,8 @@ impl Clock {
 
     pub(super) fn next(&mut self, role: Role) -> Action {
         match role {
-            // A busy leader keeps the clock running. A heartbeat that is requested explicitly would wait in a queue behind proposals, but a
-            // clock tick does not wait there.
+            // Keep openraft's tick timer running on a busy leader. An explicitly requested heartbeat would wait in a queue behind
+            // proposals, whereas a timer tick bypasses that queue.
             Role::Leader { last_entry, unanswered } => {
                 let is_idle = std::mem::replace(&mut self.last_entry, last_entry) == last_entry;
                 if is_idle && unanswered < self.late {

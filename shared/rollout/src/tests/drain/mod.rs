@@ -10,7 +10,7 @@ use crate::drain::{Goal, Phase, Record, Status, Supervisor};
 
 mod zones;
 
-/// Every step of a drill, as its phase and per cent.
+/// The expected steps of a drill (a temporary drain): the phase, and the percentage of calls moved away from the zone.
 const DRILL: [(Phase, u8); 7] = [
     (Phase::Draining, 10),
     (Phase::Draining, 50),

@@ -159,7 +159,7 @@ impl Zones {
         }
     }
 
-    /// One second of calls from a zone to a service. `shares` has the calls by the zone that serves them.
+    /// Simulates one second of calls from zone `from` to the service `to`. `shares` lists how many of the calls each zone serves.
     fn calls(&self, from: &str, to: Callee, shares: &[(&str, u64)]) -> (Edge, Counts) {
         let mut counts = Counts::default();
         for &(zone, calls) in shares.iter().filter(|(_, calls)| *calls > 0) {
