@@ -20,7 +20,7 @@ use ursa_zone_world::proxy::ProxyId;
 
 const SERVICES: usize = 100;
 const PROXIES: usize = 1_000;
-/// Destinations of each proxy.
+/// Number of services that each proxy calls.
 const OUTBOUNDS: usize = 5;
 const CHANGES: usize = 20;
 
@@ -97,7 +97,8 @@ fn an_endpoint_s_change_is_built_for_those_that_read_it() {
     assert!(built < CHANGES * PROXIES / 4, "{built} built");
 }
 
-/// Every change walks through all resources of its mesh, and parses only those that changed.
+/// Measures the time to build the next `World` snapshot. After each change, the build visits all resources of the mesh, but parses only the
+/// changed ones.
 #[test]
 #[ignore = "a measurement"]
 fn the_next_world_of_a_larger_zone() {

@@ -160,7 +160,7 @@ fn an_application_listens_where_its_dataplane_says_and_by_default_beside_the_pro
         (json!({"servicePort": 18080, "address": "127.0.2.77"}), "127.0.2.77:18080"),
         (json!({"servicePort": 18080, "serviceAddress": "127.0.0.1"}), "127.0.0.1:18080"),
         (json!({"serviceAddress": "127.0.0.9"}), "127.0.0.9:8080"),
-        // The default is loopback here, because with the inbound's own address the proxy would call itself.
+        // The application's address defaults to loopback here. If it defaulted to the inbound's address, the proxy would call itself.
         (json!({}), "127.0.0.1:8080"),
         (json!({"servicePort": 8080}), "127.0.0.1:8080"),
     ] {

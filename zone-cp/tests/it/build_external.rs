@@ -74,7 +74,7 @@ fn without_an_egress_calls_fail_and_the_reason_is_told() {
     let empty = |plan: &Plan| plan.clusters.contains_key(API) && plan.endpoints[API].is_empty();
     let plan = zone.plan("frontend-1");
     assert!(empty(&plan) && plan.warnings[0].contains("--egress-port"), "{:?}", plan.warnings);
-    // A proxy that declares itself an egress without the token for that does not count as one.
+    // A proxy declares an egress listener, but its token does not allow that. The proxy is therefore not used as an egress.
     let listener = json!([{"type": "ZoneEgress", "address": "127.0.1.20", "port": 10002}]);
     zone.put_dataplane("backend-1", "backend", json!({"address": "127.0.1.20", "listeners": listener}));
     assert!(empty(&zone.plan("frontend-1")));
@@ -318,7 +318,8 @@ fn a_proxy_that_is_ingress_and_egress_passes_a_pinned_service_from_one_to_the_ot
     assert_eq!(next.socket.to_string(), "127.0.2.30:10002");
 }
 
-/// Only the egress has connections to the servers. The caller decides how long a call may take, so the egress must not use a shorter timeout.
+/// Only the egress connects to the external servers, so it applies the connection limits. The caller decides how long a call may take, so
+/// the egress must not use a shorter timeout.
 #[test]
 fn an_egress_limits_its_connections_and_leaves_calls_to_their_callers() {
     let mut zone = zone(true, api(json!({})));

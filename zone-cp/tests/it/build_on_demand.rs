@@ -1,4 +1,5 @@
-//! Which services a sidecar gets on demand, which addresses wait for the zone, and which changes concern it.
+//! Tests on-demand configuration: which services a sidecar gets, which connections wait for the control plane, and which changes affect the
+//! sidecar.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,5 @@
-//! The configuration and addresses of relays and hidden zones, without Envoy. `chaos-tests/tests/it/clouds/hidden.rs` makes the calls.
+//! Tests the configuration and addresses of relays and of hidden zones, which are reached only through a relay. No Envoy runs here.
+//! `chaos-tests/tests/it/clouds/hidden.rs` tests real calls.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, Timestamp, labels, relay};
@@ -9,7 +10,7 @@ use ursa_zone_world::proxy::Files;
 
 use crate::support::{Zone, labels as label_map, spiffe_id};
 
-/// Stores an ingress whose program carries tunnels, and connects it.
+/// Stores a zone ingress whose sidecar process supports relay tunnels, and marks it as connected.
 fn put_ingress(zone: &mut Zone, name: &str, address: &str, relay: Option<&str>) {
     let mut own = label_map([(labels::WORKLOAD, "zone-ingress"), (relay::TUNNELS, "direct")]);
     own.extend(relay.map(|relay| (relay::RELAY.to_owned(), relay.to_owned())));
@@ -78,7 +79,7 @@ fn a_relay_has_one_chain_for_each_of_100_hidden_zones_and_none_for_their_service
     assert_eq!(settings(&after)["siblings"], json!(["10.0.0.2:10001"]));
 }
 
-/// Applies the derived changes of addresses, and returns the relays that this zone's addresses then name.
+/// Derives and stores the MeshZoneAddress resources. Returns the relays that the labels of this zone's addresses name.
 fn published_relays(zone: &mut Zone) -> Vec<String> {
     let world = zone.world();
     for op in derive(&world, zone.view(), &Connected::default(), Timestamp(1), &mut Vec::new()) {

@@ -1,4 +1,4 @@
-//! The endpoints and clusters that a sidecar gets for other zones, without Envoy. `chaos-tests/tests/it/clouds` makes the calls.
+//! Tests the endpoints and clusters that a sidecar gets for other zones, without Envoy. `chaos-tests/tests/it/clouds` tests real calls.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,7 @@ fn a_list_of_instances_that_cannot_be_read_leaves_the_zone_callable() {
 #[test]
 fn an_egress_in_a_cluster_is_expected_with_the_identity_of_its_pod() {
     let mut zone = east(&Addresses::default());
-    // Without `spiffeID`, a Pod's path has its namespace and ServiceAccount.
+    // The MeshIdentity sets no `spiffeID`, so the path of a Pod's SPIFFE ID consists of its namespace and ServiceAccount.
     let bundled = json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}});
     let identity = json!({"selector": {"dataplane": {"matchLabels": {}}}, "provider": {"type": "Bundled", "bundled": bundled}});
     zone.put_policy(Kind::MeshIdentity, "identity", identity);

@@ -1,4 +1,5 @@
-//! Tests whom a proxy calls and accepts: identities, certificates, endpoints and sockets. Also tests that equal worlds give equal versions.
+//! Tests which peers a proxy calls and accepts: identities, certificates, endpoints and sockets. Also tests that equal `World` snapshots
+//! give equal xDS versions.
 
 #![allow(clippy::unwrap_used)]
 
@@ -105,7 +106,7 @@ fn inbounds_are_plain_without_identity_and_closed_while_one_is_missing() {
     early.delete(Kind::MeshTrust, "trust-west");
     assert!(early.plan("backend-1").listeners[INBOUND].chains[0].tls.is_none());
 
-    // Once the identity was ready, its proxies never return to plaintext.
+    // If the MeshIdentity has been ready before, its proxies never fall back to plaintext.
     let mut before = Zone::clone(&early);
     before.put_identity_with(
         bundled(json!({"insecureAllowSelfSigned": true, "autogenerate": {"enabled": true}})),
@@ -113,7 +114,7 @@ fn inbounds_are_plain_without_identity_and_closed_while_one_is_missing() {
     );
     assert_eq!(names(&before.plan("backend-1").listeners), Vec::<&str>::new());
 
-    // An identity that only names SPIFFE IDs, for a migration, does not turn TLS on either.
+    // A MeshIdentity without a provider only announces SPIFFE IDs for a migration. It does not turn TLS on.
     let naming = json!({"selector": {"dataplane": {"matchLabels": {}}}});
     early.put_trust("west");
     early.put(Kind::MeshIdentity, &hashed("default", "identity", &[]), label_map([]), naming);

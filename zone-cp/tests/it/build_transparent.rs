@@ -99,7 +99,8 @@ fn every_service_has_a_listener_at_its_virtual_ip_and_a_name() {
     assert_eq!(plan.warnings, Vec::<String>::new());
 }
 
-/// Nothing redirects connections to the proxy, but its machine has the virtual IPs.
+/// In this test, connections are not redirected to the proxy. Instead the virtual IPs of the services are assigned to the proxy's machine,
+/// and the proxy listens on them.
 #[test]
 fn a_proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
     let mut zone = east(&Addresses::default());
@@ -130,8 +131,8 @@ fn a_proxy_that_binds_its_outbounds_listens_at_the_virtual_ips() {
     assert!(!plan.listeners.contains_key(OUTBOUND));
 }
 
-/// A proxy without a list of services gets the outbounds that all such proxies share. They must equal the outbounds of a proxy that lists
-/// every service.
+/// A proxy without `reachableBackends` gets one shared set of outbounds for all services. That set must equal the outbounds of a proxy that
+/// lists every service in `reachableBackends`.
 #[test]
 fn all_services_are_the_same_as_each_of_them() {
     let every = json!({"reachableBackends": {"refs": [
@@ -139,7 +140,7 @@ fn all_services_are_the_same_as_each_of_them() {
         {"kind": "MeshService", "labels": {labels::ZONE: "west"}}]}});
     let [each, all] = [every, json!({})].map(|of_proxy| {
         let mut plan = redirected(of_proxy).plan("frontend-1");
-        // Each zone has certificates of its own.
+        // Remove the secrets before the comparison, because each of the two test zones issues different certificates.
         plan.secrets.clear();
         plan
     });
@@ -189,7 +190,8 @@ fn policies_hold_for_a_proxy_without_inbounds() {
     assert_eq!(ways_out(&zone.plan("job-1")), 0);
 }
 
-/// Tests ports without an inbound, such as 22, on a machine that redirects everything in both IP families.
+/// Tests connections to ports for which the Dataplane declares no inbound, such as port 22. The machine redirects all IPv4 and IPv6 traffic
+/// to the proxy.
 #[test]
 fn other_ports_are_closed_only_where_inbounds_ask_for_tls() {
     let leads_to = |plan: &Plan| {

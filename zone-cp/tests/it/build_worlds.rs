@@ -59,7 +59,8 @@ fn all_snapshots(world: &World, encoder: &Encoder) -> BTreeMap<&'static str, Pro
         .collect()
 }
 
-/// Returns a snapshot's content without its bytes and revision, and the names that its application may call.
+/// Returns the content of each proxy's snapshot in a comparable form, without encoded bytes and revision. The result also covers the DNS
+/// names that the proxy's application may call.
 fn content(all: &BTreeMap<&'static str, ProxySnapshot>) -> BTreeMap<(&'static str, XdsType, String), String> {
     let mut out = BTreeMap::new();
     for (proxy, snapshot) in all {
@@ -132,7 +133,7 @@ proptest! {
         let (mut zone, mut other) = (zone, other);
         let encoder = Encoder::default();
         let first = content(&all_snapshots(&zone.world(), &encoder));
-        // Build another world in between, with the same cache.
+        // Between the two compared builds, build the configurations of a different `World` with the same cache.
         all_snapshots(&other.world(), &encoder);
         prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &encoder)));
         prop_assert_eq!(&first, &content(&all_snapshots(&zone.world(), &Encoder::default())));
@@ -305,7 +306,8 @@ fn a_change_concerns_those_that_read_it() {
         json!({"rules": [{"default": {"allow": [{"spiffeID": {"type": "Exact", "value": "spiffe://a/b"}}]}}]}),
     );
     assert_eq!(concerned(&three.next_world(&first)).len(), 4, "a policy for everybody");
-    // The proxy count in the service's status affects no proxy. Its identities affect its callers.
+    // A change of the proxy count in a service's status affects no proxy. A change of the service's identities affects the service's
+    // callers.
     let mut four = zone.clone();
     let ports = json!([{"name": "http", "port": 8080, "targetPort": 8080, "appProtocol": "http"}]);
     let backend = crate::support::spiffe_id("east", "backend");
@@ -313,7 +315,7 @@ fn a_change_concerns_those_that_read_it() {
     assert_eq!(concerned(&four.next_world(&first)), Vec::<&str>::new());
     four.put_service("backend", "east", ports, &[backend, crate::support::spiffe_id("east", "x")], true);
     assert_eq!(concerned(&four.next_world(&first)), ["caller-1", "frontend-1"]);
-    // In Kubernetes a service selects by other labels than the workload.
+    // In Kubernetes, a service selects its proxies by labels other than the workload label.
     let mut pods = zone.clone();
     let stored = first.mesh(MESH).unwrap().services.values();
     for service in stored

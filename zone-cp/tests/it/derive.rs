@@ -175,7 +175,7 @@ fn instances_on_one_machine_need_a_port_each_and_are_found_by_name() {
     z.apply(vec![instance("backend-1", 8080, "http"), instance("backend-2", 8081, "http")]);
     z.settle(Timestamp(5));
     assert_eq!((target(&z), z.problems.len()), (json!("http"), 0), "{:?}", z.problems);
-    // A proxy whose port has another name gets a warning, and does not affect the others.
+    // `backend-3` calls its port `web` instead of `http`. It gets a warning, and the service's other proxies are not affected.
     z.apply(vec![instance("backend-3", 8082, "web")]);
     z.settle(Timestamp(6));
     assert_eq!(target(&z), "http");
@@ -302,7 +302,7 @@ fn a_connected_ingress_publishes_its_address_and_a_hand_made_one_wins() {
         json!({"address": "203.0.113.7", "port": 443})
     );
     assert_eq!(z.get(Kind::MeshZoneAddress, "second").unwrap()["spec"]["address"], "10.9.9.9");
-    // The end of the stream withdraws nothing. Deleting the ingress' Dataplane does.
+    // The MeshZoneAddress stays when the stream of the ingress closes. It is removed only when the Dataplane of the ingress is deleted.
     drop(first);
     z.settle(Timestamp(7));
     assert!(z.get(Kind::MeshZoneAddress, "zone-ingress").is_some());
@@ -501,18 +501,18 @@ fn a_trust_of_the_global_under_the_name_of_this_zone_s_is_left_alone_and_reporte
     assert_eq!((&created["status"], &is_ready["status"]), (&json!("False"), &json!("False")));
     assert!(created["message"].as_str().unwrap().contains("another name"), "{created}");
     assert!(z.problems.iter().any(|p| p.contains("another name")), "{:?}", z.problems);
-    // The CA exists, so proxies get certificates that nobody trusts, and fail closed. Without an identity they would accept plaintext from
-    // anybody.
+    // The CA exists even without a matching MeshTrust. Proxies therefore get certificates that nobody trusts, and fail closed. Without an
+    // identity they would accept plaintext from anybody.
     let pem = ca(&z);
     assert_eq!(z.get(Kind::MeshService, "backend").unwrap()["status"]["tls"]["status"], "NotReady");
 
-    // If that MeshTrust contains this zone's CA, it works like the zone's own.
+    // If the conflicting MeshTrust contains this zone's CA, it works like a MeshTrust that the zone created.
     z.apply(vec![with("default.west.mesh.local", &[&other.cert_pem, &pem])]);
     z.settle(Timestamp(6));
     assert_eq!(ready(&z).1["status"], "True");
     assert_eq!(z.problems, Vec::<String>::new());
 
-    // Once that MeshTrust is deleted, the zone makes its own.
+    // Once the conflicting MeshTrust is deleted, the zone creates its own MeshTrust.
     z.apply(vec![Op::delete(key(Kind::MeshTrust, NAME))]);
     z.settle(Timestamp(7));
     let own = z.get(Kind::MeshTrust, NAME).unwrap();

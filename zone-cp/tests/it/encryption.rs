@@ -1,5 +1,5 @@
-//! Searches the store of a real zone control plane on disk. The keys and tokens of its first start must not be readable, except for the
-//! administrator's token, which people need.
+//! Searches the files that a real zone control plane writes to disk. The keys and tokens that it creates at its first start must not appear
+//! in plaintext. The exception is the administrator's token, which the operator needs to read.
 
 use std::{
     process::{Child, Command, Stdio},
@@ -89,7 +89,7 @@ async fn the_keys_of_a_zone_are_readable_nowhere_on_its_disk() {
         found.len() == 1 && found[0].starts_with("admin-user-token:0: key"),
         "the token for people alone: {found:?}"
     );
-    // Plant a key, to prove that the search can find one.
+    // Write a plaintext key into the data directory, to prove that the search would find one.
     std::fs::write(data.join("log/planted"), [b"..", &values[0][..]].concat()).unwrap();
     assert!(
         scanner

@@ -90,8 +90,8 @@ async fn a_sidecar_asks_a_service_of_the_mesh_and_fails_closed() {
     }
 }
 
-/// Serves an HTTP authorization service under `/check`. It allows the token `good`, and passes what
-/// it received on to the application.
+/// Serves an HTTP authorization service under `/check`. The service allows the token `good`. Its response describes the check request that
+/// it received, and Envoy forwards that description to the application.
 pub(crate) async fn serve_http_judge(ip: &str) -> Value {
     let judge = async |request: Request| {
         let (request, body) = request.into_parts();

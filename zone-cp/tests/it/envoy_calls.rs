@@ -1,4 +1,5 @@
-//! Tests which calls are counted: those that the Envoy of a stock kuma-dp reports, and only calls to services that the proxy was given. Needs Envoy.
+//! Tests which calls the zone counts. It counts calls that the Envoy of an unmodified kuma-dp reports, but only calls to services that are
+//! in the proxy's configuration. Needs Envoy.
 
 use std::net::SocketAddr;
 
@@ -42,7 +43,7 @@ async fn the_calls_of_a_stock_sidecar_are_counted() {
     dataplane["networking"]["outbound"] = [(9001, "backend"), (9002, "broken"), (9003, "db")].map(outbound).into();
     let _stock = life.stock_of("old-1", "old", dataplane).await;
     until_answered_by(at(20, 9001), "backend-1").await;
-    // Envoy does not report the first interval of a new cluster, so keep calling until the calls are counted.
+    // Envoy omits a new cluster from its first load report, so keep calling until the calls are counted.
     wait::until("a call to each service is counted", async || {
         for port in [9001, 9002, 9003] {
             let _answer = ask(at(20, port)).await;

@@ -61,8 +61,8 @@ async fn old_and_odd_clients_are_answered_and_websockets_pass() {
     }
 }
 
-/// A direct connection to the redirect port may come from a port scan, a health check, or a program
-/// that calls the port.
+/// Tests a connection that goes directly to the proxy's redirect port, without being redirected. Port scans and health checks open such
+/// connections.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_to_the_port_of_the_redirection_ends_there() {
     let Some(binary) = binary() else { return };

@@ -200,7 +200,7 @@ async fn traffic_between_zones_follows_the_policies() {
     }
     assert!(counts.values().all(|n| (50..=150).contains(n)) && counts.len() == 2, "{counts:?}");
 
-    // The permission is revoked, on the same connection.
+    // Revoke the permission. Requests are then denied on the existing connection too.
     demo.both(|zone| {
         zone.delete_policy(Kind::MeshTrafficPermission, "allow-frontend");
         zone.delete_policy(Kind::MeshHTTPRoute, "canary");
@@ -215,7 +215,7 @@ async fn traffic_between_zones_follows_the_policies() {
     }
 }
 
-/// One zone: frontend and backend, which speaks HTTP, and TCP at a second port.
+/// A test zone with a frontend and a backend. The backend serves HTTP on one port and plain TCP on a second port.
 pub(crate) struct OneZone {
     pub(crate) a: Addresses,
     pub(crate) zone: Zone,
@@ -223,7 +223,7 @@ pub(crate) struct OneZone {
     ads: Ads,
     pub(crate) frontend: Envoy,
     pub(crate) backend: Envoy,
-    /// Outbounds of the frontend.
+    /// Address of the frontend's outbound to the backend's HTTP port. `tcp` is the outbound to the TCP port.
     pub(crate) http: String,
     pub(crate) tcp: String,
     proxies: Vec<&'static str>,
@@ -327,7 +327,7 @@ impl OneZone {
         self.push().await;
     }
 
-    /// Sends a text to the second port over TCP. Returns the answer, which is empty if the connection is closed.
+    /// Sends a text to the backend's TCP port. Returns the response, which is empty if the connection is closed.
     pub(crate) async fn say(&self, text: &str) -> String {
         say(&self.tcp, text).await
     }
@@ -445,7 +445,8 @@ async fn callers_are_told_apart_on_open_connections() {
             "matches": [{"spiffeID": {"type": "Exact", "value": caller}, "sni": {"type": "Exact", "value": "sni.msvc.default.east.backend.http"}}],
             "default": {"http": {"requestTimeout": "200ms"}}}]})
     };
-    // The first rule with an SNI makes the listener inspect TLS. Only this change needs a new connection.
+    // The first rule that matches on SNI adds TLS inspection to the listener. This change applies only to new connections, unlike the other
+    // changes in this test.
     it.zone
         .put_policy(Kind::MeshTimeout, "short", timeout_for(&spiffe_id("east", "somebody-else")));
     it.push().await;
@@ -456,7 +457,7 @@ async fn callers_are_told_apart_on_open_connections() {
     wait_answer("timed out", &it.http, "/slow", &[], |r| r.status == 504).await;
     it.zone.delete_policy(Kind::MeshTimeout, "short");
 
-    // A denial overrides every permission, also by prefix, and applies at once.
+    // A deny rule overrides every allow rule, even if it matches only by SPIFFE ID prefix. It applies immediately.
     it.zone.put_policy(
         Kind::MeshTrafficPermission,
         "no-workloads",

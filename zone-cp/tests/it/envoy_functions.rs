@@ -1,4 +1,5 @@
-//! Functions of the three clouds behind a real egress, each against a server that checks what its cloud checks. Needs Envoy.
+//! Tests calls to serverless functions of three cloud providers through a real egress. Each mock server checks credentials as its cloud
+//! provider does. Needs Envoy.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A gateway with real Envoys: certificates, routes, limits, the client's address, and another zone that takes over. Needs Envoy.
+//! Tests a gateway with real Envoys: certificates, routes, limits, the client's address, and failover to another zone. Needs Envoy.
 
 use axum::Router;
 use rustls::pki_types::{CertificateDer, pem::PemObject};

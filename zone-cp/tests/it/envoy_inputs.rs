@@ -183,7 +183,7 @@ async fn what_a_write_accepts_envoy_accepts() {
     assert_eq!(proxy.refusals(Kind::MeshHTTPRoute, json!({"to": [to]})).await, Vec::<String>::new());
 }
 
-/// Tests the values of other kinds that reach an Envoy: addresses, port names, identities and trust domains.
+/// Tests that Envoy accepts unusual values from resources that are not policies: addresses, port names, identities and trust domains.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_other_resources_hold_envoy_accepts() {
     const TEXTS: [&str; 12] = ["", "a", "A b", "a/b", "a:b", "é", "\n", "\0", "%", "\"", "*", "a_b"];
@@ -310,7 +310,7 @@ async fn regular_expressions_are_told_apart_as_envoy_does() {
     );
 }
 
-/// Envoy accepts the configuration of any world, as long as its addresses can be bound.
+/// Envoy accepts the configuration that is built from any `World` snapshot, provided that Envoy can bind the listener addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn odd_worlds_are_accepted_too() {
     let Some(binary) = binary() else { return };

@@ -21,7 +21,7 @@ use ursa_test_kit::{patience, wait};
 const OUTBOUND: u16 = 20001;
 const RATE: u32 = 200;
 
-/// A frontend and two backends, which both answer.
+/// Starts a frontend and two backends, and waits until both backends respond. Also returns the address of the frontend's outbound.
 async fn three(life: &Life) -> (Sidecar, [Sidecar; 2], SocketAddr) {
     let one = life.workload("backend-1", "backend", 20, None).await;
     let two = life.workload("backend-2", "backend", 30, None).await;
@@ -69,7 +69,8 @@ async fn a_sidecar_that_is_told_to_stop_fails_no_call() {
     assert!(outcome.by.len() == 2 && outcome.right() > u64::from(RATE), "{:?}", outcome.by);
 }
 
-/// A renewal could break handshakes, so the test keeps closing the connections between the proxies.
+/// Tests certificate renewals under traffic. A renewal could break TLS handshakes, so the test forces new handshakes by repeatedly closing
+/// the connections between the proxies.
 async fn renewals(seconds: u64, expiry: &str, connections: &str) {
     let Some(binary) = binary() else { return };
     let life = Life::start(binary, expiry).await;
@@ -146,7 +147,7 @@ async fn a_restart_of_the_control_plane_is_not_noticed() {
     wait::until("the traffic goes on", async || traffic.so_far().right() > so_far + u64::from(RATE)).await;
     life.start_plane().await;
     wait::until("all streams are back", async || life.connections().now().size() == 3).await;
-    // Once this change is applied, all earlier pending changes are applied too.
+    // Store one more change as a barrier. When the proxies have applied it, they have applied all earlier changes too.
     let revision = life
         .store
         .put(vec![put(
@@ -206,7 +207,7 @@ async fn a_listener_whose_port_was_taken_listens_once_it_is_free() {
     );
 }
 
-/// On SIGTERM, a stock kuma-dp makes its Envoy fail its health check, waits, and stops it.
+/// On SIGTERM, an unmodified kuma-dp makes the health check of its Envoy fail, waits for the drain time, and then stops the Envoy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
     let Some(binary) = binary() else { return };
@@ -220,7 +221,7 @@ async fn a_stock_proxy_that_drains_is_withdrawn_and_leaves_in_order() {
         let one = v.list(Kind::Dataplane).find(|d| d.name() == "backend-1");
         one.map(|d| d.spec["networking"]["inbound"][0]["health"]["ready"] == false)
     };
-    // Its Envoy has said at least once that it is live.
+    // Wait until the Envoy of the unmodified kuma-dp has reported at least once that it is live.
     wait::until("a report of health", async || life.stock_is_live(&stock).await).await;
     let traffic = Traffic::start(call, RATE);
     stock.admin.fail_health_checks().await.unwrap();

@@ -123,7 +123,7 @@ async fn a_browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
     let policy = json!({"targetRef": proxies(), "rules": [{"default": {"providers": [people], "requirements": open}}]});
     it.zone.put_policy(Kind::MeshJWT, "people", policy);
 
-    // Without its secret, the login admits nobody.
+    // While the login's Secret is missing, nobody can log in.
     assert!(it.push().await[0].starts_with("nobody can log in at listener"));
     let mut browser = Browser([("basket".into(), "full".into())].into());
     assert_eq!(browser.get(&it, &replicas[0], "shop.test", "/my").await.status, 401);
@@ -174,7 +174,7 @@ async fn a_browser_logs_in_stays_in_and_logs_out_at_two_replicas() {
         "joe is not of the staff"
     );
 
-    // Programs send their own bearer token.
+    // Clients that are not browsers skip the login, and send their own bearer token.
     let claims = |groups: Value| json!({"iss": url, "aud": "api", "sub": "robot", "groups": groups});
     for (token, wanted) in [
         (issuer.sign(claims(json!("staff")), 60), (200, json!("robot"))),

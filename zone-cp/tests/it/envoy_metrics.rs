@@ -129,7 +129,7 @@ async fn prometheus_gets_what_the_proxy_and_its_applications_tell() {
     // The listener serves only this path.
     assert_eq!(envoy::get(&at, "/metrics", &[]).await.unwrap().status, 404);
 
-    // A change of the policy affects no connection of the application.
+    // Changing the MeshMetric must not interrupt any connection of the application.
     let profiles = json!({"appendProfiles": [{"name": "None"}], "include": [{"type": "Exact", "match": "envoy_server_live"}]});
     all(
         &life,

@@ -1,4 +1,4 @@
-//! Access logs, spans, routes of connections and patches, with real Envoys. Needs Envoy.
+//! Tests access logs, trace spans, TCP routes and proxy patches with real Envoys. Needs Envoy.
 
 use std::net::SocketAddr;
 

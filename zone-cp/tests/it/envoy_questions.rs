@@ -144,7 +144,8 @@ async fn the_envoy_of_a_stock_program_opens_a_door_for_the_control_plane_alone()
     .await;
     let dump = ask(&life, &proxy, Question::ConfigDump { include_endpoints: false }).await.unwrap();
     assert!(dump.contains("[redacted]") && !dump.contains("eyJhbGciOi") && !dump.contains("PRIVATE KEY"));
-    // Other clients must be refused, whether they have no certificate or one from another CA with the same name.
+    // Clients other than the control plane must be rejected. One client has no certificate. The other has a certificate from a different CA
+    // that has the same name as the real CA.
     let request = b"GET /stats HTTP/1.1\r\nhost: a\r\n\r\n";
     for certified in [true, false] {
         let stream = TcpStream::connect(&at).await.unwrap();

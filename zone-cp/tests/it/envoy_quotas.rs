@@ -1,4 +1,5 @@
-//! Rate limits that count for all zones, at real Envoys: with the global, without it, and without the zone's own control plane. Needs Envoy.
+//! Tests rate limits that are shared by all zones, with real Envoys. Covers normal operation, an unreachable global control plane, and an
+//! unreachable zone control plane. Needs Envoy.
 
 use std::{
     net::SocketAddr,
@@ -40,7 +41,7 @@ const OUTBOUND: u16 = 20001;
 struct Global {
     ledger: Arc<Mutex<Ledger>>,
     is_away: Arc<AtomicBool>,
-    /// The last request, and the total quota that this zone was granted.
+    /// The last quota request from the zone under test, and the total quota that was granted to that zone.
     asked: Arc<Mutex<(Option<QuotaRequest>, usize)>>,
 }
 
@@ -102,7 +103,8 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     until_answered_by(call, "backend-1").await;
     until_answered_by(call_old, "old-1").await;
 
-    // The routes reach Envoy a moment later. Only then does it ask the control plane.
+    // The routes with the rate limit reach Envoy a moment after the policy is stored. Only then does Envoy ask the control plane for quota,
+    // so repeat the request.
     limit(&life, "all", "backend", 10);
     wait::until("the limit holds", async || {
         statuses(call, 1).await;
@@ -125,7 +127,8 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     .await;
     assert_eq!(statuses(call, 5).await, [429; 5], "ten in all zones");
 
-    // The global is unreachable. A zone that never asked for a quota may use all of it.
+    // Make the global control plane unreachable. If the zone has never requested quota for a limit, it may then use the whole limit by
+    // itself.
     global.is_away.store(true, Ordering::Relaxed);
     limit(&life, "old", "old", 5);
     let mut answers = Vec::new();
@@ -142,7 +145,8 @@ async fn a_limit_counts_for_all_zones_and_holds_without_the_global() {
     assert_eq!(statuses(call, 3).await, [200; 3]);
     assert_eq!(statuses(call_old, 3).await, [200; 3]);
 
-    // A hung control plane accepts connections and never responds. The first requests detect that, and the others do not wait.
+    // A hung control plane accepts connections and never responds. The first requests detect the hang, and later requests do not wait for
+    // the control plane.
     let _hangs = TcpListener::bind(life.address).await.unwrap();
     let is_slow = async || {
         let began = Instant::now();

@@ -34,7 +34,7 @@ use crate::{
 
 const UNDELIVERED: &str = "x-ursa-undelivered";
 const DEFAULT_RETRY: &str = "mesh-retry-all-default";
-/// Used in place of a method: a POST with the content type of gRPC.
+/// A pseudo method name. The test sends it as a POST with the gRPC content type.
 const GRPC: &str = "gRPC";
 
 /// How often the applications received each path.
@@ -56,7 +56,7 @@ async fn application(address: String, received: Received) {
             };
             let response = match head.uri.path().split('/').nth(1).unwrap() {
                 "reset" => return Err("the application resets the request"),
-                // An application that is itself a proxy may copy this header from one of its own calls.
+                // An application that is itself a proxy may copy the `UNDELIVERED` header from an upstream response into its own response.
                 "relayed" => Response::builder().status(503).header(UNDELIVERED, "true"),
                 "unavailable" => grpc("14"),
                 "ok" => grpc("0"),
@@ -186,7 +186,7 @@ impl TwoZones {
         application(format!("{host}:{}", self.a.app_port), self.received.clone()).await;
     }
 
-    /// Sends each Envoy its configuration, and waits until it uses it.
+    /// Sends each Envoy its configuration, and waits until the Envoy uses that configuration.
     async fn push(&mut self) {
         for ((zone, proxy), envoy) in &self.envoys {
             let ((zone, ads), node) = (&mut self.zones[*zone], format!("default.{proxy}"));
@@ -291,8 +291,8 @@ async fn an_undelivered_request_goes_to_another_instance() {
         }
     }
 
-    // West has no application, so its sidecar returns the error. For the second call the sidecar is stopped too, and the ingress closes
-    // each connection.
+    // The backend application in west is not running, so the backend's sidecar returns the error. Before the second call that sidecar is
+    // stopped too, and the ingress then closes each connection.
     for (method, status) in [("POST", 503), (GRPC, 14)] {
         let retries = async || it.envoys[&(EAST, "frontend-1")].stat(".upstream_rq_retry").await;
         let before = retries().await;
@@ -326,7 +326,7 @@ async fn a_users_policy_keeps_its_meaning() {
     let mut it = TwoZones::start(&binary).await;
     it.start_application(&it.a.backend_east).await;
     let policy = |conf: Value| json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
-    // This policy's name sorts after the name of the default policy.
+    // The name `own` sorts after the name of the default MeshRetry.
     let own = policy(json!({"http": {"retryOn": ["GatewayError"]}, "grpc": {"numRetries": 2}}));
     it.zones[EAST].0.put_policy(Kind::MeshRetry, "own", own);
     it.push().await;

@@ -1,4 +1,4 @@
-//! Rate limits, and services of several zones as one, with real Envoys. Needs Envoy.
+//! Tests rate limits and multi-zone services with real Envoys. Needs Envoy.
 
 use futures::future::join_all;
 use serde_json::{Value, json};

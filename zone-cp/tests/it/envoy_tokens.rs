@@ -1,4 +1,4 @@
-//! Requests with tokens of an issuer, at a real Envoy. Needs `ENVOY_BIN`.
+//! Tests JWT authentication of requests with a real Envoy. Needs `ENVOY_BIN`.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};

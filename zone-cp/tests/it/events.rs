@@ -1,4 +1,5 @@
-//! Tests `GET /events` of a real zone control plane. A refused proxy appears with its reason, also after a restart, and a follower gets new events.
+//! Tests `GET /events` of a real zone control plane. An event reports each rejected proxy with the reason, and survives a restart. A client
+//! that follows the event stream receives new events.
 
 use std::{
     net::IpAddr,

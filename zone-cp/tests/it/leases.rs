@@ -1,4 +1,4 @@
-//! How long a Dataplane outlives its proxy. The clock is paused: nothing here waits.
+//! Tests how long a Dataplane is kept after its proxy has disconnected. The tests use a paused clock, so they never wait in real time.
 #![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::{sync::Arc, time::Duration};
@@ -32,7 +32,7 @@ struct Plane {
     events: tokio::sync::mpsc::Receiver<ursa_state::events::Report>,
 }
 
-/// A control plane as it starts on this store.
+/// Starts a control plane on the existing content of `store`.
 fn start(store: &MemoryStore) -> Plane {
     let zone: ZoneName = "west".parse().unwrap();
     let (worlds, seen) = watch::channel(Arc::new(World::empty(zone.clone())));
@@ -235,8 +235,8 @@ async fn after_a_start_one_that_drains_has_its_lease_too() {
     );
 }
 
-/// A proxy counts as shut down gracefully only if its current sidecar process requested the drain. Here the request comes late from the
-/// previous process, while the current process' stream is broken.
+/// A proxy counts as shut down gracefully only if its current sidecar process requested the drain. In this test the previous process sends
+/// a late drain request, while the stream of the current process is broken.
 #[tokio::test(start_paused = true)]
 async fn a_run_that_did_not_ask_to_drain_has_its_lease_and_serves_when_it_returns() {
     let store = store();
@@ -327,7 +327,7 @@ async fn while_many_are_away_nobody_is_removed() {
     assert_eq!(names(&store).len(), 50, "the last ones have a whole lease from now on");
     pass(STEP * 4).await;
     assert_eq!(names(&store).len(), 45);
-    // The endpoints of machines that never return are removed in the end.
+    // Most proxies disconnect and never return. Their Dataplanes are kept for longer than one lease, but are removed eventually.
     held.truncate(5);
     pass(LEASE * 3).await;
     assert_eq!(names(&store).len(), 45);
@@ -338,7 +338,7 @@ async fn while_many_are_away_nobody_is_removed() {
 /// Maximum size of a changeset in the log.
 const ENTRY: usize = 3 << 20;
 
-/// A store that refuses what is too large, as the real one does.
+/// A store that rejects oversized changesets, as the real store does.
 struct Strict(MemoryStore);
 
 impl Propose for Strict {

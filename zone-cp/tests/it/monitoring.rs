@@ -58,7 +58,7 @@ async fn prometheus_is_told_where_proxies_listen_for_it() {
     let version = nothing["version_info"].as_str().unwrap();
     assert_eq!(ask(&router, "any", version, "0s").await.0, 304);
     let all = |scheme: &str, rest: &str| ["127.0.1.20", "127.0.1.10"].map(|ip| format!("{scheme}://{ip}:{rest}")).to_vec();
-    // A waiting client gets the change at once.
+    // A client that is waiting in a long poll gets the new targets immediately.
     let mine =
         json!({"type": "Prometheus", "prometheus": {"clientId": "mine", "port": 5671, "path": "/p", "tls": {"mode": "ProvidedTLS"}}});
     let (answer, ()) = tokio::join!(ask(&router, "any", version, "2m"), async {

@@ -1,4 +1,5 @@
-//! Scale from zero, without a cluster: which routes hold requests, and when the control plane lets them go on.
+//! Tests scaling from zero without a Kubernetes cluster: which routes hold requests back, and when the control plane releases those
+//! requests.
 
 use std::{
     sync::{
@@ -144,7 +145,7 @@ fn plane(answer: Result<bool, String>) -> Plane {
     }
 }
 
-/// How long a request for this service is held.
+/// Returns how long the control plane holds back a request to this service.
 async fn held(starter: &Starter, service: &str) -> Duration {
     let began = Instant::now();
     let hold = Hold {
@@ -165,7 +166,8 @@ async fn many_requests_cause_one_start_and_go_on_when_the_service_runs() {
         plane.worlds.send_replace(Arc::new(zone_with_web("Available", "web-v2").world()));
     });
     assert!(times.iter().all(|time| (start..LONGEST).contains(time)), "{times:?}");
-    // Nothing is scaled for a service that already runs, as with an outdated route, or for other services.
+    // No scale request is sent for `web`, which already runs (an Envoy with an outdated route may still ask for it). None is sent for
+    // services without scale-from-zero, or for unknown services.
     for service in ["web.shop", "backend", "nothing"] {
         assert!(held(&plane.starter, service).await < start);
     }

@@ -43,7 +43,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// Waits until its endpoints have these priorities by zone.
+    /// Waits until the proxy's endpoints have the `wanted` priority for each zone.
     async fn has(&mut self, what: &str, wanted: &[(&str, u32)]) {
         let wanted: BTreeMap<String, u32> = wanted.iter().map(|(zone, priority)| ((*zone).to_owned(), *priority)).collect();
         let found = async {

@@ -1,4 +1,4 @@
-//! Workloads, as a zone shows them while proxies come and go.
+//! Tests the Workload resources that a zone reports while proxies connect and disconnect.
 
 use serde_json::{Value, json};
 use ursa_model::{Kind, ResourceKey};

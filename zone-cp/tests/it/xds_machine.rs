@@ -1,6 +1,6 @@
-//! Tests the delta ADS machine against a model of Envoy, with random scripts of snapshots, slow answers, rejections and reconnects. In the end the
-//! client must hold every resource that it can accept, even if it was sent together with a bad one. No resource may refer to a missing one, and
-//! content that was rejected alone is not sent again.
+//! Tests the delta ADS state machine against a model of Envoy, with random sequences of snapshots, slow ACKs, rejections and reconnects. At
+//! the end, the client must hold every valid resource, even one that was first sent together with an invalid resource. No resource may
+//! refer to a missing resource. Content that was rejected as the only resource in a response is not sent again.
 
 #![allow(clippy::unwrap_used)]
 
@@ -21,7 +21,7 @@ enum Step {
     Envoy,
     Machine,
     Reconnect,
-    /// Another process takes the sockets of these listeners, and frees all others.
+    /// Another process binds the sockets of the named listeners. The sockets of all other listeners become free.
     Busy(BTreeSet<String>),
     /// The retry timer fires.
     Retry,
@@ -110,8 +110,8 @@ fn play(refusal: Refusal, script: Vec<Step>) -> Result<(), TestCaseError> {
     prop_assert_eq!(link.settled, Some(revision), "not settled");
     let want = snapshot(&newest, revision);
     let text = |kind: XdsType, name: &str| String::from_utf8(want.of(kind)[name].bytes.to_vec()).unwrap();
-    // If a listener or route was rejected, Envoy keeps running its older version. The resources that the older version refers to must then
-    // stay.
+    // If a listener or route was rejected, Envoy keeps running its older version. The resources that the older version refers to must not
+    // be removed.
     let older = [XdsType::Listener, XdsType::Route]
         .into_iter()
         .any(|kind| want.of(kind).keys().any(|name| is_bad(&text(kind, name))));
@@ -152,7 +152,7 @@ proptest! {
     }
 }
 
-/// The resources of a response, without removals.
+/// Returns the names of the resources that a response adds or updates. Removed resources are not included.
 fn names(response: &Response) -> Vec<&str> {
     let resources = response.sent.iter().filter(|(_, version)| version.is_some());
     resources.map(|(name, _)| &**name).collect()
@@ -229,7 +229,8 @@ fn what_changes_meanwhile_does_not_wait_for_the_search() {
         error_detail: Some(ErrorDetail::default()),
         ..Envoy::request(XdsType::Cluster)
     }));
-    // While the first half is unanswered, change c15 from the second half, and add a new cluster.
+    // The rejected clusters were split into two halves. Before the client acknowledges the first half, change `c15`, which is in the second
+    // half, and add a new cluster.
     config.clusters.insert("c15".into(), 2);
     config.clusters.insert("new".into(), 1);
     assert!(machine.handle(Event::Snapshot(snapshot(&config, 2))).is_empty());
@@ -305,7 +306,7 @@ fn garbage_closes_the_stream_with_a_typed_status() {
     assert!(machine.handle(Event::Request(unknown)).is_empty());
 }
 
-/// A machine whose client holds cluster `c0` and listener `l0` on its route, all acknowledged.
+/// Builds an ADS state machine whose client has acknowledged the cluster `c0`, the listener `l0` and the route `r0`.
 fn settled_machine() -> Machine {
     let mut machine = Machine::new();
     let mut actions = machine.handle(Event::Snapshot(snapshot(&with_listener("l0", 1), 1)));
@@ -333,7 +334,7 @@ fn with_listener(name: &str, version: u8) -> Config {
     config
 }
 
-/// Acknowledges every response among `actions`; returns what follows.
+/// Acknowledges every response in `actions`, and returns the state machine's next actions.
 fn acknowledge(machine: &mut Machine, actions: Vec<Action>) -> Vec<Action> {
     let mut after = Vec::new();
     for action in actions {
@@ -383,7 +384,7 @@ fn a_listener_without_a_socket_is_tried_again_and_one_that_is_bad_is_not() {
         assert!(sends(&refuse(&mut machine, &actions, message)).is_empty(), "not at once");
         assert!(machine.refuses() && !machine.runs_all());
         assert_eq!(machine.wants_retry(), again);
-        // Send the same listener again, together with a change of a cluster.
+        // Publish a snapshot in which a cluster has changed and the rejected listener is unchanged.
         config.clusters.insert("c0".into(), 2);
         let actions = machine.handle(Event::Snapshot(snapshot(&config, 3)));
         assert!(!sends(&actions).iter().any(|(kind, _)| *kind == XdsType::Listener), "{actions:?}");
@@ -398,7 +399,7 @@ fn a_listener_without_a_socket_is_tried_again_and_one_that_is_bad_is_not() {
         assert!(!machine.wants_retry() && !machine.refuses(), "it is under way");
         refuse(&mut machine, &actions, message);
         assert!(machine.wants_retry() && machine.refuses());
-        // Another listener is removed. It may have been the one that had the socket.
+        // Remove the listener `l0`. It may have held the socket that the rejected listener `l1` needs, so `l1` must be sent again.
         config.listeners.remove("l0");
         let actions = machine.handle(Event::Snapshot(snapshot(&config, 4)));
         let tried = sends(&actions).contains(&(XdsType::Listener, vec!["l1"]));

@@ -31,12 +31,12 @@ pub fn authority(host: &str, port: u32) -> String {
     }
 }
 
-/// Identifies an ingress of another zone. The socket alone is not enough: a relay and the hidden zones behind it share one socket, but can
-/// fail independently.
+/// Identifies an ingress of another zone. The socket alone is not enough: zones that are reachable only through a relay (hidden zones)
+/// share the relay's socket, but each of them can fail independently.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IngressKey {
     pub socket: Socket,
-    /// The zone behind the socket, if that is a hidden zone.
+    /// The target zone, if the socket belongs to a relay and that zone is reachable only through the relay.
     pub hidden_zone: Option<Arc<str>>,
 }
 
@@ -49,8 +49,8 @@ impl From<Socket> for IngressKey {
 /// The ingresses of other zones that do not respond.
 pub type UnreachableIngresses = BTreeSet<IngressKey>;
 
-/// The distance class of another zone, by round-trip time. There are few classes, because a change
-/// of class replaces Envoy's clusters.
+/// The distance class of another zone, by round-trip time. There are only a few classes, because Envoy's clusters are replaced whenever a
+/// zone's class changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Distance {
     /// A round trip of up to 30 ms.
@@ -75,8 +75,8 @@ impl Distance {
 /// The zones that are further away than [`Distance::Region`].
 pub type Distances = BTreeMap<Arc<str>, Distance>;
 
-/// Maximum number of addresses of one name that become endpoints. A cloud load balancer has one
-/// address per availability zone, and its name resolves to at most eight.
+/// Maximum number of IP addresses of one DNS name that are used as endpoints. Eight are enough, because the name of a cloud load balancer
+/// resolves to one address per availability zone, and to at most eight.
 const MAX_ADDRESSES: usize = 8;
 
 /// The resolved IP addresses of DNS names.
@@ -123,7 +123,7 @@ impl Names {
         Self::default()
     }
 
-    /// The address to use for a name that stands for one machine.
+    /// Returns one IP address for a DNS name: the first one of the preferred IP family. Use it for names that refer to a single machine.
     pub fn get(&self, name: &str) -> Option<&IpAddr> {
         self.found.get(name)?.preferred.first()
     }

@@ -1,12 +1,13 @@
-//! Finds the certificate authority behind a MeshIdentity in this zone: where it is, whether it can issue, and if not, why. Pure.
+//! Finds the certificate authority (CA) of a MeshIdentity in this zone, and determines whether it can issue certificates and, if not, why.
+//! This module does no I/O.
 //!
 //! Once an identity has issued a certificate, its proxies never fall back to plaintext. While the identity cannot issue, a proxy keeps its
 //! current certificate, and a proxy without a certificate accepts no traffic. An identity that has never issued a certificate does not
 //! affect any proxy ([`MeshWorld::identities_of`](crate::world::MeshWorld::identities_of)). Tests: `tests/it/build_security.rs`,
 //! `tests/it/derive/authorities.rs`.
 //!
-//! An authority issues only once a MeshTrust of its trust domain makes its certificates trusted. The CA, the MeshTrust and the status are made in
-//! `derive/trust.rs` of the control plane; whether the CA is valid is checked when it issues.
+//! A CA issues certificates only after a MeshTrust of its trust domain exists, so that the certificates are trusted. The control plane
+//! creates the CA, the MeshTrust and the status in `derive/trust.rs`. The CA's validity is checked when it issues a certificate.
 //!
 //! Source: Kuma, `pkg/core/resources/apis/meshidentity/{status,providers/bundled}`.
 
@@ -70,7 +71,7 @@ impl Authority {
     }
 }
 
-/// Why an identity cannot issue. Its status and the log show this.
+/// The reason why a MeshIdentity cannot issue certificates. It appears in the identity's status and in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     pub step: Step,
@@ -91,9 +92,10 @@ pub enum Step {
 }
 
 impl Failure {
-    /// The reason while Vault or cert-manager has not signed the first CA.
+    /// Failure reason that is reported until Vault or cert-manager has signed the identity's first CA.
     pub const NOT_SIGNED: &str = "CaNotSigned";
-    /// The reason for an identity that stays inactive after an upgrade until its spec changes. See [`ResolvedAuthority::next`].
+    /// Failure reason for a MeshIdentity whose provider an earlier release did not support. After the upgrade, such an identity stays
+    /// inactive until its spec changes. See [`ResolvedAuthority::next`].
     pub const DORMANT: &str = "Dormant";
 
     pub fn provider(message: impl Into<String>) -> Self {
@@ -128,7 +130,7 @@ pub struct ResolvedAuthority {
     trusted: Arc<Trusted>,
 }
 
-/// The inputs of an authority other than its identity.
+/// The data, besides the MeshIdentity itself, that is needed to find the identity's CA.
 pub struct AuthorityInputs<'a> {
     pub zone: &'a str,
     pub view: &'a View,
@@ -154,9 +156,8 @@ enum LoadedCa {
 impl ResolvedAuthority {
     /// Resolves an identity's authority. `old` is the previous result, which is reused if nothing changed.
     ///
-    /// If an earlier release did not support the identity's provider, the identity stays inactive
-    /// until its spec changes. Otherwise an upgrade would block traffic to the selected proxies
-    /// that have no SPIRE agent.
+    /// If an earlier release did not support the identity's provider, the identity stays inactive until its spec changes. Otherwise an
+    /// upgrade could activate a SPIRE identity, which would block traffic to each selected proxy that has no SPIRE agent.
     pub fn next(identity: &Parsed<MeshIdentity>, around: &AuthorityInputs<'_>, old: Option<&Self>) -> Self {
         let is_unchanged = |old: &Self| old.authority.is_dormant() && old.identity.spec == identity.resource.spec;
         let found = match old.is_none_or(is_unchanged) && identity::lacked_provider(&identity.resource) {
@@ -222,7 +223,8 @@ impl LoadedCa {
 /// A certificate chain and its key, as they were read.
 type Material = (Vec<u8>, Vec<u8>);
 
-/// Reads the certificate and key of an identity's CA. Returns `None` if it needs none, or this zone has not generated it yet.
+/// Reads the certificate and key of an identity's CA. Returns `None` if the identity needs no CA, or if this zone has not generated the CA
+/// yet.
 fn material(identity: &Parsed<MeshIdentity>, around: &AuthorityInputs<'_>) -> Result<Option<Material>, Failure> {
     let Some(provider) = &identity.spec.provider else { return Ok(None) };
     let bundled = match (provider.kind, &provider.bundled) {
@@ -404,7 +406,7 @@ pub fn name_taken(trusts: &[Arc<Parsed<MeshTrust>>], identity: &Parsed<MeshIdent
     )))
 }
 
-/// The roots of a CA that no MeshTrust of this zone has yet.
+/// Returns the root certificates of `ca` that are not yet in any MeshTrust that this zone created for `domain`.
 pub fn unpublished<'a>(trusts: &[Arc<Parsed<MeshTrust>>], domain: &TrustDomain, ca: &'a CertificateAuthority) -> Vec<&'a TrustedCa> {
     let own = trusts
         .iter()

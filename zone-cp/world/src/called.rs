@@ -16,13 +16,13 @@ use crate::changes::{Changes, Topic};
 
 /// A service is forgotten after this many days without a call.
 pub const REMEMBERED_DAYS: u64 = 30;
-/// Maximum number of remembered services per workload. The same limit applies to other addresses.
-/// The least recently called are forgotten first.
+/// Maximum number of remembered services per workload. The same limit applies separately to remembered IP addresses that belong to no
+/// service. The least recently called entries are forgotten first.
 pub const MAX_REMEMBERED: usize = 500;
 /// Name prefix of the Configs that store the calls.
 const PREFIX: &str = "ursa-called";
 
-/// Days since the Unix epoch. A call is stored at most once a day.
+/// A date, as the number of days since the Unix epoch. Repeated calls to one service are stored at most once a day.
 pub type Day = u64;
 
 /// Returns the day of a time.
@@ -57,14 +57,14 @@ impl WorkloadId {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Called {
     pub workload: WorkloadId,
-    /// Services, by their KRIs without a section.
+    /// The called services. Each key is a Kuma resource identifier (KRI) without the section (port) name.
     pub services: BTreeMap<Kri, Day>,
     /// Called cluster IPs that belong to no mesh service. They are remembered so that later calls
     /// need not wait for the control plane.
     pub addresses: BTreeMap<Ipv4Addr, Day>,
 }
 
-/// A [`Called`] as the text of a Config.
+/// The serialized form of a [`Called`], as it is stored in a Config resource.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     workload: WorkloadId,
@@ -137,7 +137,7 @@ fn forget<K: Ord>(calls: &mut BTreeMap<K, Day>, today: Day) {
     }
 }
 
-/// The calls of all workloads, by the names of their Configs. A copy is cheap.
+/// The remembered calls of all workloads, keyed by the name of the Config resource that stores them. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Memory(HashTrieMapSync<Arc<str>, Arc<Called>>);
 
@@ -151,8 +151,8 @@ impl Memory {
         self.0.values().map(Arc::as_ref)
     }
 
-    /// Reloads the Configs named in `touched`, or all Configs if `touched` is `None`. If only the
-    /// day of a call changed, no change is recorded for proxies.
+    /// Reloads the Configs named in `touched`, or all Configs if `touched` is `None`, and records the differences in `changes`. A new date
+    /// for an already known call is not recorded, because it does not affect any proxy.
     pub(crate) fn follow(&mut self, view: &View, touched: Option<Vec<Arc<str>>>, changes: &mut BTreeMap<Arc<str>, Changes>) {
         let all = || {
             let stored = view.list(Kind::Config).map(|config| config.name().into());

@@ -1,8 +1,8 @@
-//! Describes the differences between two versions of a mesh as a set of topics. Only the
-//! configurations and derived resources that depend on a changed topic are rebuilt, so the cost
-//! does not grow with the zone.
+//! Describes the differences between two versions of a mesh as a set of topics. A topic is a part of the mesh, such as one Dataplane or the
+//! endpoints of one service. Only the configurations and derived resources that depend on a changed topic are rebuilt, so the cost does not
+//! grow with the zone.
 //!
-//! Invariant: if a proxy's build read no changed topic, a rebuild would give the same result
+//! Invariant: if the build of a proxy's configuration read none of the changed parts of the mesh, a rebuild would give the same result
 //! (property test in `tests/it/build_worlds.rs`).
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
@@ -24,11 +24,12 @@ pub enum Topic {
     AnyEndpoint,
     /// This zone's egresses.
     Egresses,
-    /// The reachability of the named zone's ingresses. If the name is the local zone: the set of its ingresses that carry tunnels.
+    /// For a remote zone with this name: which of its ingresses are reachable. For the local zone: which of its ingresses carry relay
+    /// tunnels.
     Ingresses(Arc<str>),
     /// The ID tokens that egresses use to call cloud functions.
     IdTokens,
-    /// Which destination has this address.
+    /// The mapping from this IP address to the destination that owns it.
     Address(Ipv4Addr),
     /// The ranges that hold the cluster IPs and Pod addresses of all destinations.
     Ranges,

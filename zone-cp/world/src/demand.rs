@@ -1,9 +1,9 @@
-//! Chooses the services for a sidecar in on-demand mode. The sidecar gets a service if it requested
-//! it, if its workload called it before, or if the service's permissions name the sidecar.
+//! Chooses the services for a sidecar in on-demand mode. A service is chosen if the sidecar has requested the service, if the sidecar's
+//! workload has called the service before, or if the service's permissions name the sidecar.
 //!
-//! Invariant: an existing service is never removed from a running Envoy. Envoy requests each
-//! address only once, so its next call would wait for an answer that never comes. Source: Envoy,
-//! `addSubscription` in `source/common/upstream/od_cds_api_impl.cc`.
+//! Invariant: an existing service is never removed from a running Envoy. Envoy requests each address only once, so the next call to a
+//! removed service would wait forever for its configuration. Source: Envoy, `addSubscription` in
+//! `source/common/upstream/od_cds_api_impl.cc`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,10 +25,11 @@ use crate::{
 pub struct Demand {
     /// The addresses that Envoy has requested because a connection to them was waiting.
     pub asked: BTreeSet<Ipv4Addr>,
-    /// The addresses whose waiting connections may continue, because Envoy has received their
-    /// listeners or no service has the address.
+    /// The destination addresses for which Envoy no longer needs to hold connections back. Either Envoy has received the listeners for the
+    /// address, or no service has the address.
     pub released: BTreeSet<Ipv4Addr>,
-    /// The services that Envoy has, by their KRIs without a section.
+    /// The services whose configuration Envoy has received. Each is identified by its Kuma resource identifier (KRI), without the section
+    /// (port) name.
     pub kept: BTreeSet<Kri>,
     /// Whether the Envoy has requested too many addresses that belong to no service, as in a network scan. From then on, a connection waits
     /// for the control plane only if it goes to the exact address of a service.
@@ -40,7 +41,7 @@ pub struct Demand {
 /// The services that a sidecar gets on demand.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chosen {
-    /// The chosen services, by KRI without a section. Only services that exist are listed.
+    /// The chosen services, keyed by Kuma resource identifier (KRI) without the section (port) name. Only services that exist are listed.
     pub services: BTreeMap<Kri, ChosenService>,
     /// Addresses that are known to have no service, so that connections to them need not wait.
     pub vacant: BTreeSet<Ipv4Addr>,
@@ -53,7 +54,8 @@ pub struct Chosen {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChosenService {
     pub cause: Cause,
-    /// The names under which Envoy counts calls to the service. Routes may send those calls to the clusters of other services.
+    /// The names under which Envoy's statistics count calls to this service. These can be cluster names of other services, because a route
+    /// may redirect the calls there.
     pub counted_as: Vec<String>,
 }
 

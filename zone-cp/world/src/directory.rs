@@ -1,10 +1,11 @@
-//! Assigns each destination of a mesh a virtual IP, and the hostnames from HostnameGenerators.
-//! In: changes of destinations, and the generators. Out: addresses, names, and why a service has no name. Pure.
+//! Assigns each destination of a mesh a virtual IP, and the hostnames from HostnameGenerators. The inputs are changes of destinations, and
+//! the generators. The outputs are addresses, hostnames, and the reason why a service has no hostname. This module does no I/O.
 //!
-//! A virtual IP is a hash of the service's KRI, so it is the same in every zone and after a restart. If hashes collide (one pair among 5,000
-//! services, on average), the oldest service gets the address. The others get the next free ones, until they are deleted or this program restarts.
-//! Source of the order in which names are assigned: Kuma, `pkg/core/resources/apis/hostnamegenerator/hostname/generator.go`. Kuma detects collisions
-//! only within one kind; here a name has one address across all kinds.
+//! A virtual IP is a hash of the service's KRI, so it is the same in every zone and after a restart. If hashes collide (one pair among
+//! 5,000 services, on average), the oldest service gets the address. The other services get the next free addresses, and keep them until
+//! those services are deleted or the control plane restarts. Source of the order in which names are assigned: Kuma,
+//! `pkg/core/resources/apis/hostnamegenerator/hostname/generator.go`. Kuma detects hostname collisions only within one resource kind; here
+//! a hostname has one address across all kinds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +35,7 @@ pub mod status;
 pub use ranges::Range;
 pub use records::Records;
 
-/// First octet of the virtual IPs of a kind. Source: Kuma, `ipam` in `pkg/config/app/kuma-cp/config.go`.
+/// For each kind of destination, the first octet of its virtual IPs. Source: Kuma, `ipam` in `pkg/config/app/kuma-cp/config.go`.
 const RANGES: [(Kind, u8); 3] = [
     (Kind::MeshService, 241),
     (Kind::MeshExternalService, 242),
@@ -65,10 +66,11 @@ pub fn is_virtual(address: Ipv4Addr) -> bool {
     RANGES.iter().any(|(_, octet)| *octet == address.octets()[0])
 }
 
-/// HostnameGenerators in the order in which they choose names.
+/// HostnameGenerators, sorted by priority. If two generators produce the same hostname, the earlier one wins.
 pub type Generators = Arc<[Arc<Parsed<HostnameGenerator>>]>;
 
-/// Puts generators into their order: a zone's own first, then by age and name.
+/// Sorts HostnameGenerators by priority. Generators that were created in a zone come before global ones. Ties are broken by age, then by
+/// name.
 pub fn ordered(mut all: Vec<Arc<Parsed<HostnameGenerator>>>) -> Generators {
     all.sort_by_cached_key(|generator| {
         let resource = &generator.resource;
@@ -81,7 +83,8 @@ pub fn ordered(mut all: Vec<Arc<Parsed<HostnameGenerator>>>) -> Generators {
     all.into()
 }
 
-/// A destination's claim to a hostname. The claim that sorts first wins.
+/// Records that a generator produced a hostname for a destination. If several destinations claim the same hostname, the claim that sorts
+/// first wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
     /// Index of the generator.
@@ -115,7 +118,7 @@ pub struct Directory {
     custom: RedBlackTreeSetSync<Arc<str>>,
     /// Counts the changes of destinations that have a hostname outside of [`DOMAIN`].
     pub(crate) custom_changes: u64,
-    /// All records, built on first use.
+    /// Cache of the DNS records of all destinations. It is built on first use.
     all: Arc<OnceLock<Arc<Records>>>,
 }
 
@@ -318,7 +321,7 @@ fn of_cluster(resource: &Resource) -> Option<Ipv4Addr> {
     status.vips.first()?.ip.parse().ok()
 }
 
-/// Returns a service's preferred offset in its address range.
+/// Returns the offset in the virtual IP range that a service gets if there is no collision. The offset is a hash of the service's KRI.
 fn home(kri: &Kri) -> u32 {
     let hash = Sha256::digest(kri.to_string().as_bytes());
     let [a, b, c, d, ..] = *hash.as_slice() else { return 0 };

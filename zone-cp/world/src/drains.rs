@@ -1,4 +1,4 @@
-//! The zones that calls are moved away from, as the global control plane has stored them.
+//! Reads the zone drains that the global control plane has stored. A drain moves some or all of a zone's incoming calls to other zones.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,7 +17,7 @@ pub struct Drains {
 }
 
 impl Drains {
-    /// Reads the drains in `view`. Returns `self` again if they are the same, so that callers can compare by pointer.
+    /// Reads the zone drains in `view`. If nothing changed, returns a clone of the same `Arc`, so that callers can compare by pointer.
     pub(crate) fn next(self: &Arc<Self>, view: &View) -> Arc<Self> {
         let mut next = Self::default();
         for stored in view.list(Kind::Config) {
@@ -31,7 +31,7 @@ impl Drains {
         if next == **self { self.clone() } else { Arc::new(next) }
     }
 
-    /// Per cent of a zone's calls that go to other zones instead.
+    /// Returns the percentage of the calls to `zone` that its drain moves to other zones.
     pub fn percent(&self, zone: &str) -> u8 {
         self.shifts.get(zone).map_or(0, |shift| shift.percent.min(DRAINED))
     }

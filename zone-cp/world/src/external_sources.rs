@@ -1,5 +1,5 @@
-//! Data that resources refer to outside of the store: certificates and keys in this control plane's files and environment variables, and the keys of
-//! token issuers. The server crate reads them.
+//! Data that resources refer to, but that is not in the store: certificates and keys in this control plane's files and environment
+//! variables, and the keys of token issuers. The server crate reads this data.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -16,7 +16,7 @@ pub enum Source {
 }
 
 impl Source {
-    /// Returns `None` for a source that is in the store.
+    /// Returns the file or environment variable that a data source names. Returns `None` if the data is in a Secret or inline.
     pub fn of(source: &SecureDataSource) -> Option<Self> {
         match source.kind {
             DataSourceKind::File => source.file.as_ref().map(|file| Self::File(file.path.clone())),
@@ -59,7 +59,8 @@ impl SecretText {
         &self.0
     }
 
-    /// Derives another secret. It is the same for the same `purpose`, and reveals nothing about this one.
+    /// Derives another secret from this one. The same `purpose` always gives the same result, and the result reveals nothing about the
+    /// original secret.
     #[must_use]
     pub fn derive(&self, purpose: &str) -> Self {
         let hash = Sha256::digest(

@@ -81,7 +81,8 @@ pub fn was_ready(identity: &Resource) -> bool {
         .is_ok_and(|status| status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True"))
 }
 
-/// Whether the identity's status shows that it was written by a release that had only the provider `Bundled`.
+/// Whether an older release rejected the identity's provider, because that release supported only the provider `Bundled`. This is detected
+/// from the message in the identity's status.
 pub fn lacked_provider(identity: &Resource) -> bool {
     let status: MeshIdentityStatus = identity.status().unwrap_or_default();
     let mut messages = status.conditions.iter().map(|condition| &condition.message);

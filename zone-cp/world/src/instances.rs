@@ -8,12 +8,12 @@ use ursa_policy::Parsed;
 
 use crate::world::MeshWorld;
 
-/// Maximum number of attempts to find a free ID for an instance. All attempts can fail only in a
-/// service with tens of thousands of instances.
+/// Maximum number of attempts to find a free ID for an instance. The attempts can run out only in a service with tens of thousands of
+/// instances.
 const ATTEMPTS: u8 = 16;
 
-/// Gives each item a unique ID. Adding or removing other items does not change an item's ID, unless
-/// their preferred IDs collide.
+/// Gives each item a unique ID that is derived from the item's name. Adding or removing other items does not change an item's ID, unless
+/// two names give the same ID.
 fn assign<'a, T>(named: impl Iterator<Item = (&'a str, T)>) -> BTreeMap<String, T> {
     let mut ids = BTreeMap::new();
     for (name, item) in named {

@@ -1,5 +1,5 @@
-//! An immutable snapshot ([`World`]) of everything that a zone's proxies are configured from, at each revision of the store, and its differences from
-//! the previous one. Pure: no clock, no I/O, no connections.
+//! Builds an immutable snapshot ([`World`]) for each revision of the store, and computes how it differs from the previous snapshot. A
+//! snapshot holds everything that the configuration of a zone's proxies depends on. This crate uses no clock, I/O or connections.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")

@@ -1,4 +1,4 @@
-//! The lifecycle phase of a proxy, as its stored Dataplane records it. Pure.
+//! The lifecycle phase of a proxy (starting, serving or draining), as recorded in its stored Dataplane. This module does no I/O.
 //!
 //! ```text
 //! first stream of an Envoy ──> Starting ── its Envoy has its listeners ──> Serving ── told to drain ──> Draining ── stream ends ──> removed
@@ -13,13 +13,15 @@
 //!
 //! Invariants:
 //!
-//! - An inbound that the user marked as not ready stays so in every phase, and is never mistaken
-//!   for a phase.
-//! - An inbound that a phase marked as not ready becomes ready when the phase ends.
+//! - An inbound that the user marked as not ready stays not ready in every phase. The user's marking is never mistaken for a marking that
+//!   the control plane made for a phase.
+//! - An inbound that the control plane marked as not ready while the proxy was starting or draining becomes ready when the proxy serves
+//!   again.
 //!
-//! When a phase ends, the Dataplane's original readiness fields are restored. If the proxy sends its own Dataplane, they are taken from
-//! that Dataplane. For a manually created Dataplane they must be inferred from the stored fields, so a phase marks only its inbounds. One
-//! detail is lost: an inbound that was `NotReady` with `health.ready: false` is only `NotReady` afterwards.
+//! When a proxy enters the phase Serving, the original readiness fields of its Dataplane are restored. If the proxy sends its own
+//! Dataplane, the original values come from there. For a manually created Dataplane they must be inferred from the stored fields. That is
+//! why only its inbounds are marked as not ready, never its zone listeners. One detail is lost: an inbound that was `NotReady` with
+//! `health.ready: false` is only `NotReady` afterwards.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -74,8 +76,8 @@ impl Phase {
                     inbound.insert("state".into(), "NotReady".into());
                     inbound.insert("health".into(), json!({"ready": false}));
                 }
-                // Remove `health`, so that the inbound is not mistaken for one that a drain marked.
-                // The inbound stays not ready.
+                // The user marked this inbound as not ready with the same two fields that a drain sets. Remove `health`, so that the
+                // inbound is not made ready when the drain ends.
                 (Self::Draining, "NotReady") if is_off => {
                     inbound.remove("health");
                 }
@@ -158,7 +160,8 @@ pub fn mark(stored: &Resource, phase: Phase, run: Option<&str>, spec: Value) -> 
     })
 }
 
-/// Returns the op that puts a stored Dataplane into the phase Serving. `given` is the spec that its proxy sent.
+/// Returns the store operation that puts a Dataplane into the phase Serving. `given` is the spec that the proxy sent, or `None` for a
+/// manually created Dataplane.
 pub fn serve(stored: &Resource, given: Option<&Value>) -> Op {
     let spec = match given {
         Some(given) => Phase::Serving.apply(given, false),
@@ -182,7 +185,7 @@ pub fn drain(stored: &Resource, run: Option<&str>) -> Option<Op> {
     Some(mark(stored, Phase::Draining, run, spec))
 }
 
-/// The entries of a list of `networking`.
+/// Returns the objects in the array `networking.<list>` of a Dataplane spec, such as its inbounds.
 fn entries<'a>(spec: &'a mut Value, list: &str) -> impl Iterator<Item = &'a mut serde_json::Map<String, Value>> {
     let list = spec.pointer_mut(&format!("/networking/{list}")).and_then(Value::as_array_mut);
     list.into_iter().flatten().filter_map(Value::as_object_mut)

@@ -5,7 +5,8 @@ use std::{fmt, net::SocketAddr, sync::Arc};
 use rpds::RedBlackTreeMapSync;
 use serde_json::Value;
 
-/// Key of the node metadata that access logs read: mesh, zone, address, and the KRIs of the Dataplane and Workload.
+/// Key of the entry in Envoy's node metadata that describes the proxy for access logs. The entry holds the mesh, zone, address, and the
+/// KRIs of the Dataplane and Workload.
 pub const PROXY: &str = "ursa.io/proxy";
 
 /// The ID of a proxy. It is parsed from Envoy's `Node.id`, `<mesh>.<name>`, which is split at the first dot.
@@ -70,7 +71,7 @@ pub struct Advertised {
     pub port: u32,
 }
 
-/// Identifies the process at the other end of a stream, as far as that is possible.
+/// Identifies the sidecar process at the other end of an xDS stream. The peer address or the instance ID may be unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyProcess {
     pub address: Option<SocketAddr>,
@@ -79,7 +80,7 @@ pub struct ProxyProcess {
 }
 
 impl ProxyProcess {
-    /// Whether both are known to be the same process.
+    /// Whether `self` and `other` are certainly the same process: both have an instance ID, and the IDs are equal.
     pub fn is_same(&self, other: &Self) -> bool {
         self.instance.is_some() && self.instance == other.instance
     }
@@ -103,7 +104,7 @@ impl fmt::Display for ProxyProcess {
 pub struct Files {
     /// The directory for the Unix sockets of Envoy and the sidecar.
     pub workdir: String,
-    /// Certificate and key of the listener for Prometheus.
+    /// The certificate and key for the listener that serves metrics to Prometheus.
     pub metrics_certificate: Option<(String, String)>,
 }
 
@@ -126,10 +127,11 @@ pub struct NewStream {
     pub files: Option<Arc<Files>>,
     /// Whether the proxy's Envoy listens at the virtual IPs of services.
     pub binds_outbounds: bool,
-    /// Whether the proxy's listeners get socket options. Envoy refuses to change those of a running listener, so this is decided when Envoy starts.
+    /// Whether the proxy's listeners get socket options. Envoy rejects a change to the socket options of a running listener, so this value
+    /// is fixed when Envoy starts.
     pub has_socket_options: bool,
-    /// Whether Envoy should count the outcomes of calls. It is true only if the sidecar reads those counters and this zone counts calls.
-    /// That keeps the listeners of all other proxies unchanged.
+    /// Whether Envoy should count the outcomes of calls. It is true only if the sidecar process reads those counters and this zone counts
+    /// calls. Counting changes the listeners, so it stays off for proxies that do not need it.
     pub counts_outcomes: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     pub delays_tcp_routes: bool,

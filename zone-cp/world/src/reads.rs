@@ -1,12 +1,12 @@
-//! Records which parts of the mesh a build read, so that other changes cause no rebuild.
+//! Records which parts of the mesh were read to build a proxy's configuration. A change to any other part then causes no rebuild.
 
 use std::collections::BTreeSet;
 use ursa_model::{Resource, labels};
 
 use crate::changes::{Changes, Topic};
 
-/// The topics that one build of a proxy's configuration read. The set always includes the topics
-/// that every proxy depends on.
+/// The parts of the mesh (topics) that were read to build one proxy's configuration. The set always includes the topics that every proxy
+/// depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reads(BTreeSet<Topic>);
 
@@ -21,17 +21,19 @@ impl Reads {
         Self(own.into())
     }
 
-    /// Records a read of all destinations and endpoints. This covers every later read of a single one.
+    /// Records that the build read all destinations and all endpoints. Later reads of a single destination or of one service's endpoints
+    /// then need no entry of their own.
     pub fn everything(&mut self) {
         self.0.extend([Topic::AnyDestination, Topic::AnyEndpoint]);
     }
 
-    /// Adds all topics of another build.
+    /// Adds all dependencies that are recorded in `other`.
     pub fn all_of(&mut self, other: &Self) {
         self.0.extend(other.0.iter().cloned());
     }
 
-    /// Adds a topic, unless a wider one covers it.
+    /// Records that the build read `topic`. Does nothing if a broader topic that includes it, such as `AnyDestination`, is already
+    /// recorded.
     pub fn add(&mut self, topic: &Topic) {
         let is_covered = match topic {
             Topic::Destination(_) | Topic::Address(_) => self.0.contains(&Topic::AnyDestination),

@@ -19,13 +19,14 @@ pub fn scaled_deployment(service: &Resource) -> Option<&str> {
     service.label(SCALE_FROM_ZERO).filter(|name| !name.is_empty() && is_of_cluster())
 }
 
-/// Whether requests to a destination are held while it has no ready Pod. Nothing else of a proxy's configuration depends on the `state` of a service.
+/// Whether the destination scales from zero, so that requests are held while it has no ready Pod. This is the only case in which a proxy's
+/// configuration depends on the `state` of a service.
 pub fn scales_from_zero(destination: &Destination) -> bool {
     let mut members = destination.members().iter();
     members.any(|service| scaled_deployment(&service.resource).is_some())
 }
 
-/// Whether a service belongs to this zone: no origin label, or `zone`.
+/// Whether a service belongs to this zone. It does unless its origin label is `global`.
 pub fn is_local(resource: &Resource) -> bool {
     !matches!(resource.origin(), Some(ursa_model::Origin::Global))
 }

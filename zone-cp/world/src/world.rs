@@ -53,8 +53,8 @@ pub use stamps::{Stamp, Stamps};
 /// The inputs of a `World` snapshot that do not come from the store.
 #[derive(Clone, Debug, Default)]
 pub struct Inputs {
-    /// The streams whose proxies the certificate issuer has already processed. Do not configure any other stream from this snapshot: its
-    /// proxy may have no certificate yet, and would be told to close its inbounds.
+    /// The xDS streams whose proxies the certificate issuer has already processed. Do not send configuration from this snapshot on any
+    /// other stream. The proxy on such a stream may have no certificate yet, and the configuration would close its inbounds.
     pub seen: Streams,
     /// The resolved IP addresses of the DNS names that proxies and ingresses use as addresses.
     pub names: Arc<Names>,
@@ -90,12 +90,12 @@ pub struct World {
     pub generators: Generators,
     /// The services and addresses that each workload has called.
     pub memory: Memory,
-    /// The zones that calls are moved away from.
+    /// The drained zones. Some or all calls to these zones are moved to other zones.
     pub drains: Arc<Drains>,
 }
 
 impl World {
-    /// A world without content.
+    /// Creates a snapshot without any meshes or resources.
     pub fn empty(zone: ZoneName) -> Self {
         Self {
             zone,
@@ -136,7 +136,8 @@ impl World {
             let name: Arc<str> = mesh.name().into();
             let old = self.meshes.get(&name);
             let of_mesh = touched.as_ref().map(|touched| touched.get(mesh.name()).unwrap_or(&NOTHING));
-            // An unknown value is not fatal, because a newer global control plane may have written it.
+            // An unknown value of the Mesh label for offline zones is only reported, because a newer global control plane may have written
+            // the value.
             let offline = OfflineZones::of(&mesh.labels).unwrap_or_else(|why| {
                 problems.push(format!(
                     "{}: the label {OFFLINE_ZONES} {why}; deprioritize applies until then",
@@ -213,12 +214,13 @@ impl World {
         self.meshes.get(mesh)
     }
 
-    /// The stream of a proxy that was connected when certificates were issued.
+    /// Returns the proxy's xDS stream, if the proxy was connected when the certificates for this snapshot were issued.
     pub fn stream(&self, proxy: &ProxyId) -> Option<&Stream> {
         self.inputs.seen.get(proxy)
     }
 
-    /// Whether the certificates in this snapshot were issued after this stream of the proxy, or a newer one, had connected.
+    /// Whether this snapshot may be used for the proxy's stream with the number `stream`. It may if that stream, or a newer one, was
+    /// already connected when the snapshot's certificates were issued.
     pub fn has_seen(&self, proxy: &ProxyId, stream: u64) -> bool {
         self.stream(proxy).is_some_and(|known| known.number >= stream)
     }
@@ -297,7 +299,7 @@ fn generators(view: &View, problems: &mut Vec<String>) -> Generators {
     directory::ordered(all).iter().cloned().chain(built_in).collect()
 }
 
-/// Builds a default generator that is not stored, with one label.
+/// Builds a default HostnameGenerator that exists only in memory, not in the store. It gets the given label.
 fn implied(name: &str, (label, value): (&str, &str), spec: serde_json::Value) -> Option<Parsed<HostnameGenerator>> {
     let resource = Resource::unstored(
         ResourceKey::new(Kind::HostnameGenerator, "", name).ok()?,

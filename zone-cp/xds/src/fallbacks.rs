@@ -7,7 +7,7 @@ use std::{
 
 use crate::snapshot::{ProxySnapshot, Resources, XdsResource, XdsType};
 
-/// The resource versions that the client rejected when they were sent alone, with their type and name.
+/// The type, name and version of each resource that the client rejected while it was the only resource in a response.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(BTreeSet<(XdsType, String, Arc<str>)>);
 

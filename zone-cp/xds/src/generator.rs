@@ -1,5 +1,5 @@
-//! The interface between the code that serves configurations and the code that makes them. Neither
-//! depends on the other, so a change of a policy does not recompile the server.
+//! The interface between the xDS server and the code that builds proxy configurations. Neither depends on the other, so a change to the
+//! policy code does not recompile the server.
 
 use ursa_model::kind::dataplane::Dataplane;
 use ursa_policy::Shadow;
@@ -9,8 +9,8 @@ use crate::snapshot::ProxySnapshot;
 
 /// Builds the configurations of proxies. Equal `World` snapshots give equal resource versions.
 pub trait Generator: Send + Sync + 'static {
-    /// Builds a proxy's configuration, and returns it with the topics that it depends on. Returns
-    /// `None` if the world has no such proxy.
+    /// Builds a proxy's configuration, and returns it with the parts of the mesh that it depends on. Returns `None` if `world` has no such
+    /// proxy.
     ///
     /// `before` is the previous configuration and is used only as a cache. If `demand` is `None`,
     /// the proxy gets every service that it may call.

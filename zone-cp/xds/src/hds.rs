@@ -33,7 +33,7 @@ const INTERVAL_S: i64 = 1;
 /// Timeout of one check.
 const TIMEOUT_S: i64 = 2;
 
-/// The content of a stream's first message.
+/// The content of the first message that Envoy sends on a health discovery (HDS) stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub node_id: String,

@@ -12,13 +12,13 @@ pub use envoy_types::pb::envoy::service::auth::v3::{
     authorization_server::{Authorization as HoldService, AuthorizationServer as HoldServer},
 };
 
-/// Longest time for which a request is held.
+/// Maximum time for which Envoy holds a request back while its service is scaled up from zero.
 pub const LONGEST: Duration = Duration::from_secs(60);
 
 const MESH: &str = "mesh";
 const SERVICES: &str = "services";
 
-/// The services that a route's held requests wait for.
+/// The services that must be scaled up from zero before Envoy may forward the waiting requests of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Hold {
     pub mesh: String,

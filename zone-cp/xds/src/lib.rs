@@ -1,5 +1,6 @@
-//! Delivers configurations to Envoy: delta ADS as a pure [`machine`], its wire messages, and the messages of Envoy's other services. A
-//! [`Generator`] makes each [`snapshot::ProxySnapshot`]. `zone-cp/envoy` decides its content.
+//! Delivers configurations to Envoy. The crate contains delta ADS as a state [`machine`] without I/O, the ADS wire messages, and the
+//! messages of Envoy's other services. A [`Generator`] builds each [`snapshot::ProxySnapshot`]. The crate `zone-cp/envoy` decides what a
+//! snapshot contains.
 
 mod fallbacks;
 mod generator;

@@ -1,6 +1,6 @@
-//! Sends the calls of this zone to a collector of OpenTelemetry, as OTLP over HTTP. Each calling workload is a resource.
-//! The sums are cumulative, so a failed request is not retried: the next one includes its data.
-//! Source: <https://opentelemetry.io/docs/specs/otlp/#otlphttp>, and `opentelemetry/proto/metrics/v1/metrics.proto`.
+//! Exports the call metrics of this zone to an OpenTelemetry collector, as OTLP over HTTP. Each calling workload is one OTLP resource. The
+//! sums are cumulative, so a failed request is not retried: the next request includes the same data. Source:
+//! <https://opentelemetry.io/docs/specs/otlp/#otlphttp>, and `opentelemetry/proto/metrics/v1/metrics.proto`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,11 +30,12 @@ use super::{
     settings::Otlp,
 };
 
-/// Maximum number of edges in one request. Each takes up to 9 KiB, and collectors accept 4 MiB or more.
+/// Maximum number of edges (pairs of caller and called service) in one export request. An edge takes up to 9 KiB, and collectors accept
+/// requests of at least 4 MiB.
 const EDGES: usize = 400;
 /// Timeout of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest answer of a collector.
+/// Maximum size of a collector's response, in bytes.
 const MAX_ANSWER: usize = 64 * 1024;
 /// Two of Ursa's metric names, each with its alias from OpenTelemetry's HTTP conventions. The
 /// aliases lack attributes that those conventions require, such as the method. An application's own
@@ -83,7 +84,7 @@ impl Exporter {
         }))
     }
 
-    /// Sends at each interval, until cancelled.
+    /// Sends the metrics to the collector at each interval, until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
         let mut ticker = heartbeat::every(self.interval, &cancel);
         let collector = self.url.authority().map(ToString::to_string).unwrap_or_default();
@@ -149,8 +150,8 @@ fn attributes<'a>(all: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<KeyV
     all.into_iter().filter(|(_, value)| !value.is_empty()).map(attribute).collect()
 }
 
-/// Returns the attributes of an edge's data points. They repeat the mesh, zone and workload,
-/// because Prometheus does not turn resource attributes into labels by default.
+/// Returns the attributes for the data points of one edge (a caller and the service that it calls). They repeat the mesh, zone and workload
+/// of the OTLP resource, because Prometheus does not turn resource attributes into labels by default.
 fn of_callee(Edge { mesh, from, to }: &Edge, more: Option<(&str, &str)>) -> Vec<KeyValue> {
     let own = [
         ("mesh", mesh.as_str()),

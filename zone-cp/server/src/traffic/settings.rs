@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde::{Deserialize, Serialize};
 use ursa_runtime::{Secret, config::Problems};
 
-/// Minimum value of `max_bytes`. It holds about a week of history for a few edges.
+/// Minimum value of `max_bytes`. This size holds about a week of history for a few pairs of caller and service.
 const LEAST: u64 = 1 << 20;
 /// The default path at which a collector receives metrics. Source:
 /// <https://opentelemetry.io/docs/specs/otlp/#otlphttp-request>.
@@ -18,8 +18,8 @@ const METRICS_PATH: &str = "/v1/metrics";
 pub struct Settings {
     /// Whether proxies report their calls.
     pub enabled: bool,
-    /// Maximum size of the history on disk, in bytes. Above it, the oldest minutes or hours are
-    /// deleted, whichever use more space. With 0, only the last hour is kept, in memory.
+    /// Maximum size of the call history on disk, in bytes. Above this size, the oldest per-minute or per-hour records are deleted,
+    /// whichever kind uses more space. With 0, only the last hour is kept, in memory.
     pub max_bytes: u64,
     /// Whether `/metrics` includes the calls. Each pair of caller and service adds 26 series.
     pub prometheus: bool,
@@ -39,7 +39,8 @@ pub struct Otlp {
     pub ca_file: Option<PathBuf>,
     /// HTTP headers to send with each request, such as `authorization`.
     pub headers: BTreeMap<String, Secret<String>>,
-    /// Also sends two metrics under their names `http.client.*`. Turn it off if applications send these names themselves.
+    /// Whether two of the metrics are also sent under their OpenTelemetry names `http.client.*`. Turn it off if applications send metrics
+    /// with these names themselves.
     pub http_names: bool,
 }
 

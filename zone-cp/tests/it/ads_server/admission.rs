@@ -14,7 +14,7 @@ use ursa_test_kit::{patience, wait};
 use super::{ack, ingress_request, ingress_token};
 use crate::common::{MESH, TestZone, backend, first_request, put};
 
-/// `dp-1` with one more label.
+/// Builds the Dataplane `dp-1` with one additional label.
 fn with_label(key: &str, value: &str) -> String {
     backend("dp-1").replace("\"labels\":{", &format!("\"labels\":{{\"{key}\":\"{value}\","))
 }

@@ -60,8 +60,8 @@ async fn a_bad_bootstrap_request_gets_a_reason() {
     }
 }
 
-/// A proxy must be refused at the bootstrap, so that the sidecar process sees the reason. Only
-/// Envoy would see a refused stream.
+/// If the xDS stream of a proxy would be rejected, its bootstrap request must be rejected too, so that the sidecar process sees the reason.
+/// Only Envoy sees the rejection of a stream.
 #[tokio::test]
 async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() {
     let zone = TestZone::start().await;
@@ -150,7 +150,8 @@ async fn what_would_refuse_the_stream_refuses_the_bootstrap_in_the_same_words() 
     assert_eq!(ask(&good, &backend("dp-1")).await.0, 200);
 }
 
-/// A standby node forwards to the active one, whose certificate has another name.
+/// A standby control plane node forwards requests to the active node. The active node must accept them, although its certificate does not
+/// contain the host name that the proxy called.
 #[tokio::test]
 async fn a_proxy_may_call_any_node_of_the_zone() {
     let zone = TestZone::start().await;

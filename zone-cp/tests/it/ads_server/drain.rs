@@ -37,7 +37,7 @@ async fn a_dataplane_is_ready_when_its_envoy_listens_and_not_any_more_when_it_dr
     zone.wait("a ready Dataplane", |v| is_ready(v, "dp-1")).await;
     zone.wait("an available service", |v| available(v) == Some(true)).await;
 
-    // A broken stream changes nothing, because Envoy reports its resources when it reconnects.
+    // The proxy stays ready after a broken stream, because Envoy reports the resources that it has when it reconnects.
     drop((requests, responses));
     let mut again = first();
     again.initial_resource_versions.insert("self_inbound_dp_http".into(), "1".into());
@@ -138,7 +138,7 @@ async fn the_last_one_that_serves_is_not_withdrawn_before_its_successor_serves()
     acks.abort();
 }
 
-/// The last proxy of a service is not withdrawn. Otherwise its callers would fail during the whole drain.
+/// The last proxy of a service stays in the service's endpoints while it drains. Otherwise its callers would fail during the whole drain.
 #[tokio::test]
 async fn one_whose_calls_nobody_else_can_take_keeps_them() {
     let zone = TestZone::start().await;
@@ -228,7 +228,7 @@ async fn a_run_that_was_replaced_while_it_asked_does_not_end_the_next() {
     assert_ne!(inbound["health"]["ready"], false, "it is not marked");
 }
 
-/// Turns a request into that of an Envoy that is already running.
+/// Changes a request so that it looks as if it came from a running Envoy that reconnects.
 fn warm(mut request: DeltaDiscoveryRequest) -> DeltaDiscoveryRequest {
     request.initial_resource_versions.insert("self_inbound_dp_http".into(), "1".into());
     request
@@ -255,8 +255,8 @@ async fn looked(zone: &TestZone) {
     }
 }
 
-/// The drain request of an old sidecar process arrives late, while the restarted sidecar is reconnecting. The new process must return to
-/// serving. A process that requested the drain itself must not.
+/// The drain request of an old sidecar process arrives late, while the restarted sidecar process is reconnecting. The new process must
+/// serve traffic again. But a process that sent the drain request itself must keep draining when it reconnects.
 #[tokio::test]
 async fn a_run_that_returns_warm_serves_unless_it_asked_to_drain_itself() {
     let zone = TestZone::start().await;
@@ -316,7 +316,7 @@ async fn a_run_that_asked_to_drain_stays_withdrawn_when_its_stream_comes_back() 
     assert_eq!(phase_of(&zone, name), Phase::Draining);
 }
 
-/// A stand-in for the other zones, which gives a fixed answer.
+/// A mock of the other zones. When it is asked whether they have received a change, it always gives the same answer.
 struct FakeZones {
     answer: Others,
     asked: Mutex<Vec<GlobalRevision>>,
@@ -334,7 +334,8 @@ fn addresses(store: &MemoryStore) -> usize {
     store.view().list(Kind::MeshZoneAddress).count()
 }
 
-/// Starts a serving ingress while the other zones give this answer. Returns the response to its drain.
+/// Starts a zone ingress and then drains it. The mock of the other zones replies with `answer`. Returns the zone, the mock and the drain
+/// response.
 async fn drained_ingress(answer: Others) -> (TestZone, Arc<FakeZones>, serde_json::Value) {
     let told = Arc::new(FakeZones {
         answer,

@@ -12,7 +12,7 @@ use ursa_zone_world::world::World;
 
 use crate::common::{MESH, TestZone, backend, first_request, put};
 
-/// Collects the events about `web` until one has this reason.
+/// Collects the events about the proxy `web` until one event has the given `reason`.
 async fn until(zone: &TestZone, reason: Reason) -> Vec<Report> {
     let mut found = Vec::new();
     wait::until(&format!("the event {reason:?}"), async || {

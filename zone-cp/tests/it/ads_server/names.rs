@@ -57,7 +57,7 @@ async fn a_new_service_has_a_name_as_soon_as_it_can_be_called() {
         let body = json!({"mesh": MESH, "name": "dp-1", "dataplaneToken": token, "version": version});
         zone.post("/names", body.to_string())
     };
-    // A request that comes before the proxy is connected is answered as soon as there are names.
+    // The names request may arrive before the proxy has connected. It then gets its response as soon as the proxy has DNS names.
     let (first, ()) = tokio::join!(ask(&token, None), async {
         let (requests, responses) = zone
             .stream(Some(&token), first_request("default.dp-1", Some(&dataplane.to_string())))
@@ -66,7 +66,7 @@ async fn a_new_service_has_a_name_as_soon_as_it_can_be_called() {
     });
     assert_eq!(first.0, 200, "{}", first.1);
     let mut known: Value = serde_json::from_str(&first.1).unwrap();
-    // The proxy's own service may come a moment later than the proxy.
+    // The control plane may create the MeshService of this proxy a moment after the proxy connects, so repeat the request.
     while names(&known) != ["backend.svc.mesh.local", "backend.svc.west.mesh.local"] {
         let next = tokio::time::timeout(patience::deadline(), ask(&token, known["version"].as_str()))
             .await

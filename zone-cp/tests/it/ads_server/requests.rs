@@ -15,7 +15,7 @@ use ursa_zone_xds::{
     server::{DeltaAds, Requests, Server},
 };
 
-/// Hands the requests of a stream to the test.
+/// A test service that passes the request stream of each client on to the test.
 struct Reader(mpsc::UnboundedSender<Requests>);
 
 impl DeltaAds for Reader {

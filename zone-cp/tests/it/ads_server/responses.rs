@@ -32,7 +32,7 @@ impl Response for Parts {
 
 type Answer = Result<Parts, Status>;
 
-/// A service that sends these responses on each stream.
+/// A test service that sends the contained responses on each stream.
 struct Answers(Vec<Answer>);
 
 impl DeltaAds for Answers {

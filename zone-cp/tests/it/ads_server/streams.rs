@@ -113,8 +113,8 @@ async fn two_proxies_of_one_name_do_not_throw_each_other_out_for_ever() {
     );
 }
 
-/// A starting control plane has a proxy's Dataplane, its service and the CA on disk. A reconnecting proxy must never be told to close its inbounds
-/// only because its certificate is not issued yet.
+/// After a restart, the control plane has a proxy's Dataplane, its service and the CA on disk, but no certificate for the proxy yet. It
+/// must not close the inbounds of a reconnecting proxy only because the certificate is still missing.
 #[tokio::test]
 async fn a_proxy_that_comes_back_is_never_without_a_certificate() {
     let zone = TestZone::start().await;

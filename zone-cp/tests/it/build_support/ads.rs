@@ -41,7 +41,7 @@ pub struct Ads {
     progress: Arc<watch::Sender<BTreeMap<String, Progress>>>,
 }
 
-/// The progress of one proxy.
+/// How far one proxy has received and acknowledged its configuration.
 #[derive(Clone, Debug, Default)]
 struct Progress {
     /// The newest snapshot that the server has processed for this proxy. It is compared by pointer.
@@ -107,7 +107,7 @@ struct Subscription {
 impl Subscription {
     /// Returns a response if the client's resources differ from what it was last sent.
     fn response(&mut self, kind: XdsType, snapshot: &ProxySnapshot) -> Option<DiscoveryResponse> {
-        // Envoy does not answer for a type of which it has requested nothing.
+        // Envoy does not acknowledge a response if it has requested no resource of that type.
         if !kind.is_wildcard() && self.names.is_empty() {
             self.sent.clear();
             return None;
@@ -195,7 +195,7 @@ impl AggregatedDiscoveryService for Ads {
                         continue;
                     };
                     responses.push(response);
-                    // A changed cluster waits for its endpoints, even if they are unchanged.
+                    // Envoy does not use a changed cluster until it receives the cluster's endpoints again, even if they are unchanged.
                     if kind == XdsType::Cluster
                         && let Some(endpoints) = subscriptions.get_mut(&XdsType::Endpoint)
                     {

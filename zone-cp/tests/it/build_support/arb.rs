@@ -122,10 +122,11 @@ fn arb_service(ports: Ports) -> impl Strategy<Value = (&'static str, &'static st
         })
 }
 
-/// Name and spec of a MeshExternalService. Its CA is that of the mesh's identity, if there is one.
+/// Generates the name and spec of a MeshExternalService. If the spec names a CA, it is the Secret with the root CA of the mesh's
+/// MeshIdentity.
 fn arb_external(addresses: Addresses, ports: Ports) -> impl Strategy<Value = (&'static str, Value)> {
     let endpoint = (pick(addresses), pick(ports), pick(&[0, 1, 7])).prop_map(|(address, port, priority)| {
-        // Envoy resolves names, so use one that stays on this machine.
+        // Envoy resolves host names through DNS. Use `localhost`, so that no query leaves this machine.
         let is_name = !address.is_empty() && address.parse::<std::net::IpAddr>().is_err();
         let address = if is_name { "localhost" } else { address.as_str() };
         json!({"address": address, "port": port, "priority": priority})

@@ -31,7 +31,7 @@ pub fn https(name: &str, port: u16, hostname: &str) -> Value {
     json!({"name": name, "port": port, "protocol": "HTTPS", "hostname": hostname, "tls": {"certificates": [secret(name)]}})
 }
 
-/// An item of a route's `to`. `section` may be empty.
+/// Builds an entry for the `to` list of a route, which targets the gateway `edge`. `section` is the listener's name, and may be empty.
 pub fn to(section: &str, hostnames: &[&str], rules: Value) -> Value {
     let target = json!({"kind": "MeshGateway", "labels": {labels::DISPLAY_NAME: "edge"}, "sectionName": section});
     json!({"targetRef": target, "hostnames": hostnames, "rules": rules})

@@ -437,7 +437,8 @@ fn trace() -> BoxedStrategy<Value> {
         .boxed()
 }
 
-/// Generates patches that Envoy accepts, and patches that cannot be applied. For any other patch, Envoy's reaction is not predictable.
+/// Generates two kinds of proxy patches: valid ones that Envoy accepts, and ones that the control plane cannot apply. Other patches are
+/// left out, because the test cannot predict how Envoy reacts to them.
 fn patch() -> BoxedStrategy<Value> {
     let router = json!({"name": "envoy.filters.http.router"});
     let buffer = "name: b\ntypedConfig: {'@type': type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer, maxRequestBytes: 5}";

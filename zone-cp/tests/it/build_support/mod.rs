@@ -43,7 +43,7 @@ fn made(zone: &str) -> (CaMaterial, Arc<CertificateAuthority>) {
         .clone()
 }
 
-/// The certificate chain and key of an operator's CA that has two CAs above it.
+/// The certificate chain and key of an intermediate CA that an operator provides. The chain has two more CAs above the intermediate CA.
 pub const COMPANY: (&str, &str) = (
     include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../shared/pki/tests/data/company.crt")),
     include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../shared/pki/tests/data/company.key")),
@@ -70,7 +70,7 @@ pub struct Zone {
     pub names: Names,
     /// Ingresses of other zones that do not answer.
     pub silent: UnreachableIngresses,
-    /// Keys of issuers.
+    /// The public keys of JWT issuers.
     pub key_sets: KeySets,
     pub id_tokens: IdTokens,
     /// Proxies that are connected.
@@ -167,7 +167,7 @@ impl Zone {
         before.next(self.state.view(), inputs, Arc::new(self.svids.clone()), &mut self.problems)
     }
 
-    /// Builds the world that follows `before`, and reuses its unchanged parts.
+    /// Builds the `World` snapshot that follows `before`, and reuses the unchanged parts of `before`.
     pub fn next_world(&mut self, before: &World) -> World {
         let mut inputs = before.inputs.clone();
         if *inputs.silent != self.silent {
@@ -269,7 +269,8 @@ impl Zone {
         self.put_identity_with(json!({"type": "Bundled", "bundled": bundled}), false);
     }
 
-    /// Stores the identity with this provider. If `was_ready` is set, its status says that it has issued before.
+    /// Stores the MeshIdentity named `identity` with this provider. If `was_ready` is set, it is stored with the condition `Ready` set to
+    /// true.
     pub fn put_identity_with(&mut self, provider: Value, was_ready: bool) {
         let spec = json!({
             "selector": {"dataplane": {"matchLabels": {}}},
@@ -290,7 +291,7 @@ impl Zone {
         self.put_trust_in(of_zone, ca(of_zone).cert_pem());
     }
 
-    /// The MeshTrust of a zone with these certificates.
+    /// Stores the MeshTrust of the zone `of_zone`, with the CA certificates in `pem`.
     pub fn put_trust_in(&mut self, of_zone: &str, pem: &str) {
         self.put_trust_as(&format!("trust-{of_zone}"), of_zone, pem);
     }
@@ -323,7 +324,7 @@ impl Zone {
         self.put(Kind::Dataplane, name, labels, json!({"networking": networking}));
     }
 
-    /// An egress of this zone, with its certificate.
+    /// Stores an egress proxy of this zone, and gives it a certificate.
     pub fn put_egress(&mut self, address: &str, port: u16) {
         let labels = labels([
             (labels::DISPLAY_NAME, "zone-egress"),
@@ -401,7 +402,7 @@ impl Zone {
         self.put(Kind::MeshExternalService, &hashed(MESH, name, &[]), labels, spec);
     }
 
-    /// Stores a policy as if it came from the global.
+    /// Stores a policy as if it came from the global control plane.
     pub fn put_policy(&mut self, kind: Kind, name: &str, spec: Value) {
         let labels = labels([(labels::DISPLAY_NAME, name), (labels::MESH, MESH), (labels::ORIGIN, "global")]);
         self.put(kind, &hashed(MESH, name, &[]), labels, spec);
@@ -451,7 +452,7 @@ impl Zone {
     }
 }
 
-/// Where the demo's processes listen. Tests with a real Envoy take free ports.
+/// The addresses and ports on which the demo's processes listen. Tests with a real Envoy use free ports.
 #[derive(Clone, Debug)]
 pub struct Addresses {
     pub frontend: String,

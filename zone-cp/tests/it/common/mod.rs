@@ -252,7 +252,7 @@ impl TestZone {
         })
     }
 
-    /// Opens a stream with these first requests.
+    /// Opens an ADS stream, and sends `first` as its first request.
     pub async fn stream(
         &self,
         token: Option<&str>,
@@ -305,7 +305,7 @@ impl TestZone {
         (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
     }
 
-    /// Waits for a condition on the durable tier.
+    /// Waits until a view of the store satisfies `f`.
     pub async fn wait(&self, what: &str, f: impl Fn(&View) -> bool) {
         let mut views = self.store.subscribe();
         wait::within(what, views.wait_for(|v| f(v))).await.unwrap();

@@ -6,7 +6,7 @@ use ursa_pki::{CaMaterial, CertificateAuthority};
 use super::*;
 use crate::support::COMPANY;
 
-/// An identity made in this zone whose CA the operator keeps in two Secrets.
+/// Builds a MeshIdentity that originates in this zone. The operator provides its CA in two Secrets.
 fn own_identity(with: &Value) -> Op {
     let secret = |name: &str| json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": name}});
     let mut bundled = json!({"ca": {"certificate": secret("mesh-ca"), "privateKey": secret("mesh-ca-key")}});

@@ -1,4 +1,4 @@
-//! A zone's part in a CA rotation, and the warning at half of a CA's life.
+//! Tests what a zone does during a CA rotation, and the warning when half of a CA's lifetime has passed.
 
 use ursa_model::kind::secret::Secret;
 use ursa_pki::Bundle;

@@ -1,4 +1,5 @@
-//! A zone gets its CA signed, renews it, and keeps it while the signer fails. OpenSSL is the signer.
+//! Tests that a zone gets its CA signed by an external signer, renews the CA, and keeps the CA while the signer fails. OpenSSL acts as the
+//! signer.
 
 use std::{
     path::Path,
@@ -45,7 +46,7 @@ fn new_root(dir: &Path, name: &str) -> String {
     root
 }
 
-/// A global control plane that says whether the zone east has this zone's changes.
+/// A mock global control plane. It reports whether the zone `east` has received the changes of the zone under test.
 #[derive(Default)]
 struct Global {
     east_has_them: AtomicBool,
@@ -125,7 +126,7 @@ impl Bed {
         self.zone.settle(Timestamp(1));
     }
 
-    /// Runs passes until the signer was asked once more, and the zone has its answer.
+    /// Runs the reconciler until the signer has received one more request and the zone has processed the response.
     async fn ask(&mut self, days: i64) {
         let before = self.signer.requests.load(SeqCst);
         while self.signer.requests.load(SeqCst) == before {
@@ -153,7 +154,7 @@ impl Bed {
             .sum()
     }
 
-    /// The fingerprint of the CA that issues.
+    /// Returns the fingerprint of the CA that currently issues certificates.
     fn ca(&self) -> Option<String> {
         let mesh = self.zone.world.mesh("default")?;
         match mesh.authority(&mesh.identities[0]) {

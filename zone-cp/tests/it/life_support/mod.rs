@@ -68,7 +68,7 @@ use ursa_test_kit::{network, patience, wait};
 
 const ZONE: &str = "west";
 
-/// The state of a zone that outlives its control plane.
+/// A test zone. It keeps its store, keys and addresses across restarts of its control plane.
 pub struct Life {
     pub dir: TempDir,
     pub store: MemoryStore,
@@ -107,7 +107,7 @@ impl Life {
         Self::start_as(envoy, "24h", None, Some(quotas)).await
     }
 
-    /// Starts a zone. `named` is the host name of its control plane, and the address on which that listens.
+    /// Starts a zone. `named` optionally gives the host name of the control plane and the IP address on which the control plane listens.
     pub async fn start_as(envoy: PathBuf, expiry: &str, named: Option<(&str, IpAddr)>, quotas: Option<Arc<dyn Quotas>>) -> Self {
         tls::install_provider();
         let subnet = network::next_subnet();
@@ -282,7 +282,8 @@ impl Life {
         self.token_with(name, workload, &[])
     }
 
-    /// Issues a token. `enabled` lists the tags to set to `enabled` in it. Such tags allow the proxy to be a zone ingress or egress.
+    /// Issues a dataplane token. Each tag named in the `enabled` parameter gets the value `"enabled"` in the token. Such tags allow the
+    /// proxy to be a zone ingress or egress.
     fn token_with(&self, name: &str, workload: &str, enabled: &[&str]) -> String {
         let tags = enabled.iter().map(|label| ((*label).to_owned(), vec!["enabled".to_owned()]));
         let claims = DataplaneClaims {
@@ -395,7 +396,8 @@ impl Life {
         self.sidecar(spec, self.token(name, name)).await
     }
 
-    /// Starts a proxy with this `networking`, whose workload is its name. See [`Self::token_with`] for `enabled`.
+    /// Starts a proxy with this `networking` section. `name` is both the proxy's name and its workload name. See [`Self::token_with`] for
+    /// `enabled`.
     pub async fn run(&self, name: &str, networking: Value, enabled: &[&str]) -> Sidecar {
         let dataplane =
             json!({"type": "Dataplane", "mesh": MESH, "name": name, "labels": {"kuma.io/workload": name}, "networking": networking});
@@ -509,7 +511,7 @@ impl Drop for Sidecar {
     }
 }
 
-/// An Envoy without Ursa's supervisor. It is killed when dropped.
+/// An Envoy that runs as under an unmodified kuma-dp, without Ursa's sidecar process. It is killed when dropped.
 pub struct Stock {
     child: std::process::Child,
     pub admin: Admin,

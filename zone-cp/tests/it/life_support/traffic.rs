@@ -25,8 +25,8 @@ impl Outcome {
     }
 }
 
-/// Traffic at a constant `rate` of requests per second, whatever the responses are. Every second
-/// request opens a new connection, and the others reuse connections.
+/// Generates traffic at a constant `rate` of requests per second, without waiting for responses. Half of the requests open a new
+/// connection, and the other half reuse connections.
 pub struct Traffic {
     stop: CancellationToken,
     task: JoinHandle<()>,

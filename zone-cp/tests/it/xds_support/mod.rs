@@ -1,4 +1,5 @@
-//! A model of Envoy as a delta ADS client, and a link between it and the machine: what goes over the wire, one message at a time.
+//! A model of Envoy as a delta ADS client, and a simulated connection between that model and the server's ADS state machine. The connection
+//! delivers one message at a time.
 
 #![allow(clippy::unwrap_used)]
 
@@ -17,7 +18,7 @@ use ursa_zone_xds::{
     snapshot::{Common, Name, ProxySnapshot, Resources, XdsResource, XdsType},
 };
 
-/// The message that a client reads.
+/// Converts a response of the state machine into the protobuf message that a client receives.
 pub fn message(response: &Response) -> DeltaDiscoveryResponse {
     let mut message = response.head().clone();
     for resource in (0..).map_while(|at| response.resource(at)) {
@@ -41,8 +42,9 @@ pub const KINDS: [XdsType; 4] = [XdsType::Cluster, XdsType::Endpoint, XdsType::L
 /// The model rejects every resource with this version.
 pub const BAD: u8 = 3;
 
-/// Maximum number of responses that may contain a bad resource before it is isolated and rejected alone. With 6 names per type, the limit
-/// covers the full set, three rounds of halving, and the endpoints that are resent after a cluster.
+/// Maximum number of responses that may carry the same invalid resource before the server sends it in a response of its own. The tests use
+/// 6 names per type. The limit allows for one response with all resources, three steps of binary search, and the endpoints that are resent
+/// after a cluster.
 const MAX_REJECTED_RESPONSES: usize = 10;
 
 pub fn is_bad(content: &str) -> bool {
@@ -100,7 +102,7 @@ fn half_in_common(kind: XdsType, all: impl Iterator<Item = (String, XdsResource)
     Resources::new(own, common)
 }
 
-/// The result of a response that contains a bad resource.
+/// How the model of Envoy reacts to a response that contains an invalid resource.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Refusal {
     /// Nothing in the response is accepted, as when a message cannot be decoded.
@@ -108,7 +110,8 @@ pub enum Refusal {
     Whole,
     /// All good resources are accepted, and the NACK names the bad ones. Envoy does this for clusters and listeners.
     Named,
-    /// Nothing is accepted, and the NACK names the good resources. The machine must not depend on the text.
+    /// Nothing is accepted, and the NACK wrongly names the good resources. This checks that the state machine does not rely on the NACK's
+    /// text.
     Lying,
 }
 
@@ -122,8 +125,8 @@ pub struct Envoy {
     pub asked: BTreeMap<XdsType, BTreeSet<String>>,
     /// The content of each resource that was rejected as the only resource in a response, by type and name.
     pub alone: BTreeMap<(XdsType, String), String>,
-    /// The clusters of which a version was rejected as the only resource in a response, on this stream. That version stays rejected, even
-    /// if the snapshot changes to another version and back.
+    /// Names of the clusters that were rejected on this stream while they were the only resource in a response. The rejected version stays
+    /// rejected, even if the snapshot changes to another version and back.
     pub lacking: BTreeSet<String>,
     /// For each resource, its last received content and how many times in a row that content was received.
     pub came: BTreeMap<(XdsType, String), (String, usize)>,

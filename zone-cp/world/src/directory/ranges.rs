@@ -8,11 +8,12 @@ use std::net::Ipv4Addr;
 
 use super::{Directory, is_virtual};
 
-/// Maximum number of cluster IPs that are listed individually. With more, CIDR ranges are used instead. The benefit is that a new Service
-/// inside a range needs no sidecar update. The cost is that the first call to a non-mesh Service inside a range also waits for the control
-/// plane.
+/// Maximum number of cluster IPs that are sent to sidecars individually. With more IPs, CIDR ranges are sent instead. The benefit is that a
+/// new Service inside a range needs no sidecar update. The cost is that the first call to a non-mesh Service inside a range also waits for
+/// the control plane.
 const MAX_LISTED: usize = 256;
-/// The prefix length of the widest range of cluster IPs. Source: Kubernetes, `--service-cluster-ip-range`, which takes at most 20 bits for hosts.
+/// The prefix length of the widest possible range of cluster IPs. Source: Kubernetes, `--service-cluster-ip-range`, which allows at most 20
+/// host bits.
 const WIDEST: u32 = 12;
 
 /// The first address of a CIDR range, and the length of its prefix.

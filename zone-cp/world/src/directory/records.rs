@@ -37,7 +37,8 @@ impl Records {
         }
     }
 
-    /// Returns the records that are in both tables. They stay valid while a proxy changes from one table to the other.
+    /// Returns the records that are in both tables. These records are correct both before and after a proxy switches from one table to the
+    /// other.
     pub fn common(&self, other: &Self) -> Self {
         if self.version == other.version {
             return self.clone();

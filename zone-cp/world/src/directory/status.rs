@@ -49,8 +49,8 @@ impl Directory {
                     other.map(|owner| ("Collision", format!("Hostname collision with {}: {}", owner.kind, owner.name)))
                 }
             };
-            // List built-in generators separately. `addresses` and `hostnameGenerators` may refer
-            // only to generators that a client can read from the API.
+            // Hostnames from built-in generators go into a separate list. The status fields `addresses` and `hostnameGenerators` may refer
+            // only to generators that a client can read from the API, and built-in generators are not stored.
             if source.label(labels::MANAGED_BY) == Some(BUILT_IN) {
                 built_in.extend(hostname.ok().filter(|_| refused.is_none()).map(Value::from));
                 continue;

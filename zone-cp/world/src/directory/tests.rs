@@ -121,7 +121,7 @@ fn a_name_that_two_want_is_the_first_ones_and_goes_on_to_the_other() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Equal sets of services get equal names and addresses, whatever changes came before.
+    /// Equal sets of services get equal hostnames and addresses, regardless of the order of earlier creations and deletions.
     #[test]
     fn names_follow_from_what_is_there(steps in proptest::collection::vec((0_u8..12, any::<bool>()), 1..40)) {
         let generators = vec![generator("all", 1, "meshService", "{{ .DisplayName }}.svc.mesh.local")];

@@ -1,4 +1,5 @@
-//! Credentials for functions, read from the files that the clouds' own tools write. No error quotes the file.
+//! Parses credentials for cloud functions, in the file formats that the cloud providers' tools write. Error messages never quote the file's
+//! content.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +49,7 @@ impl Fields {
         names.iter().find_map(|name| self.0.get(*name)).map(String::as_str)
     }
 
-    /// Returns the value of the first of these fields, if it is valid in a header.
+    /// Returns the value of the first field in `names` that exists. Returns `None` if that value is not safe to use in an HTTP header.
     fn word(&self, names: &[&str]) -> Option<&str> {
         self.get(names).filter(|value| value.bytes().all(|byte| byte.is_ascii_graphic()))
     }

@@ -34,14 +34,15 @@ pub struct Egresses {
     pub spiffe_ids: Vec<String>,
 }
 
-/// Whether a proxy may be an egress. An egress reads all traffic to external services, so a proxy that sends its own Dataplane gets the label only if
-/// its token allows it.
+/// Whether a proxy is a zone egress: it has an egress listener and the label `kuma.io/listener-zoneegress`. An egress can read all traffic
+/// to external services. A proxy that sends its own Dataplane therefore gets this label only if the proxy's token allows it.
 pub fn is_egress(dataplane: &Parsed<Dataplane>) -> bool {
     dataplane.spec.zone_listeners().1 && dataplane.resource.label(labels::LISTENER_ZONE_EGRESS) == Some("enabled")
 }
 
 impl Egresses {
-    /// Applies the creation, change or deletion of a proxy. Returns `None` if it neither was nor is an egress.
+    /// Returns the egresses after a proxy was created, changed or deleted. Returns `None` if the proxy is an egress neither before nor
+    /// after the change.
     pub(super) fn change(&self, before: Option<&Arc<Parsed<Dataplane>>>, after: Option<&Arc<Parsed<Dataplane>>>) -> Option<Self> {
         let is_one = |proxy: &&Arc<Parsed<Dataplane>>| is_egress(proxy);
         let (before, after) = (before.filter(is_one), after.filter(is_one));
@@ -91,7 +92,8 @@ impl Egresses {
     }
 }
 
-/// Returns the zone to whose egress an external service is pinned, unless that is this zone.
+/// Returns the name of the zone whose egress must carry all calls to this external service. Returns `None` if the service is not pinned to
+/// a zone, or is pinned to the local zone.
 pub fn egress_zone<'a>(mesh: &MeshWorld, service: &'a Parsed<MeshExternalService>) -> Option<&'a str> {
     service.resource.label(EGRESS_ZONE).filter(|zone| **zone != *mesh.zone)
 }

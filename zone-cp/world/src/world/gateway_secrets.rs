@@ -27,8 +27,8 @@ pub struct GatewaySecrets {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Certificate {
-    /// The Secret's raw content. It is kept to skip parsing when nothing changed, because checking
-    /// a key takes a millisecond.
+    /// The Secret's raw content. If it is unchanged in the next snapshot, the certificate is not parsed again, because checking a key takes
+    /// a millisecond.
     source: Result<SecretBytes, String>,
     /// The last valid certificate from this Secret. It is kept as long as the Secret exists.
     read: Result<ServerCertificate, String>,
@@ -104,7 +104,7 @@ impl GatewaySecrets {
         self.certificates.get(name)?.refused.as_deref()
     }
 
-    /// Returns the CA certificates, in PEM, of a Secret that a login names as its `caCert`.
+    /// Returns the CA certificates, in PEM, from a Secret that an OpenID Connect login configuration names as its `caCert`.
     ///
     /// # Errors
     /// Why the Secret cannot be used.
@@ -135,7 +135,8 @@ fn found<'a, T>(name: &str, read: Option<&'a Result<T, String>>) -> Result<&'a T
         .map_err(Clone::clone)
 }
 
-/// Reads a client secret, which must be one word. It is sent to a server that the policy names, so a private key must never be accepted as one.
+/// Reads an OpenID Connect client secret, which must not contain white space. This rule rejects PEM private keys. That matters because the
+/// value is sent to a server that the policy's author chooses.
 fn client_secret(name: &str, mesh: &str, view: &View) -> Result<SecretText, String> {
     let text = authority::secret_text(name, mesh, view)?;
     match (1..=MAX_CLIENT_SECRET).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic()) {

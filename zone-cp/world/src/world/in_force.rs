@@ -9,8 +9,8 @@ use super::MeshWorld;
 use crate::authority::{Authority, Failure, local_trust};
 
 impl MeshWorld {
-    /// Returns the identities that are in force and select the proxy. The first one issues the
-    /// certificate. They are sorted by most selector labels, then by name.
+    /// Returns the MeshIdentities that select the proxy, except those that have never been able to issue certificates. The first identity
+    /// issues the proxy's certificate. Identities with more selector labels come first, and ties are sorted by name.
     pub fn identities_of(&self, dataplane: &Parsed<Dataplane>) -> Vec<&Arc<Parsed<MeshIdentity>>> {
         let mut found = selecting(self.identities.iter(), dataplane);
         found.retain(|identity| self.why_not_in_force(identity).is_none());
@@ -20,13 +20,15 @@ impl MeshWorld {
     /// The identity of a proxy, if its certificate comes from SPIRE.
     pub fn spire_identity(&self, dataplane: &Parsed<Dataplane>) -> Option<&Arc<Parsed<MeshIdentity>>> {
         let is_spire = |identity: &&Arc<Parsed<MeshIdentity>>| matches!(self.authority(identity), Authority::Spire);
-        // Check this first: most meshes have no SPIRE identity, and every build of a proxy calls this.
+        // Return early if the mesh has no SPIRE identity. That is the common case, and this function runs for every build of a proxy's
+        // configuration.
         self.identities.iter().find(is_spire)?;
         self.identities_of(dataplane).first().copied().filter(is_spire)
     }
 
-    /// Returns why an identity is not in force: it cannot issue, and never did in this zone. A mistake in a new identity must not cut off working
-    /// proxies, so they continue without it. Once an identity has issued, its proxies refuse traffic rather than use plaintext.
+    /// Returns the failure of a MeshIdentity that cannot issue certificates and has never issued one in this zone. Proxies ignore such an
+    /// identity, because a mistake in a new identity must not break working proxies. Returns `None` for all other identities: once an
+    /// identity has issued a certificate, its proxies reject traffic rather than fall back to plaintext.
     pub fn why_not_in_force(&self, identity: &Parsed<MeshIdentity>) -> Option<&Failure> {
         let Authority::Failed(failure) = self.authority(identity) else {
             return None;

@@ -1,4 +1,5 @@
-//! Certificates, keys and credentials for servers outside of the mesh, read from the external services and the Secrets that these name.
+//! Certificates, keys and credentials for calls to servers outside of the mesh. They are read from MeshExternalServices and from the
+//! Secrets that those resources name.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -21,7 +22,7 @@ pub struct Material {
     pub authorities: Option<String>,
     /// Client certificate and key, PEM.
     pub client: Option<(String, String)>,
-    /// Credentials for a function that names a Secret.
+    /// Credentials for calling a cloud function, if the external service names a Secret that holds them.
     pub credentials: Option<Credentials>,
 }
 
@@ -55,7 +56,7 @@ fn credentials(service: &Parsed<MeshExternalService>, view: &View) -> Result<Opt
 
 fn of(service: &Parsed<MeshExternalService>, view: &View) -> Result<Material, String> {
     let credentials = credentials(service, view)?;
-    // A function is always called by TLS.
+    // Calls to a cloud function always use TLS.
     let tls = service
         .spec
         .tls

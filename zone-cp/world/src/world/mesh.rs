@@ -58,8 +58,8 @@ pub struct MeshWorld {
     pub ingresses: Arc<BTreeSet<Arc<str>>>,
     /// This zone's egresses, through which external services are reached.
     pub egresses: Arc<Egresses>,
-    /// The ingress addresses of all zones. The `Arc` is also replaced when the sockets used to reach these addresses change, so that
-    /// pointer comparisons detect that change.
+    /// The ingress addresses of all zones. Changes are detected by pointer comparison. The `Arc` is therefore also replaced when an
+    /// unchanged address maps to different sockets, for example after a DNS change.
     pub addresses: List<MeshZoneAddress>,
     pub relays: Arc<Relays>,
     /// The mesh's identities. An identity gets a new `Arc` when its CA changes, so that pointer
@@ -71,7 +71,7 @@ pub struct MeshWorld {
     /// The OpenTelemetry collectors that receive logs and traces.
     pub collectors: List<MeshOpenTelemetryBackend>,
     pub policies: Policies,
-    /// An index of the services of all kinds. An entry is replaced only when the change matters to proxies.
+    /// An index of the services of all kinds. An entry is replaced only if the service changed in a way that affects proxy configuration.
     pub destinations: Destinations,
     /// An index of the proxies by workload (label `kuma.io/workload`).
     pub by_workload: RedBlackTreeMapSync<Arc<str>, List<Dataplane>>,
@@ -89,7 +89,8 @@ pub struct MeshWorld {
     pub is_on_demand: bool,
     /// Whether sidecars may call only explicitly listed destinations ([`ursa_model::kind::mesh::is_closed`]).
     pub is_closed: bool,
-    /// The callers that permissions name. Empty unless sidecars get their destinations on demand.
+    /// An index from caller SPIFFE IDs to the services that MeshTrafficPermissions allow them to call. Empty unless sidecars get their
+    /// destinations on demand.
     pub permitted: Arc<Permitted>,
     pub generators: Generators,
     /// The resolved IP addresses of DNS names.
@@ -99,7 +100,7 @@ pub struct MeshWorld {
     pub distances: Arc<Distances>,
     /// How services behind unreachable ingresses are treated.
     pub offline: OfflineZones,
-    /// The zones that calls are moved away from.
+    /// The drained zones. Some or all calls to these zones are moved to other zones.
     pub drains: Arc<Drains>,
     pub given: Arc<ExternalData>,
     pub key_sets: Arc<KeySets>,
@@ -109,18 +110,18 @@ pub struct MeshWorld {
     pub rules: Arc<SharedRules>,
     /// A change marker. Its pointer changes whenever anything changes that proxies depend on.
     pub as_of: Arc<()>,
-    /// A change marker like `as_of`. It ignores changes of this zone's proxies and of policies,
-    /// which are compared separately.
+    /// A change marker that is compared by pointer. Unlike `as_of`, it is not replaced when this zone's proxies or the policies change.
+    /// Those changes are detected separately.
     pub surroundings_as_of: Arc<()>,
-    /// A change marker like `as_of` for each topic.
+    /// One change marker for each topic (a part of the mesh that configurations depend on). A marker is replaced when its topic changes.
     pub stamps: Stamps,
-    /// Parse errors of the kinds that are parsed as a whole list.
+    /// Parse errors by resource kind, for the kinds that are kept as one list and updated as a whole.
     pub unread: BTreeMap<Kind, Vec<String>>,
-    /// Parse errors of the kinds that are parsed one resource at a time.
+    /// Parse errors by resource key, for the kinds that are updated one resource at a time.
     pub unread_ones: BTreeMap<ResourceKey, String>,
 }
 
-/// Names of resources by kind.
+/// The names of the resources that changed since the previous snapshot, by kind.
 pub(super) type Touched = BTreeMap<Kind, BTreeSet<Arc<str>>>;
 
 pub(super) static NOTHING: Touched = Touched::new();
@@ -185,7 +186,8 @@ impl MeshWorld {
         }
         if !Arc::ptr_eq(&self.silent, &inputs.silent) {
             let was = std::mem::replace(&mut self.silent, inputs.silent.clone());
-            // Only reachability is compared here. Adding or removing an ingress rebuilds all proxies anyway.
+            // Only compare which ingresses are reachable. An added or removed ingress needs no check here, because that change rebuilds the
+            // configuration of all proxies.
             for address in self.addresses.iter() {
                 let Some(zone) = address.resource.zone() else { continue };
                 let has_changed = |(socket, _): &(_, _)| was.contains(&self.ingress_key(zone, socket)) != self.is_silent(zone, socket);
@@ -284,7 +286,7 @@ impl MeshWorld {
         }
     }
 
-    /// Returns the stamp of a topic.
+    /// Returns the marker for the current version of one part of the mesh. Compare two markers to learn whether that part has changed.
     pub fn stamp(&self, topic: &Topic) -> Stamp {
         self.stamps.get(topic)
     }
@@ -371,7 +373,7 @@ impl MeshWorld {
                 ingresses.insert(name.as_str().into());
             }
         }
-        // A proxy that takes no traffic is not an endpoint.
+        // A proxy without a ready inbound is not an endpoint of any service.
         let takes_traffic = both().any(|d| d.spec.networking.inbound.iter().any(|inbound| inbound.is_ready()));
         let services = self.selection.change_proxy(before.as_ref(), after.as_ref());
         if takes_traffic {
@@ -479,7 +481,7 @@ impl MeshWorld {
         known.map_or(&Authority::NotNeeded, |known| &known.authority)
     }
 
-    /// CA bundles by trust domain, each the PEM texts of all MeshTrusts of that domain without repeats.
+    /// Returns the CA certificates of each trust domain: the PEM texts from all MeshTrusts of that domain, without duplicates.
     pub fn trust_domains(&self) -> BTreeMap<&str, Vec<&str>> {
         let mut out: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for trust in self.trusts.iter() {

@@ -55,7 +55,7 @@ impl Permitted {
         self.0.get(spiffe_id).into_iter().flatten()
     }
 
-    /// Returns a topic for each SPIFFE ID whose targets differ.
+    /// Returns a change topic for each caller SPIFFE ID whose permitted services differ between `self` and `other`.
     pub(super) fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Topic> + 'a {
         let ids = self.0.keys().chain(other.0.keys());
         let changed = ids.filter(|id| self.0.get(*id) != other.0.get(*id));

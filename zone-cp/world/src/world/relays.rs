@@ -1,4 +1,5 @@
-//! Finds hidden zones, their relays, and this zone's ingresses that carry tunnels. [`ursa_model::relay`] has the labels.
+//! Finds the hidden zones, their relays, and this zone's ingresses that carry relay tunnels. A hidden zone is called only through another
+//! zone, its relay. [`ursa_model::relay`] defines the labels.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,41 +24,44 @@ use crate::{
     phase::Phase,
 };
 
-/// The port range for an ingress that reaches other zones through an HTTP proxy. The ingress listens on one of these ports for each address
-/// of another zone, and forwards its own zone's calls there.
+/// The port range for an ingress that reaches other zones through an HTTP proxy. The ingress listens on one of these ports for each remote
+/// ingress address. It forwards the calls that arrive on that port to the remote address.
 pub const FORWARD_PORTS: std::ops::Range<u16> = 10_100..11_000;
 
-/// An index of the hidden zones of a mesh, and of this zone's part in their tunnels.
+/// An index of the zones that are reachable only through a relay (hidden zones), and of this zone's ingresses that carry relay tunnels.
 #[derive(Clone, Debug, Default)]
 pub struct Relays {
-    /// The relay of each hidden zone that has published an address.
+    /// Maps each zone that is reachable only through a relay to the name of its relay zone. It lists only zones that have published an
+    /// address.
     by_zone: BTreeMap<String, String>,
     /// This zone's ingresses that support tunnels, by name.
     pub ingresses: BTreeMap<String, Arc<Parsed<Dataplane>>>,
-    /// The port at which this zone's ingresses forward calls to each address of another zone. Empty unless they use an HTTP proxy.
+    /// For each ingress address of another zone, the local port on which this zone's ingresses accept calls for that address. Empty unless
+    /// this zone's ingresses use an HTTP proxy.
     pub forward_ports: BTreeMap<(String, u32), u16>,
 }
 
 impl Relays {
-    /// Returns the relay of a hidden zone, or `None` if the zone is called directly.
+    /// Returns the name of the relay zone through which `zone` is called, or `None` if `zone` is called directly.
     pub fn relay_of(&self, zone: &str) -> Option<&str> {
         self.by_zone.get(zone).map(String::as_str)
     }
 
-    /// Returns the hidden zones that name `relay` as their relay.
+    /// Returns the zones that are called through the relay zone `relay`.
     pub fn zones_behind<'a>(&'a self, relay: &'a str) -> impl Iterator<Item = &'a str> {
         let behind = self.by_zone.iter().filter(move |(_, named)| *named == relay);
         behind.map(|(zone, _)| zone.as_str())
     }
 
-    /// Returns the relay that this zone's running ingresses name. If they differ, the first by name decides.
+    /// Returns the relay zone through which this zone is called, according to the labels of its running ingresses. If the ingresses name
+    /// different relays, the ingress whose name sorts first decides.
     pub fn own_relay(&self) -> Option<&str> {
         let all = self.ingresses.values();
         all.filter(|ingress| Phase::of(&ingress.resource) != Phase::Starting)
             .find_map(|ingress| ingress.resource.label(RELAY))
     }
 
-    /// Returns the serving ingresses through which this zone reaches an HTTP proxy.
+    /// Returns this zone's serving ingresses that forward calls to other zones through an HTTP proxy.
     pub fn forwarders(&self) -> impl Iterator<Item = &Arc<Parsed<Dataplane>>> {
         let all = self.ingresses.values();
         all.filter(|ingress| uses_proxy(ingress) && Phase::of(&ingress.resource) == Phase::Serving)
@@ -77,7 +81,8 @@ impl Relays {
         Some(next)
     }
 
-    /// Returns a copy that fits these addresses of all zones. `zone` is this zone.
+    /// Returns a copy whose relays and forwarding ports are recomputed from `addresses`, the MeshZoneAddresses of all zones. `zone` is the
+    /// name of the local zone.
     pub(super) fn with_addresses(&self, zone: &str, addresses: &[Arc<Parsed<MeshZoneAddress>>]) -> Self {
         let relay = |address: &Arc<Parsed<MeshZoneAddress>>| Some((address.resource.zone()?.into(), address.resource.label(RELAY)?.into()));
         let has_proxy = self.ingresses.values().any(|ingress| uses_proxy(ingress));
@@ -97,7 +102,8 @@ pub fn uses_proxy(ingress: &Parsed<Dataplane>) -> bool {
     ingress.resource.label(TUNNELS) == Some(THROUGH_PROXY)
 }
 
-/// Gives each address a port by its hash, so that it keeps the port when other addresses come and go. Addresses beyond the range get none.
+/// Assigns a forwarding port to each remote address. The port comes from a hash of the address, so it normally stays the same when other
+/// addresses are added or removed. If the port range is used up, the remaining addresses get no port.
 fn assign_ports(addresses: BTreeSet<(String, u32)>) -> BTreeMap<(String, u32), u16> {
     let mut taken = BTreeSet::new();
     let assign = |(host, port): (String, u32)| {

@@ -1,7 +1,8 @@
 //! Which proxies each service of this zone selects.
 //!
-//! A change of a proxy is compared only with the services that could select it: those of its workload, those of its namespace, and those that name
-//! neither. Invariant: the result is that of [`selects`] for all pairs (property test in `tests/it/build_worlds.rs`).
+//! When a proxy changes, only the services that could select it are checked. These are the services whose selector names the proxy's
+//! workload, the proxy's namespace, or neither a workload nor a namespace. Invariant: the result is the same as calling [`selects`] for
+//! every pair of service and proxy (property test in `tests/it/build_worlds.rs`).
 
 use std::{ops::Bound, sync::Arc};
 
@@ -18,7 +19,7 @@ use crate::services::{is_local, selects};
 type Proxy = Arc<Parsed<Dataplane>>;
 type Service = Arc<Parsed<MeshService>>;
 
-/// A group of proxies.
+/// The group of proxies to which a service's selector is limited: one workload, one namespace, or all proxies.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
     Workload(Arc<str>),

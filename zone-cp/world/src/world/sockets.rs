@@ -19,7 +19,7 @@ impl MeshWorld {
         (!ip.is_unspecified()).then_some(Socket { ip, port })
     }
 
-    /// Addresses of a zone's ingress, in key order, without repeats.
+    /// Returns the addresses of a zone's ingresses without duplicates, ordered by the key of their MeshZoneAddress.
     pub fn zone_addresses<'a>(&'a self, zone: &'a str) -> impl Iterator<Item = (&'a str, u32)> {
         let mut seen = BTreeSet::new();
         self.addresses
@@ -44,8 +44,8 @@ impl MeshWorld {
 
     /// All sockets behind the address of an ingress, each with its address in the other IP family. A DNS name may have several.
     ///
-    /// If this zone is hidden and uses an HTTP proxy, it reaches the address through its own ingresses. The result then has the sockets of
-    /// those ingresses.
+    /// If this zone uses a relay and connects through an HTTP proxy, its sidecars reach the address through this zone's own ingresses. The
+    /// result then contains the sockets of those ingresses.
     pub fn ingress_sockets(&self, address: &str, port: u32) -> Vec<(Socket, Option<IpAddr>)> {
         if !self.relays.forward_ports.is_empty() {
             let port = self.relays.forward_ports.get(&(address.to_owned(), port)).copied();

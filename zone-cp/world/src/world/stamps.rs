@@ -1,4 +1,5 @@
-//! Tracks when each topic of a mesh last changed. A cached result stays valid while the stamps of its topics are unchanged.
+//! Tracks when each part of a mesh (a topic) last changed. Each topic has a version marker (a stamp). A cached result stays valid while the
+//! stamps of the topics that it read are unchanged.
 
 use std::sync::Arc;
 
@@ -6,11 +7,11 @@ use rpds::HashTrieMapSync;
 
 use crate::changes::{Changes, Topic};
 
-/// Maximum number of topics with their own stamp. At this size all stamps are reset, because the
-/// topics of deleted services are never removed otherwise.
+/// Maximum number of topics (parts of the mesh) whose versions are tracked individually. At this size the whole table is cleared, because
+/// nothing else removes the entries of deleted services.
 const MAX_TOPICS: usize = 200_000;
 
-/// Identifies one version of a topic. Stamps of unrelated meshes are never equal.
+/// Identifies one version of one part of a mesh (a topic). Stamps are compared by pointer, so stamps of unrelated meshes are never equal.
 #[derive(Clone, Debug, Default)]
 pub struct Stamp(Arc<()>);
 
@@ -20,17 +21,17 @@ impl PartialEq for Stamp {
     }
 }
 
-/// The stamps of one mesh. A copy is cheap.
+/// The version markers of all parts of one mesh. Cloning is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Stamps {
-    /// The stamp of all topics that have not changed since the last change of [`Topic::Everything`].
+    /// The version marker that is shared by all topics that have not changed since the last change of [`Topic::Everything`].
     everything: Stamp,
     changed: HashTrieMapSync<Topic, Stamp>,
 }
 
 impl Stamps {
-    /// Returns a topic's stamp. A topic about individual proxies gets a new stamp on every call,
-    /// because no shared result depends on it.
+    /// Returns the current version marker of a topic. Topics about individual proxies are not tracked, because no shared cache entry
+    /// depends on them. For such a topic, every call returns a new marker.
     pub(super) fn get(&self, topic: &Topic) -> Stamp {
         match topic.is_of_proxies() {
             true => Stamp::default(),

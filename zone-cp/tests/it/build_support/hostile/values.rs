@@ -7,7 +7,7 @@ pub fn pick(of: &'static [&'static str]) -> impl Strategy<Value = String> + Clon
     select(of).prop_map(str::to_owned)
 }
 
-/// An object with some of these fields.
+/// Generates a JSON object with a random subset of `fields`.
 pub fn some_of(fields: Vec<(&'static str, BoxedStrategy<Value>)>) -> BoxedStrategy<Value> {
     let (names, values): (Vec<_>, Vec<_>) = fields.into_iter().unzip();
     let count = names.len();

@@ -19,8 +19,8 @@ fn only_in<T>(list: &[Arc<Parsed<T>>], other: &[Arc<Parsed<T>>]) -> Vec<Arc<Pars
     list.iter().filter(|one| !other.contains(&Arc::as_ptr(one))).cloned().collect()
 }
 
-/// Whether two services are the same for proxy configuration, ignoring their `state` and their instance labels. These fields change with
-/// every endpoint, like the counts in the status.
+/// Whether two versions of a service give the same proxy configuration, apart from their `state` and the labels that list their instances.
+/// Those two are ignored because, like the counts in the status, they change whenever endpoints come and go.
 fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
     let in_same_state = MeshService {
         state: a.spec.state,
@@ -63,8 +63,8 @@ impl MeshWorld {
         others
     }
 
-    /// Records changes of the custom hostnames and cluster ranges. Every sidecar depends on these,
-    /// also in on-demand mode.
+    /// Adds to `changes` if the hostnames outside of `mesh.local` or the Kubernetes address ranges have changed. Every sidecar depends on
+    /// both, even in on-demand mode.
     pub(super) fn follow_directory(&mut self, custom_changes: u64, changes: &mut Changes) {
         if self.directory.custom_changes != custom_changes {
             changes.topics.insert(Topic::CustomNames);
@@ -99,7 +99,8 @@ impl MeshWorld {
         changes.topics.extend(names.into_iter().map(|name| Topic::Destination(name.into())));
     }
 
-    /// Handles a service that gets its first ready proxy, or loses its last one. For most callers that changes only endpoints, which have their own topics.
+    /// Handles a service that gets its first ready proxy, or loses its last one. Most callers of the service then need only new endpoints.
+    /// Endpoint changes are tracked separately, so the rest of the callers' configuration is not rebuilt.
     fn follow_state(&mut self, before: &Arc<Parsed<MeshService>>, after: &Arc<Parsed<MeshService>>, changes: &mut Changes) {
         if !is_local(&after.resource) && (before.spec.state != after.spec.state || before.resource.labels != after.resource.labels) {
             changes
