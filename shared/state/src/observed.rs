@@ -8,8 +8,9 @@
 //! all other nodes ([`copy`]). A copy has a fencing token (epoch, node), which grows whenever another node takes over. It also has a version, which
 //! counts batches.
 //!
-//! Every node prefers the copy with the larger (fence, version), so all nodes converge regardless of the order of messages. Only the holder writes,
-//! so late messages from a stream that was taken over are dropped. If the holder dies, its copies stay, marked with the time of its last contact. The
+//! When a node sees two copies of a zone, it keeps the one with the larger (fencing token, version), so all nodes converge regardless of
+//! the order of messages. Only the holder writes to a copy. So after a zone has reconnected to another node, late messages from its old
+//! stream are dropped. If the holder dies, the other nodes keep its copies, marked with the time of their last contact with it. The
 //! property test is in `observed/tests.rs`.
 
 use std::{cmp::Ordering, fmt, ops::Bound, sync::Arc};

@@ -20,7 +20,7 @@ pub(super) enum Role {
     },
 }
 
-/// What to do with the clock for the next period.
+/// Whether openraft's tick timer runs or is stopped during the next heartbeat period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     Run,
