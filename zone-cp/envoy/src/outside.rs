@@ -98,7 +98,8 @@ pub(super) struct TokenServer {
 }
 
 impl TokenServer {
-    /// Adds the server's cluster to the plan. `ca` is the PEM that verifies its certificate; the default is the CAs of the proxy's machine.
+    /// Adds the token server's cluster to the plan. `ca` has the PEM certificates that verify the server. Without `ca`, the system CAs of
+    /// the proxy's machine are used.
     pub(super) fn connect(builder: &mut Builder<'_>, address: &str, ca: Option<&String>) -> Result<Self, String> {
         let url = HttpsUrl::parse(address).ok_or_else(|| format!("{address} is not an https:// URL"))?;
         let name = names::token_server(&url);

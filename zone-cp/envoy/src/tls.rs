@@ -1,6 +1,6 @@
-//! Decides a proxy's mutual TLS: its identity, the CAs that it trusts, and TLS to each destination.
-//! Fails closed: a proxy that an identity selects accepts no traffic until it has a certificate. It does not connect to a destination whose
-//! identities are unknown.
+//! Decides a proxy's mutual TLS settings: its identity, the CAs that it trusts, and TLS to each destination. It fails closed. If a
+//! MeshIdentity selects a proxy, that proxy accepts no traffic until it has a certificate. A proxy also does not connect to a destination
+//! whose identities are unknown.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -36,7 +36,7 @@ const SPIRE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How a proxy is secured.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Security {
-    /// No identity: the proxy uses plaintext and accepts every caller, as in Kuma before there is an identity.
+    /// The proxy has no identity. It uses plaintext and accepts every caller, as a Kuma proxy without an identity does.
     None,
     /// Mutual TLS with this certificate.
     Mutual(MeshTls),
@@ -182,8 +182,8 @@ fn without_certificate(world: &World, mesh: &MeshWorld, dataplane: &Parsed<Datap
     }
 }
 
-/// Whether the proxies that an identity selects must use TLS. They keep using plaintext until a new
-/// identity has its CA.
+/// Whether the proxies that this MeshIdentity selects must use TLS. While the CA of a new MeshIdentity is still being generated, they keep
+/// using plaintext.
 fn asks_for_tls(mesh: &MeshWorld, identity: &Parsed<MeshIdentity>) -> bool {
     match mesh.authority(identity) {
         Authority::NotNeeded => false,
@@ -246,7 +246,8 @@ pub(super) fn ids_of(mesh: &MeshWorld, dataplane: &Parsed<Dataplane>) -> Vec<Str
     ids.map(|id| id.to_string()).collect()
 }
 
-/// Decides how to call this zone's sidecars with these IDs at their own addresses. They need no SNI.
+/// Decides whether and how to use TLS for direct calls to the addresses of sidecars in this zone. `ids` are the SPIFFE IDs that those
+/// sidecars may present. The calls need no SNI.
 pub(super) fn to_sidecars(security: &Security, ids: BTreeSet<String>) -> Upstream {
     match security {
         Security::None => Upstream::Plain,

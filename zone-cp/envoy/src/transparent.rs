@@ -35,7 +35,8 @@ use super::{
     tls::Security,
 };
 
-/// Source addresses of the proxy's calls to its application, by which the redirection rules recognise them. Source: Kuma.
+/// Source IPs for the proxy's connections to its own application. The redirection rules recognise these connections by their source IP.
+/// Source: Kuma.
 const TO_APPLICATION: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(127, 0, 0, 6)),
     IpAddr::V6(Ipv6Addr::new(0, 0, 0, 0, 0, 0, 0, 6)),
@@ -79,7 +80,8 @@ impl Redirected {
     }
 }
 
-/// The listeners to which connections are redirected. `chosen` has the services of a proxy that gets them on demand.
+/// Builds the listeners that receive redirected connections. `chosen` is set if the proxy loads services on demand, and has the services
+/// that it currently gets.
 pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
     let Redirected { inbound, outbound, .. } = builder.redirected;
     if let Some(port) = inbound {
@@ -98,7 +100,7 @@ pub(super) fn build(builder: &mut Builder<'_>, chosen: Option<&Chosen>) {
         });
     }
     if let Some(port) = outbound.filter(|_| builder.outbounds == Some(Source::HandedOver)) {
-        // Listen only on loopback: this machine's redirected packets arrive there, and other machines cannot.
+        // Listen only on loopback. Redirected outgoing connections of this machine arrive there, and other machines cannot connect to it.
         let loopback = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
         let said = passthrough::of(builder.matched, builder.mesh.is_closed);
         redirected(builder, Direction::Outbound, port, loopback, chosen, |plan, family, name| {
@@ -209,7 +211,8 @@ fn to_itself(port: u16, by_traffic: bool) -> FilterChain {
 
 /// Builds the chains for connections to addresses outside of the mesh.
 fn way_out(plan: &mut Plan, said: &Conf, family: Family, name: &str) -> Chains {
-    // Close connections to a virtual IP without a listener at once: its service is new or gone. If they were forwarded, they would hang.
+    // Immediately close a connection to a virtual IP that has no listener, which happens when its service is new or was deleted. If Envoy
+    // forwarded such a connection, it would hang.
     let virtual_ips = VIRTUAL.map(|ip| Prefix {
         ip: ip.into(),
         bits: VIRTUAL_BITS,

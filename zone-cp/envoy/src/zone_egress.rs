@@ -74,7 +74,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         let (Some(service), [port]) = (destination.outside(), destination.ports()) else {
             continue;
         };
-        // The service is pinned to another zone's egress.
+        // Skip an external service that must be called through the egress of another zone.
         if egress_zone(builder.mesh, service).is_some() {
             continue;
         }
@@ -124,7 +124,7 @@ fn chain(
     tls: &DownstreamTls,
 ) -> FilterChain {
     let name = &to.kri().to_string();
-    // Keep a cluster without servers, so that calls fail here at once.
+    // If the service has no usable server, use a cluster without hosts, so that calls fail immediately at this egress.
     let cluster = outside::cluster(builder, service, name).unwrap_or_else(|reason| {
         builder.plan.warn(format!("{name} has no endpoints: {reason}"));
         Cluster::new(Members::Nobody, CONNECT_TIMEOUT)

@@ -39,13 +39,14 @@ use super::{
 
 mod tunnels;
 
-/// The filter state with the position of a connection's SNI on the hash ring of the instances.
+/// Key of the Envoy filter state that selects a service instance. Its value is derived from the connection's SNI, and is a position on the
+/// hash ring of the instances.
 const LANE: &str = "ursa.lane";
 /// Minimum size of the hash ring that maps SNIs to instances. Each instance needs at least one entry. Because of Envoy's rounding, this
 /// size is enough for 250 instances.
 const RING_SIZE: u32 = 512;
-/// Default limit for the connections that address single instances of a port. Envoy's default of 1,024 is too low, because each worker of
-/// each caller connects to every instance.
+/// Default connection limit of the cluster that serves connections whose SNI selects one specific service instance. Envoy's default of
+/// 1,024 is too low, because each worker thread of each calling proxy connects to every instance.
 const LANE_CONNECTIONS: u32 = 100_000;
 
 pub(super) fn build(builder: &mut Builder<'_>) {
@@ -93,7 +94,8 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
     let mut chains = BTreeMap::new();
     let mut by_number = Vec::new();
     let mesh = builder.mesh;
-    // Other zones call this zone's services, and the external services that are pinned to this zone's egress.
+    // Other zones may call two kinds of destination through this ingress: this zone's services, and the external services that must be
+    // called through this zone's egress.
     let is_pinned_here = |service: &Arc<Parsed<MeshExternalService>>| service.resource.label(EGRESS_ZONE) == Some(&*mesh.zone);
     let is_here = |destination: &&Destination| {
         destination.members().iter().any(|service| is_local(&service.resource)) || destination.outside().is_some_and(is_pinned_here)
@@ -151,8 +153,8 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener) {
     if chains.is_empty() && of_tunnels.is_empty() {
         return;
     }
-    // Add the SNIs that use port numbers, unless they are taken. Another port may have this port's number as its name, and then the name
-    // wins.
+    // Also accept SNIs that identify a port by its number. Skip such an SNI if another port has that number as its name, because the name
+    // takes precedence.
     let mut numbers = BTreeSet::new();
     for (number, sni) in by_number {
         if !chains.contains_key(&number)

@@ -84,7 +84,8 @@ fn holder(lease: Option<&Lease>, pod: &str) -> Holder {
     }
 }
 
-/// Whether the API server denied access. In that case other Pods can still take the Lease, unlike when the server is unreachable.
+/// Whether the API server rejected the request with 401 or 403. The API server is then reachable, so another Pod can still take over the
+/// Lease.
 fn is_refused(error: &Error) -> bool {
     matches!(error, Error::Api(status) if matches!(status.code, 401 | 403))
 }
@@ -146,8 +147,8 @@ impl Candidate {
         }
     }
 
-    /// Waits until this Pod holds the Lease. Meanwhile this Pod reports ready if another Pod is active. So in a new installation, no Pod is
-    /// ready until one of them serves requests.
+    /// Waits until this Pod holds the Lease. While it waits, this Pod reports itself as ready only if another Pod is active. So in a new
+    /// installation, no Pod is ready until one of them serves requests.
     async fn wait(&self, starting: ReadinessGuard, cancel: CancellationToken) -> bool {
         let mut starting = Some(starting);
         let (to, mut told) = mpsc::channel(16);
@@ -263,7 +264,8 @@ impl Candidate {
     }
 }
 
-/// Waits until this Pod is active, and answers the kubelet's probes meanwhile. The inner error means that the process was asked to stop.
+/// Waits until this Pod is elected as the active one, and responds to the kubelet's probes meanwhile. The inner `Result` is an error if the
+/// process was asked to shut down first.
 pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: SocketAddr) -> Result<Result<Active, ExitStatus>> {
     let (until, _) = watch::channel(Deadline::after(DURATION));
     if let Some(candidate) = &candidate {
@@ -288,7 +290,7 @@ pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: 
             status = tasks.clone().run(REQUEST_TIMEOUT) => return Ok(Err(status)),
             Ok(true) = turn => {}
         }
-        // Free the diagnostics port for the real server.
+        // Stop the temporary probe server, so that the control plane's diagnostics server can bind the same port.
         tasks.shutdown(REQUEST_TIMEOUT).await;
         until.send_replace(Deadline::after(DURATION));
         info!("this Pod is active");

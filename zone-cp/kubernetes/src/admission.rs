@@ -1,8 +1,9 @@
 //! Admission webhooks. They validate Ursa's objects and report errors field by field, as the REST API does. They also inject the sidecar into new
 //! Pods ([`super::inject`]).
 //!
-//! If the webhooks are unreachable, the API server accepts Ursa's objects; an invalid one is then ignored, and an event says why. But it creates no
-//! Pod in a namespace of the mesh, because that Pod would have no sidecar.
+//! If the webhooks are unreachable, the API server still accepts Ursa's objects. The control plane then ignores an invalid object, and
+//! posts an event with the reason. However, the API server creates no Pod in a namespace of the mesh, because that Pod would have no
+//! sidecar.
 //!
 //! Source: <https://kubernetes.io/docs/reference/access-authn-authz/extensible-admission-controllers/>.
 
@@ -46,7 +47,7 @@ struct Webhooks {
     place: Installation,
     /// Whether the zone is connected to a global control plane, which then owns the meshes.
     is_federated: bool,
-    /// Whether the zone is configured to send global objects to the global control plane.
+    /// Whether the zone is configured to send objects with the label `ursa.io/scope: global` to the REST API of the global control plane.
     has_global_api: bool,
     views: watch::Receiver<View>,
     sidecar: Sidecar,
@@ -136,8 +137,8 @@ pub(super) fn registrations(config: &Config, ca_pem: &str) -> [(&'static str, Va
         })
     };
     let (mut of_namespaces, mut of_pods) = (inject("inject.ursa.io"), inject("inject-pods.ursa.io"));
-    // Exclude the namespaces that this control plane depends on, whatever their labels. Otherwise its first Pod could not start, because no webhook
-    // would respond.
+    // Skip sidecar injection in `kube-system` and this control plane's own namespace, whatever their labels. Otherwise the control
+    // plane's first Pod could not be created, because nothing would serve the webhook yet.
     let others = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system", config.namespace]});
     of_namespaces["namespaceSelector"] = json!({"matchExpressions": [injection("In"), others]});
     of_namespaces["objectSelector"] =
@@ -237,15 +238,16 @@ async fn inject_sidecar(State(webhooks): State<Arc<Webhooks>>, Json(review): Jso
 /// Warnings, or the HTTP status and reason of a rejection.
 type Verdict = Result<Vec<String>, (u16, String)>;
 
-/// Validates an object that has the global scope, or had it before this change. Returns `None` for a zone's object.
+/// Validates an object that has the label `ursa.io/scope: global`, or had it before this change. Returns `None` for an object that belongs
+/// only to this zone.
 fn judge_global(request: &Value, place: &Installation, has_global_api: bool) -> Option<Verdict> {
     let kind: Kind = request.pointer("/kind/kind")?.as_str()?.parse().ok()?;
     let object = |field: &str| serde_json::from_value::<DynamicObject>(request.get(field)?.clone()).ok();
     let (new, was_global) = (object("object")?, object("oldObject").as_ref().map(objects::is_global));
     let refused = |why: &str| Some(Err((403, why.to_owned())));
     let is_global = objects::is_global(&new);
-    // The scope label must not change, except that a Mesh may become global. That is safe, because the Mesh object takes over the zone's
-    // copy of the same name.
+    // Reject a change of the `ursa.io/scope` label. The only exception is a Mesh that becomes global. That is safe, because the global Mesh
+    // takes over the zone's Mesh of the same name.
     if was_global.is_some_and(|was| was != is_global) && !(kind == Kind::Mesh && is_global) {
         return refused(
             "the label ursa.io/scope cannot change, because neither version would apply for a moment: create an object with another name",
@@ -262,7 +264,8 @@ fn judge_global(request: &Value, place: &Installation, has_global_api: bool) -> 
     })
 }
 
-/// Returns the warnings about a valid spec. Rejects a harmful spec if `is_new` is set.
+/// Returns the warnings about a valid spec. If `is_new` is set, it also rejects a spec that fails the stricter validation for new writes
+/// (`Spec::validate_new`).
 fn judge_spec(kind: Kind, object: &DynamicObject, is_new: bool) -> Verdict {
     match kind.written(object.data.get("spec").unwrap_or(&json!({}))) {
         Ok(written) if is_new && !written.harmful.is_empty() => Err((422, format!("spec.{}", written.harmful))),
@@ -274,7 +277,7 @@ fn judge_spec(kind: Kind, object: &DynamicObject, is_new: bool) -> Verdict {
 /// Validates an object of the zone.
 fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View) -> Verdict {
     let text = |path: &str| request.pointer(path).and_then(Value::as_str).unwrap_or_default();
-    // Accept a kind that only a newer version knows.
+    // Accept an object whose kind this control plane does not know. The kind may come from a newer version of Ursa.
     let Ok(kind) = text("/kind/kind").parse::<Kind>() else {
         return Ok(Vec::new());
     };

@@ -16,7 +16,8 @@ use ursa_runtime::{Backoff, error::Chain, fs, tasks::OnExit};
 const NAME: &str = "ursa-zone-authority";
 const FILES: [&str; 2] = ["ca.crt", "ca.key"];
 
-/// Writes the CA into the folder of certificates, unless one is there already or the cluster has none.
+/// Copies the CA from its Kubernetes Secret into the certificate directory `dir`. Does nothing if `dir` already has a CA, or if the Secret
+/// does not exist.
 pub(super) async fn restore(client: &Client, namespace: &str, dir: &Path) -> Result<()> {
     // A restarted container must not depend on the API server, which may be unreachable.
     if FILES.iter().all(|name| dir.join(name).exists()) {
@@ -38,7 +39,7 @@ pub(super) async fn restore(client: &Client, namespace: &str, dir: &Path) -> Res
     Ok(())
 }
 
-/// Stores the CA unless it is stored already. Retries until that succeeds.
+/// Stores the CA from `dir` in a Kubernetes Secret, unless that Secret already exists. Retries until it succeeds.
 pub(super) fn keep(client: &Client, namespace: &str, dir: &Path, host: &Host) -> Result<()> {
     let secrets: Api<Secret> = Api::namespaced(client.clone(), namespace);
     let mut data = BTreeMap::new();

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use ursa_model::kind::signed_ca::IssuerRef;
 use ursa_runtime::{error::Chain, lease::within};
 
-/// Timeout of each step: creating the request, waiting for its answer, and deleting it. Manual approval is not awaited.
+/// Timeout of each step for a CertificateRequest: creating it, waiting for cert-manager to sign it, and deleting it. The timeout is too
+/// short to wait for manual approval.
 const STEP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client of cert-manager.

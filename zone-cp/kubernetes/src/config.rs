@@ -17,7 +17,8 @@ pub struct Config {
     pub account: String,
     /// The Pod's name, for leader election among several replicas. Leave it empty if there is only one Pod.
     pub pod: String,
-    /// The Service by which the API server reaches `webhooks`, on port 443.
+    /// The Kubernetes Service through which the API server calls the admission webhooks. Its port 443 must lead to the address in
+    /// `webhooks`.
     pub service: String,
     /// The image of the sidecars that Pods get.
     pub sidecar_image: String,
@@ -25,11 +26,11 @@ pub struct Config {
     pub sidecar_resources: Value,
     /// Names of ContainerPatches for the sidecars of all Pods. Default: none.
     pub container_patches: Vec<String>,
-    /// Whether sidecars get the socket of the SPIRE agent, unless their Pod says otherwise. Default false.
+    /// Whether the socket of the SPIRE agent is mounted into sidecars. A Pod can override this. Default false.
     pub spire: bool,
-    /// Whether the CNI plugin redirects Pods, instead of an init container. Default false.
+    /// Whether the CNI plugin sets up the traffic redirection of Pods. Otherwise an init container does it. Default false.
     pub cni: bool,
-    /// Namespaces whose Gateways this zone runs, and whose Secrets it reads for them; `*` for all. Default: none.
+    /// Namespaces in which this zone runs Gateways, and reads the Secrets that those Gateways use. `*` means all namespaces. Default: none.
     pub gateway_namespaces: Vec<String>,
     /// Access to the REST API of the global control plane, for objects with the label `ursa.io/scope: global`. Default: none.
     pub global_api: GlobalApi,

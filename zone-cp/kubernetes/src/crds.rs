@@ -161,7 +161,8 @@ fn definition(kind: Kind) -> Value {
 mod tests {
     use super::*;
 
-    /// The roles must name every policy. Otherwise the administrator of a namespace could not read that policy.
+    /// Checks that the Helm chart's RBAC roles for namespaces list every policy kind. Otherwise the administrator of a namespace could not
+    /// read policies of the missing kind.
     #[test]
     fn the_roles_for_namespaces_name_every_policy() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/charts/ursa-zone/templates/roles.yaml");

@@ -38,7 +38,8 @@ struct InvolvedObject {
     resource: ApiResource,
     namespace: Option<String>,
     name: String,
-    /// Whether the object is the Pod or Service from which the resource is generated.
+    /// Whether the object is a Pod or Service from which Ursa generates the event's resource, as opposed to the resource's own custom
+    /// object.
     is_source: bool,
 }
 
@@ -55,7 +56,7 @@ impl InvolvedObject {
 
 fn about(subject: &Subject, view: &View, place: &Installation) -> Option<InvolvedObject> {
     let kind: Kind = subject.kind.parse().ok()?;
-    // The event is about an object that could not be parsed.
+    // A subject name of the form `namespace/name` means that the event is about a Kubernetes object that could not be parsed as a resource.
     if let Some((namespace, name)) = subject.name.split_once('/') {
         return Some(InvolvedObject::new(objects::api_resource(kind), namespace, name));
     }
@@ -88,7 +89,8 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<Involve
     })
 }
 
-/// Attaches events about the zone's webhooks or global objects to the control plane's Service. The objects themselves may have been deleted.
+/// Returns the control plane's Service as the involved object, if the event is about the zone's webhooks or about an object with global
+/// scope. Those objects cannot be used themselves, because they may have been deleted.
 fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<InvolvedObject> {
     let reasons = [
         Reason::WebhooksRestored,
@@ -134,7 +136,8 @@ fn post_events(
             };
             for event in page {
                 let Some(about) = about(&event) else { continue };
-                // Post one at a time, to protect the API server. Repetitions in the meantime become one event.
+                // Post one event at a time, to protect the API server. If a warning repeats while a post is in progress, its repetitions
+                // are merged into one event.
                 let posted = tokio::select! {
                     biased;
                     () = cancel.cancelled() => return,

@@ -1,8 +1,8 @@
 //! Encodes a ServiceExport for the other clusters, and merges all exports into a ServiceImport. This module does no I/O.
 //!
-//! An export is sent in the labels of the Service's MeshService. Only labels and spec reach other zones, in Kuma as in Ursa. A label value has at
-//! most 63 characters, so the encoded export fills several labels. Source:
-//! <https://github.com/kubernetes/enhancements/tree/master/keps/sig-multicluster/1645-multi-cluster-services-api>.
+//! A zone sends an export to the other zones in the labels of the exported Service's MeshService. That is because only labels and spec
+//! reach other zones, in both Kuma and Ursa. A label value has at most 63 characters, so the encoded export is split over several labels.
+//! Source: <https://github.com/kubernetes/enhancements/tree/master/keps/sig-multicluster/1645-multi-cluster-services-api>.
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use k8s_openapi::api::core::v1::Service;
@@ -31,7 +31,8 @@ const SETTINGS: [(&str, &str); 5] = [
     ("trafficDistribution", "TrafficDistributionConflict"),
 ];
 
-/// Returns the API of ServiceExport or ServiceImport. The CRDs of all releases so far serve this version.
+/// Returns the Kubernetes API resource for the kind ServiceExport or ServiceImport. It uses an API version that the CRDs of all
+/// Multi-Cluster Services releases so far serve.
 pub(super) fn api_resource(kind: &str) -> ApiResource {
     ApiResource::from_gvk(&GroupVersionKind::gvk("multicluster.x-k8s.io", "v1alpha1", kind))
 }

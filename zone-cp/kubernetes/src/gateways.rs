@@ -1,6 +1,6 @@
-//! Runs the Gateways of the Gateway API whose class names this controller. Each becomes a Deployment and a Service in its namespace ([`workload`]),
-//! and a MeshGateway with its routes and Secrets in the zone ([`translate`]). This module's task watches the cluster ([`inventory`]), and writes
-//! those objects and each status.
+//! Runs each Gateway (of the Gateway API) whose GatewayClass names this controller. For each Gateway, it creates a Deployment and a Service
+//! in the Gateway's namespace ([`workload`]). It also creates a MeshGateway with its routes and Secrets in the zone ([`translate`]). One
+//! task watches the cluster ([`inventory`]), and writes these objects and the status fields.
 //!
 //! Invariant: a Gateway that is not accepted keeps its last accepted settings and listeners ([`last_accepted`]), so that a typo causes no outage.
 //! Changes of routes, ReferenceGrants, Secrets and backends still apply to it.
@@ -51,7 +51,7 @@ const OWNER: &str = "ursa.io/gateway";
 /// The wildcard in the list of namespaces. It allows Gateways in every namespace.
 const ALL_NAMESPACES: &str = "*";
 
-/// Starts to run the Gateways in `namespaces`. Does nothing if the list is empty.
+/// Starts the controller task that runs the Gateways in `namespaces`. Does nothing if the list is empty.
 pub(super) fn start(client: &Client, namespaces: &[String], place: Installation, sidecar: Sidecar, host: &Host) {
     if namespaces.is_empty() {
         return;

@@ -1,5 +1,5 @@
-//! Adds labels to the resources that are generated from Kubernetes objects, and stores them. If the store rejects a resource, that is
-//! reported. Otherwise the write would be retried again and again without anyone noticing.
+//! Adds labels to the resources that are generated from Kubernetes objects, and stores them. If the store rejects a resource, this module
+//! reports the error. Without that report, the failing write would be retried forever, and nobody would notice.
 
 use std::{collections::BTreeMap, sync::Arc};
 

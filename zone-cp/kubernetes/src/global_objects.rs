@@ -50,7 +50,7 @@ use super::{
 const QUIET: Duration = Duration::from_secs(2);
 /// Interval of the periodic resync, which detects changes at the global control plane and retries rejected writes.
 const RESYNC: Duration = Duration::from_secs(30);
-/// Maximum number of resources that an event names.
+/// Maximum number of resources that are listed in the message of one event.
 const NAMED: usize = 10;
 /// The error for a global object in a zone that has no access to the global control plane's API.
 pub(super) const NO_ACCESS: &str =
@@ -61,7 +61,7 @@ struct Publisher {
     config: GlobalApi,
     place: Installation,
     user_objects: watch::Receiver<UserObjects>,
-    /// The deadline until which this Pod may write. `None` if there is no limit.
+    /// The deadline until which this Pod's leader election Lease allows it to write. `None` if there is no election, and so no limit.
     lease: Option<watch::Receiver<Deadline>>,
     events: Recorder,
 }
@@ -133,7 +133,7 @@ impl Publisher {
         }
     }
 
-    /// Returns the global objects that the watches know.
+    /// Returns the objects with the label `ursa.io/scope: global`, as last reported by the Kubernetes watches.
     fn watched(&self) -> Vec<(Kind, DynamicObject)> {
         let all = self.user_objects.borrow();
         let global = all
@@ -169,8 +169,9 @@ impl Publisher {
         needs_person.then_some(RESYNC)
     }
 
-    /// Compares the cluster with the global control plane, makes at most one write, and updates the statuses. Returns `true` if no work is
-    /// pending. `changes` is the value that the change counter had when the objects stopped changing.
+    /// Runs one sync pass: compares this cluster's global-scope objects with the global control plane, makes at most one write there, and
+    /// updates the objects' statuses. Returns `true` if no work is pending. `changes` is the count of object changes that had been seen
+    /// when the debounce wait ended.
     async fn pass(&self, changes: u64) -> Result<bool, Failure> {
         let watched = self.watched();
         if !self.config.is_set() {
@@ -223,7 +224,8 @@ impl Publisher {
             let read = match object.data.get("status") {
                 Some(_) => Desired::read(*kind, object, &self.place)
                     .map_err(|found| format!("It is not sent to the global control plane: {found}")),
-                // Reject an object whose CRD has no status, because the zone could not record a rollback.
+                // Reject an object whose CRD has no status subresource. Without a status, the zone could not record that the object's
+                // change was rolled back.
                 None => Err(format!("The CRD of {kind} is outdated: run `helm upgrade` with crds.install=true")),
             };
             match read {
@@ -245,7 +247,7 @@ impl Publisher {
         (all, read)
     }
 
-    /// Notes the result of an action in the statuses of the objects that it concerns.
+    /// Records the result of a write to the global control plane in the statuses of the affected objects.
     fn record(
         &self,
         result: Result<(), Failure>,
@@ -270,7 +272,7 @@ impl Publisher {
                     submission.rollout = rollout.cloned();
                 }
             }
-            // The objects are submitted together, so one refusal stalls all waiting objects.
+            // The global control plane rejected the write. Pending objects are sent together, so mark all of them as stalled.
             Err(Failure::Refused(why)) => {
                 let waiting = plan
                     .statuses
@@ -353,8 +355,9 @@ impl Publisher {
     }
 }
 
-/// Adds to `global` the resources that this cluster is about to take over. For each new object with a rollout annotation, it fetches the
-/// existing resource with the same key. If the two are equal, the object needs no rollout.
+/// Fetches resources that exist at the global control plane but that this cluster does not own yet, and adds them to `global`. It does so
+/// for each new object with a rollout annotation. If such an object equals the existing resource, the cluster can take the resource over
+/// without a rollout.
 async fn add_unowned(connection: &mut GlobalConnection<'_>, objects: &Objects, global: &mut Owned) -> Result<(), Failure> {
     let owned: BTreeSet<ResourceKey> = global.resources.iter().map(|stored| stored.key.clone()).collect();
     for object in objects

@@ -5,10 +5,12 @@
 //! POST /token                                                                        200 {"token": "ey.."}
 //! {"mesh": "default", "name": "web-1.shop", "accountToken": "ey.."}
 //! ```
-//! 401: the token does not belong to that Pod. 503: the cluster does not respond, or the Dataplane does not exist yet; retry.
+//! Status 401 means that the token does not belong to the Dataplane's Pod. Status 503 means that the Kubernetes API server does not
+//! respond, or that the Dataplane does not exist yet. The sidecar should then retry.
 //!
-//! The zone's ingresses run in the control plane's namespace, and send their own Dataplanes. An ingress may also be an egress. Other zones
-//! are told the address of the ingresses' Service, not the addresses of the Pods ([`super::pods`]).
+//! The zone's ingresses run in the control plane's namespace. Unlike sidecars, they send their own Dataplane resources to the control
+//! plane. An ingress may also be an egress. Other zones get the address of the ingresses' Service, not the addresses of the Pods
+//! ([`super::pods`]).
 
 use std::{sync::Arc, time::Duration};
 

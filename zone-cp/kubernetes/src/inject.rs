@@ -35,15 +35,17 @@ const TRANSPARENT: &str = "--transparent-proxy";
 /// Termination message policy: `kubectl describe` shows the end of a failed container's log.
 const ENDED: &str = "FallbackToLogsOnError";
 const CONTROL_PLANE: &str = "--cp-address=";
-/// Default port on which the sidecar answers the containers' probes. The annotation [`PROBE_PORT`] changes the port. Port 0 turns this off,
-/// and excludes the ports that the probes call from redirection, as in Kuma (`RealProbePorts`, `pkg/plugins/runtime/k8s/probes`).
+/// Default port of the sidecar's probe proxy, which forwards the kubelet's probes to the containers. The annotation [`PROBE_PORT`] changes
+/// the port. The value 0 disables the probe proxy. The probed ports are then excluded from traffic redirection, as in Kuma
+/// (`RealProbePorts`, `pkg/plugins/runtime/k8s/probes`).
 const PROBES: u16 = 9001;
 const PROBE_PORT: &str = "kuma.io/application-probe-proxy-port";
 /// The sidecar's ports for redirected traffic.
 const LISTENERS: [u16; 3] = [15001, 15006, DNS];
-/// The only port on which the sidecar also accepts UDP.
+/// The sidecar's DNS port. It is the only port on which the sidecar also accepts UDP.
 const DNS: u16 = 15053;
-/// Annotations that exclude traffic from redirection, each with its flag. The last one takes several values, separated by semicolons.
+/// Pod annotations that exclude traffic from redirection, each with the init container's flag that it sets. The last annotation takes
+/// several values, separated by semicolons.
 const EXCLUSIONS: [(&str, &str); 5] = [
     ("traffic.kuma.io/exclude-inbound-ports", "--exclude-inbound-ports"),
     ("traffic.kuma.io/exclude-outbound-ports", "--exclude-outbound-ports"),
@@ -64,7 +66,8 @@ const GATEWAYS: [&str; 3] = ["enabled", "true", "provided"];
 const SPIRE: &str = "k8s.kuma.io/spire-support";
 const SPIRE_VOLUME: &str = "kuma-spire-agent-socket";
 const SPIRE_FOLDER: &str = "/run/spire/sockets";
-/// Annotation for the CNI plugin: the flags that [`INIT`] would have, as a JSON list.
+/// Annotation that tells the CNI plugin how to redirect the Pod's traffic. It is a JSON list of the flags that the [`INIT`] container would
+/// get without the plugin.
 const REDIRECT: &str = "ursa.io/redirect";
 /// The arguments of [`INIT`] before its flags.
 const INSTALL: [&str; 2] = ["transparent-proxy", "install"];
@@ -152,7 +155,8 @@ pub(super) fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patche
         .unwrap_or("2")
         .parse()
         .map_err(|_| format!("annotation {STOP_DELAY} must be a number of seconds"))?;
-    // The API server rejects a delay that is longer than the Pod's grace period.
+    // Add the `preStop` delay only if it is shorter than the Pod's termination grace period. The API server rejects a Pod with a longer
+    // delay.
     let grace = pod
         .pointer("/spec/terminationGracePeriodSeconds")
         .and_then(Value::as_u64)
@@ -223,8 +227,8 @@ pub(super) fn proxy_alone(mesh: &str, sidecar: &Sidecar, stop_delay: u64) -> (Va
     (container, own_volumes().into_iter().chain(spire).collect())
 }
 
-/// Makes the sidecar wait until the Pod is redirected, and makes it meet the Pod security level `restricted`.
-/// Source: <https://kubernetes.io/docs/concepts/security/pod-security-standards/#restricted>.
+/// Makes the sidecar wait until the CNI plugin has redirected the Pod's traffic. Also makes the sidecar's container meet the Pod security
+/// level `restricted`. Source: <https://kubernetes.io/docs/concepts/security/pod-security-standards/#restricted>.
 fn wait_for_cni(pod: &Value, container: &mut Value) {
     let field = format!("metadata.annotations['{REDIRECT}']");
     let variable = json!({"name": "CNI_FLAGS", "valueFrom": {"fieldRef": {"fieldPath": field}}});
@@ -278,8 +282,9 @@ fn probe_port(pod: &Value) -> Result<u16, String> {
     }
 }
 
-/// Handles a reinvocation: the Pod has its sidecar, and another webhook changed it since. Routes the probes of new containers through the sidecar.
-/// Everything else stays, because other webhooks may have changed the sidecar too, for example its image registry.
+/// Handles a second call of the webhook for the same Pod, which happens when another webhook changed the Pod after injection. It only
+/// routes the probes of new containers through the sidecar. It does not inject the sidecar again, because other webhooks may have changed
+/// the sidecar too, for example its image registry.
 fn later(pod: &Value, mut containers: Vec<Value>, mut before: Vec<Value>) -> Result<Option<Value>, String> {
     let port = probe_port(pod)?;
     let is_ours = annotation(pod, INJECTED) == Some("true");

@@ -1,19 +1,20 @@
 //! Runs a zone in a Kubernetes cluster. The cluster's API stores the zone's resources, so `kubectl`, GitOps and cluster backups work on them, and no
 //! volume is needed. The chart is `deploy/charts/ursa-zone`; users start at `docs/start/install-kubernetes.md`.
 //!
-//! All code still reads the zone's own store, so a change can reach the proxies before the API server has it. That store is a copy in a folder that
-//! is deleted with the Pod. [`mirror`] fills it from the cluster, and keeps both equal.
+//! The rest of the control plane still reads the zone's own store, so a change can reach the proxies before the API server has it. That
+//! store is a local copy of the cluster's objects, in a folder that is deleted with the Pod. [`mirror`] fills the store from the cluster,
+//! and keeps the two in sync.
 //!
 //! - [`objects`] converts between resources and Kubernetes objects.
-//! - [`sides`] decides what differs, and which side follows the other.
+//! - [`sides`] finds the differences between the zone's store and the cluster, and decides which of the two is updated.
 //! - [`watch`] lists and watches objects.
-//! - [`mirror`] reads and writes them.
+//! - [`mirror`] reads and writes the Kubernetes objects, to keep them in sync with the zone's store.
 //! - [`zone_objects`] writes the status of the [`user_objects`] ([`progress`]).
 //! - [`global_objects`] sends objects to the global control plane.
 //! - [`admission`] rejects invalid objects; [`webhooks`] keeps its webhooks registered.
 //! - [`crds`] defines the CRDs.
 //! - [`authority`] stores the CA that proxies trust.
-//! - [`active`] elects the Pod that does all this.
+//! - [`active`] elects the one control plane Pod that runs these tasks and serves requests.
 //! - [`inject`] adds sidecars to Pods, with the changes from [`patches`]; [`identity`] gives sidecars their tokens.
 //! - [`pods`] and [`services`] turn Pods and Services into Dataplanes and MeshServices.
 //! - [`export`] and [`multi_cluster`] implement ServiceExport and ServiceImport.
@@ -125,7 +126,7 @@ impl Cluster {
         Scaler(self.client.clone())
     }
 
-    /// Builds the routes that only sidecars in Pods use.
+    /// Builds the HTTP routes that only sidecars in Kubernetes Pods call.
     pub fn router(&self, host: &Host) -> axum::Router {
         identity::router(&self.client, &self.config.namespace, host.plane.store.subscribe())
     }

@@ -38,7 +38,8 @@ use super::{
     watch::{Update, Watch},
 };
 
-/// Name of the ConfigMap that records the last global revision that is completely in the cluster.
+/// Name of the ConfigMap that records sync progress: the last revision from the global control plane whose resources have all been written
+/// to the Kubernetes cluster.
 const STATE: &str = "ursa-zone-state";
 const GLOBAL: &str = "global";
 /// Maximum number of concurrent writes.
@@ -68,7 +69,8 @@ struct InCluster(watch::Receiver<Progress>);
 
 impl SecondaryStore for InCluster {
     fn hold(&self, keys: Vec<ResourceKey>, revision: Revision) -> BoxFuture<'_, Result<(), String>> {
-        // These kinds are generated again from the proxies, so losing one is harmless.
+        // Do not wait for the write to reach the cluster if it has only these kinds. They are generated again from the proxies, so losing
+        // such a write is harmless.
         let returns = |key: &ResourceKey| matches!(key.kind(), Kind::Dataplane | Kind::MeshService | Kind::MeshZoneAddress);
         let mut progress = self.0.clone();
         Box::pin(async move {
@@ -137,7 +139,7 @@ pub(super) async fn start(
     };
     let view = store.view();
     let (mut all, mut unusable, mut later) = (Vec::new(), Vec::new(), Vec::new());
-    // Each kind is listed once, and again if its watch breaks.
+    // Wait until every kind has been listed. Track the kinds in a set, because a kind is listed again if its watch breaks.
     let mut missing: BTreeSet<Kind> = kinds.iter().copied().collect();
     let deadline = Deadline::after(STARTUP_WAIT);
     while !missing.is_empty() {
@@ -187,7 +189,7 @@ struct Mirror {
     plane: Plane,
     events: Recorder,
     sides: Sides,
-    /// The global revision that was last written to the ConfigMap `ursa-zone-state`.
+    /// The revision of the global control plane that was last recorded in the ConfigMap `ursa-zone-state`.
     noted: Option<GlobalRevision>,
     /// The deadline until which this Pod may write ([`super::active`]).
     until: Option<watch::Receiver<Deadline>>,
@@ -343,8 +345,8 @@ impl Mirror {
         self.user_objects.send_if_modified(|all| all.apply(kind, update, &self.place));
     }
 
-    /// Returns a deletion event if a user turned this object from a zone object into a global object. The event removes the zone's own
-    /// resource.
+    /// Returns a deletion event if a user added the label `ursa.io/scope: global` to an object that described a resource of this zone. The
+    /// event removes that resource from the zone's store.
     fn made_global(&self, kind: Kind, object: &DynamicObject) -> Option<News> {
         let key = objects::key_in_zone(kind, object, &self.place).ok().flatten()?;
         let was_its_object = self
@@ -494,7 +496,8 @@ fn api(client: &Client, kind: Kind, at: &Address) -> Api<DynamicObject> {
 async fn send(client: &Client, place: &Installation, write: Write) -> Result<Written, Error> {
     let Write { key, held, resource } = write;
     let kind = key.kind();
-    // A Mesh's object is renamed when the Mesh's owner changes. Delete the old object now, and the next write creates the new one.
+    // The name of a Mesh's Kubernetes object depends on who owns the Mesh. If the name has changed, delete the old object now. The next
+    // write creates the object with the new name.
     let has_moved =
         |resource: &Resource| kind == Kind::Mesh && held.as_ref().is_some_and(|held| held.address != objects::address(resource, place));
     let Some(resource) = resource.filter(|resource| !has_moved(resource)) else {

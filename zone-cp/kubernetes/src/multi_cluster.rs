@@ -55,14 +55,14 @@ struct Import<'a> {
     conflicts: Vec<&'static str>,
     /// The zones that export it, the oldest export first.
     zones: Vec<&'a str>,
-    /// This cluster's export.
+    /// This Kubernetes cluster's own export of the service, if it exports the service.
     own: Option<Export>,
     /// The MeshMultiZoneService, once the global control plane has generated it.
     joined: Option<&'a Resource>,
 }
 
-/// Finds the exported services. If several meshes export a service of the same name, the mesh of this cluster's export is used, or else that of the
-/// oldest export.
+/// Finds the services that any zone exports. Several meshes may export a service of the same name. In that case, it uses the mesh in which
+/// this cluster exports the service. If this cluster does not export it, it uses the mesh of the oldest export.
 fn imports<'a>(view: &'a View, place: &Installation) -> BTreeMap<Name, Import<'a>> {
     let mut groups: BTreeMap<Group<'a>, Vec<(&'a Resource, Export)>> = BTreeMap::new();
     for service in view.list(Kind::MeshService).filter(|service| service.label(EXPORTED).is_some()) {

@@ -1,7 +1,7 @@
 //! Converts between resources and Kubernetes objects. This module does no I/O. Kinds, scopes and names are Kuma's (`pkg/plugins/resources/k8s`).
 //!
-//! A user's object `slow` in namespace `shop` is the resource `slow.shop`. Objects that this control plane stores are in the namespace of the
-//! installation. Their annotation [`STORED`] holds the data for which an object has no field.
+//! A user's object `slow` in namespace `shop` becomes the resource `slow.shop`. Objects that this control plane writes are in its own
+//! namespace. Their annotation [`STORED`] holds the resource's data that fits no field of a Kubernetes object.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -66,7 +66,7 @@ pub(super) struct ClusterResource {
     pub(super) version: u64,
 }
 
-/// The content of the annotation [`STORED`]: data for which an object has no field.
+/// The content of the annotation [`STORED`]: the parts of a resource that fit no field of its Kubernetes object.
 #[derive(Default, Serialize, Deserialize)]
 struct Stored {
     name: String,
@@ -80,7 +80,8 @@ struct Stored {
     owner: Option<ResourceKey>,
 }
 
-/// Returns the kinds that a zone stores in the cluster. Enrolments, whose tokens last an hour, and the global control plane's rollouts are left out.
+/// Returns the resource kinds that a zone stores as Kubernetes objects. Two kinds are left out: enrolments, whose tokens are valid for only
+/// an hour, and rollouts, which belong to the global control plane.
 pub(super) fn kinds() -> impl Iterator<Item = Kind> {
     kind::ALL
         .iter()
@@ -128,7 +129,8 @@ pub(super) fn content(labels: &Labels, spec: &Value, status: Option<&Value>) -> 
     hasher.finish()
 }
 
-/// Whether this control plane generated the resource from a Pod or Service, in that object's namespace.
+/// Whether these labels belong to a resource that this control plane generated from a Pod or Service. Such a resource is stored in the
+/// namespace of that Pod or Service.
 pub(super) fn is_made(labels: &Labels) -> bool {
     labels.get(labels::MANAGED_BY).is_some_and(|by| by == K8S_CONTROLLER)
 }
@@ -148,12 +150,14 @@ pub(super) fn address(resource: &Resource, place: &Installation) -> Address {
             is_users: !is_made(&resource.labels),
         };
     }
-    // If this cluster has a global object for a Mesh, that object already uses the Mesh's name. The zone's copy then needs another name.
+    // If a user created this Mesh through an object with `ursa.io/scope: global` in this cluster, that object already has the Mesh's name.
+    // The object for the zone's synced copy of the Mesh then needs another name.
     let has_object = kind == Kind::Mesh && resource.label(ownership::CLUSTER) == Some(&place.zone);
     let plain = is_dns1123_subdomain(name) && matches!(resource.key.mesh(), "" | DEFAULT_MESH) && !has_object;
     let name = match plain {
         true => name.to_owned(),
-        // Clean the name and add a hash. Two meshes may use the same name, and it may contain characters that are invalid in an object's name.
+        // Replace invalid characters and append a hash. A resource name may contain characters that Kubernetes does not allow, and two
+        // meshes may have resources of the same name.
         false => {
             let (clean, hash) = (name.replace(['_', '.'], "-"), hashed(resource.key.mesh(), name, &[]));
             let clean = clean.trim_matches('-');
@@ -315,9 +319,9 @@ pub(super) fn wrong(field: &str, why: &str) -> Violations {
     found
 }
 
-/// Whether a resource is allowed only in the control plane's namespace. As in Kuma, write access to any other namespace must not let a user
-/// change the mesh's trust or host names. Nor must it let a user send the mesh's Secrets to a proxy, which a MeshGateway or a MeshJWT with
-/// a login would do.
+/// Whether a resource is allowed only in the control plane's namespace. As in Kuma, a user with write access to another namespace must not
+/// be able to change the mesh's trust or host names. Such a user must also not be able to send the mesh's Secrets to a proxy, which a
+/// MeshGateway or a MeshJWT with a login would do.
 fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
     match kind {
         Kind::MeshIdentity
@@ -356,7 +360,8 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
             )
         }
         None => {
-            // Skip the scope check for generated objects. An earlier release copied the labels of Pods and Services to them.
+            // Do not check the `ursa.io/scope` label of generated objects. They may have it by accident, because an earlier release copied
+            // all labels of Pods and Services to them.
             if !is_made(&plain) {
                 check_scope(kind, object, place)?;
             }

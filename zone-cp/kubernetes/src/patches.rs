@@ -1,6 +1,6 @@
-//! ContainerPatches: operators' changes to the injected containers, such as a sidecar's memory. They are in the namespace of the installation. A Pod
-//! names its patches in an annotation, and the configuration may name some for all Pods.
-//! Source: Kuma, `pkg/plugins/runtime/k8s/webhooks/injector/injector.go`, `pkg/plugins/resources/k8s/native/api/v1alpha1/container_patch.go`.
+//! ContainerPatches: changes that operators make to the injected containers, such as a sidecar's memory limit. The patches are in the
+//! control plane's namespace. A Pod lists its patches in an annotation, and the zone's configuration may list patches for all Pods. Source:
+//! Kuma, `pkg/plugins/runtime/k8s/webhooks/injector/injector.go`, `pkg/plugins/resources/k8s/native/api/v1alpha1/container_patch.go`.
 
 use kube::{
     Api, Client,

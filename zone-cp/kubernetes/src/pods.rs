@@ -174,7 +174,8 @@ impl Cluster {
         self.pods.keys().chain(self.services.keys()).map(|(namespace, _)| namespace.clone())
     }
 
-    /// Returns the ops that make the mesh match one namespace; none if it already does.
+    /// Returns the store operations that bring the generated resources in line with the Pods and Services of one namespace. There are no
+    /// operations if nothing differs.
     fn wanted(&self, namespace: &str, view: &View, place: &Installation) -> NamespaceChanges {
         let services: Vec<&Service> = of_namespace(&self.services, namespace)
             .filter(|service| is_of_mesh(service))
@@ -190,7 +191,8 @@ impl Cluster {
                     if !ignored.is_empty() {
                         wrong.insert(put.key.clone(), (Reason::ConfigIncomplete, ignored.join("; ")));
                     }
-                    // Admission checks the annotation, but it can be changed later.
+                    // The admission webhook validated this annotation when the Pod was created. Check it again, because a user can change
+                    // it later.
                     if let Some(Err(why)) = reachable_backends(pod) {
                         wrong.insert(
                             put.key.clone(),
@@ -261,7 +263,8 @@ impl Cluster {
         let state = if is_ready(pod) { "Ready" } else { "NotReady" };
         let mut inbounds: BTreeMap<i32, Value> = BTreeMap::new();
         let is_ending = pod.metadata.deletion_timestamp.is_some();
-        // The Services that select the Pod come first, so that they decide the protocol of a port.
+        // Handle the Services that select the Pod now before those that may select it later, because the first Service for a port decides
+        // its protocol.
         let soon = services.iter().filter(|service| services::may_switch_to(service, pod));
         for service in services.iter().filter(|service| selects(service, pod)).chain(soon) {
             let is_called_early =
@@ -278,7 +281,7 @@ impl Cluster {
             }
         }
         if inbounds.is_empty() {
-            // A Pod that nobody calls still needs an inbound to get an identity.
+            // Add a placeholder inbound if no Service selects the Pod, because a Dataplane needs an inbound to get an identity.
             inbounds.insert(0, json!({"port": NO_SERVICE_PORT, "protocol": "tcp", "state": state}));
         }
         let account = pod.spec.as_ref()?.service_account_name.as_deref().unwrap_or("default");
@@ -307,7 +310,8 @@ impl Cluster {
             Ok(spec) => spec,
             Err(found) => return Some(Err((key, found.to_string()))),
         };
-        // Keep the draining phase: only the control plane sets it, and the Pod does not show it.
+        // If the stored Dataplane is draining, keep it in that phase. Only the control plane sets the phase, so it cannot be derived from
+        // the Pod.
         if let Some(stored) = view.get(&key).filter(|stored| Phase::of(stored) == Phase::Draining) {
             labels.extend(stored.label(phase::LABEL).map(|label| (phase::LABEL.to_owned(), label.to_owned())));
             spec = Phase::Draining.apply(&spec, true);

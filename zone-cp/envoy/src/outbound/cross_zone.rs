@@ -17,17 +17,18 @@ use crate::{
     policy::failover,
 };
 
-/// Ping settings for a service in a single other zone. No other zone could take its calls, so the timeouts are longer than those of [`failover::pings`].
+/// HTTP/2 ping settings for a service that runs in only one other zone. Its requests cannot fail over to a different zone, so the timeouts
+/// are longer than those of [`failover::pings`].
 const PINGS: Pings = Pings {
     interval: Duration::from_secs(10),
     timeout: Duration::from_secs(5),
     after_idle: Some(Duration::from_secs(1)),
 };
-/// Maximum age of a connection while an ingress behind its address drains. The age is short, because a load balancer may still send new
-/// connections to that ingress for a few seconds, and the ingress shuts down after 30 s.
+/// Maximum age of a connection to another zone while one of that zone's ingresses drains. The age is short for two reasons: a load balancer
+/// may still send new connections to the draining ingress for a few seconds, and the ingress shuts down after 30 s.
 const RENEWAL: Duration = Duration::from_secs(5);
 
-/// The other zones through whose ingresses a destination is called.
+/// Returns the other zones in which the proxy reaches this destination through a zone ingress.
 fn zones<'a>(mesh: &'a MeshWorld, to: &'a Backend<'_>) -> impl Iterator<Item = &'a str> {
     let remote = to.destination.members().iter().filter(|service| !is_local(&service.resource));
     let pinned = to.destination.outside().and_then(|service| egress_zone(mesh, service));

@@ -32,11 +32,12 @@ pub(crate) struct EdsCluster {
 /// The most recently built endpoints of a cluster.
 #[derive(Clone, Debug)]
 struct Last {
-    /// The mesh's change marker at the time when the endpoints were built.
+    /// Identifies the state of the mesh from which the endpoints were built. It is compared to find out whether the mesh has changed since
+    /// then.
     as_of: Arc<()>,
     made: Arc<CachedEndpoints>,
     drains: Arc<Drains>,
-    /// The endpoints with this cluster's locality order and the drains applied.
+    /// The endpoints as Envoy gets them: prioritized by this cluster's locality settings, and adjusted for hosts that are draining.
     endpoints: Shared<Endpoints>,
 }
 
@@ -146,7 +147,7 @@ pub(super) fn add_own(builder: &mut Builder<'_>) -> Arc<dyn EndpointSource> {
     })
 }
 
-/// Rebuilds the endpoints of a sidecar's own outbounds.
+/// Rebuilds the endpoints of the outbounds that a sidecar does not share with other proxies.
 struct OwnEndpoints {
     for_all: Arc<MeshCache>,
     clusters: Box<[Arc<EdsCluster>]>,

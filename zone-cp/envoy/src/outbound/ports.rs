@@ -40,8 +40,8 @@ pub(crate) struct Ports {
     known: Mutex<HashMap<(ResourceKey, u32), Arc<CalledPort>>>,
 }
 
-/// An outbound to one port, without its socket. It uses `Vec` instead of `BTreeMap` to save memory,
-/// because each map node has room for eleven clusters.
+/// The clusters, routes and handler for calls to one port of a destination. It does not include the listener's socket. The clusters are in
+/// a `Vec` to save memory: a `BTreeMap` would allocate room for eleven clusters in each node.
 #[derive(Debug)]
 pub struct CalledPort {
     /// The name of the outbound's routes, and of its first listener.
@@ -60,7 +60,8 @@ pub struct CalledPort {
 }
 
 impl SharedPorts {
-    /// Returns the cached port set for the proxy that is being built, or creates one.
+    /// Returns the cached outbounds for the policies and identity of the proxy that is being built. Creates an empty cache if there is
+    /// none.
     pub(super) fn of(&self, builder: &Builder<'_>) -> Arc<Ports> {
         let (caller, stamp) = (Caller::of(builder), builder.mesh.stamp(&Topic::Everything));
         let mut kept = self.0.lock();

@@ -21,7 +21,7 @@ pub(crate) struct MeshCache {
 pub struct SharedParts {
     /// Outbounds to all destinations, if the application may call all of them.
     pub(crate) outbounds: Option<Arc<Outbounds>>,
-    /// Clusters and routes of the proxy's own outbounds.
+    /// Clusters and routes for the listeners that are built for this proxy alone, with one entry for each destination port.
     pub ports: Vec<Arc<CalledPort>>,
 }
 

@@ -32,7 +32,7 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
     }
     let networking = &builder.dataplane.spec.networking;
     let own = own_address(builder);
-    // A proxy with a MeshProxyPatch cannot share its outbounds.
+    // A MeshProxyPatch may modify any resource, so a proxy with such a policy cannot share its outbounds with other proxies.
     let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
     if listed.is_none() && networking.outbound.is_empty() && own.is_none() && !is_patched && source == Source::HandedOver {
         let outbounds = all::of(builder);
@@ -55,7 +55,8 @@ pub(super) fn build(builder: &mut Builder<'_>) -> Option<Arc<Records>> {
     })
 }
 
-/// Builds a listener at each port of the services that a proxy gets on demand. Returns the records for the proxy's DNS resolver.
+/// Builds a listener for each port of the `chosen` services, for a proxy that loads services on demand instead of getting all of them.
+/// Returns the records for the proxy's DNS resolver.
 pub(super) fn build_chosen(builder: &mut Builder<'_>, mut chosen: Chosen) -> Arc<Records> {
     let (mesh, own) = (builder.mesh, own_address(builder));
     let mut destinations = Vec::new();

@@ -9,7 +9,7 @@ use serde::Serialize;
 pub enum Balancer {
     RoundRobin,
     LeastRequest {
-        /// Number of hosts that are compared. At least 2.
+        /// Number of random hosts that Envoy compares to find the one with the fewest active requests. At least 2.
         choices: Option<u32>,
         /// Envoy's `active_request_bias`, in millionths.
         bias: Option<i64>,

@@ -13,8 +13,8 @@ use super::{
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Cluster {
     pub members: Members,
-    /// Source IP of the cluster's connections, by which the redirection rules recognise them. If
-    /// absent, the kernel chooses.
+    /// Source IP of the cluster's connections. The transparent proxy's redirection rules recognise the connections by this IP. If absent,
+    /// the kernel chooses the IP.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<IpAddr>,
     /// Timeout for connecting to a host. Above zero.
@@ -26,19 +26,21 @@ pub struct Cluster {
     /// The active health check. If absent, hosts are not checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub check: Option<HealthCheck>,
-    /// Fail when most hosts are unhealthy, instead of trying all of them.
+    /// Whether requests fail in Envoy's panic mode, when too few hosts are healthy. Otherwise Envoy then sends requests to all hosts,
+    /// healthy or not.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fails_on_panic: bool,
     /// The load balancing algorithm. If absent, round robin is used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub balancer: Option<Balancer>,
-    /// The time in which a new host's weight grows to the full one. Only round robin and least request use it.
+    /// Length of the slow start, during which Envoy gradually raises a new host's weight to its full value. Only the round robin and least
+    /// request balancers use it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_start: Option<Duration>,
     /// Whether requests are spread over the groups of endpoints by their weights.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub weighs_localities: bool,
-    /// The hop that the cluster serves, if its connections carry calls between zones.
+    /// The hop of a cross-zone call that this cluster's connections carry. `None` if they carry no calls between zones.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leg: Option<Leg>,
     /// The name in the cluster's statistics. `None` means the cluster's own name.
@@ -62,9 +64,11 @@ pub enum Leg {
     ToIngress,
     /// From the ingress to an instance.
     FromIngress,
-    /// From the instance's sidecar to its HTTP application. The responses share one connection back to the caller.
+    /// The hop from the destination's sidecar to its HTTP application. On the way back to the caller's zone, the responses share one
+    /// connection.
     ToApplication,
-    /// From an ingress' Envoy to a Unix socket of the `zone-ingress` program, which runs the tunnels to hidden zones.
+    /// The hop from a zone ingress' Envoy to a Unix socket of the `zone-ingress` program. That program runs the tunnels to hidden zones,
+    /// which accept no incoming connections.
     ToTunnel,
 }
 
@@ -93,7 +97,8 @@ pub struct Server {
     /// An IP address, or a DNS name that Envoy resolves periodically.
     pub address: String,
     pub port: u16,
-    /// The `Host` header of requests to this server, with the port if that is not the default. If absent, the application's host is kept.
+    /// The `Host` header of requests to this server. It includes the port, unless that is the default port. If absent, the header that the
+    /// application sent is kept.
     pub host: Option<String>,
 }
 
@@ -184,7 +189,8 @@ pub struct ServerTls {
     pub newest: TlsVersion,
     /// The CAs that verify the server. If absent, its certificate is not checked at all.
     pub authorities: Option<Authorities>,
-    /// The names or addresses of which the server's certificate must have one. If empty, any name is accepted.
+    /// The accepted subject alternative names (DNS names or addresses). The server's certificate must have one of them. If empty, any name
+    /// is accepted.
     pub accepted: Vec<TextMatch>,
     /// Name of the secret with the client certificate.
     pub certificate: Option<String>,

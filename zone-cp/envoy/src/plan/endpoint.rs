@@ -27,7 +27,7 @@ pub struct Group {
     /// The group's weight among the groups of this priority. If the cluster uses weights, every group has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
-    /// The endpoints, sorted by address and lane, without duplicates.
+    /// The endpoints, without duplicates. They are sorted by address, and then by the SNI in their `lane` field.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -37,8 +37,8 @@ pub struct Endpoint {
     /// The host's address in the other IP family, with the same port. Envoy uses the one that responds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub other: Option<std::net::IpAddr>,
-    /// The SNI that selects one instance behind the ingress at `socket`. Endpoints with different
-    /// lanes may have the same socket.
+    /// The SNI that selects one service instance behind the zone ingress at `socket`. Several endpoints may have the same socket if they
+    /// differ in this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lane: Option<String>,
     /// The endpoint's weight. At least 1.

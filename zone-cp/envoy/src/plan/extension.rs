@@ -1,4 +1,5 @@
-//! Configuration that a policy adds for an Envoy filter. The plan hashes and shows the policy's own small type, and keeps a function that encodes it.
+//! Configuration that a policy adds for an Envoy filter. The plan stores it as serialised settings, which are used for hashing and display,
+//! and a function that encodes those settings for Envoy.
 
 use std::{fmt, sync::Arc};
 

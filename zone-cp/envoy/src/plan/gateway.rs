@@ -40,8 +40,8 @@ pub struct PublicHttp {
     /// Number of entries at the end of `x-forwarded-for` that trusted proxies wrote.
     pub trusted_hops: u32,
     pub http3: bool,
-    /// Named filters that are disabled by default. Several HTTP listeners can share a port, so each
-    /// has its own filters, and its virtual hosts enable them.
+    /// HTTP filters, each with a unique name, that are disabled by default. Several HTTP listeners of a Gateway can share one port, and so
+    /// one Envoy listener. Each virtual host therefore enables only the filters of the Gateway listener that it belongs to.
     pub guards: Vec<(String, Extension)>,
     /// Whether repeated slashes are merged, and a path with an escaped slash is redirected.
     pub normalizes_slashes: bool,

@@ -35,7 +35,7 @@ pub struct Listener {
     /// Ports whose redirected connections are inspected for TLS, its SNI, and HTTP. Connections to other ports do not wait for a first byte.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_bytes: Option<Ports>,
-    /// Whether connections may come from another zone. They then get short queues and TCP keep-alive.
+    /// Whether connections may come from another zone. If so, the listener's sockets use small send queues and TCP keep-alive.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub crosses_zones: bool,
     /// The transport of a gateway's listener. It is `None` for all other listeners.
@@ -63,7 +63,8 @@ pub enum Source {
     /// The kernel redirects connections to the listener's socket. Envoy hands each connection to
     /// the listener for its original address, or handles it here if there is none.
     Redirected,
-    /// A [`Source::Redirected`] listener hands connections over. This listener opens no socket.
+    /// The listener opens no socket. It gets its connections from a [`Source::Redirected`] listener, which hands them over by their
+    /// original destination.
     HandedOver,
 }
 
@@ -87,7 +88,8 @@ pub enum Ports {
     AllBut(BTreeSet<u16>),
 }
 
-/// The conditions that a connection must meet. All that are set must match, and at least one is set.
+/// The conditions under which a connection matches a filter chain. The connection must meet every condition that is set. At least one is
+/// set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Traffic {
     /// The destination address must be in one of these ranges. An empty list matches any address.
@@ -120,9 +122,9 @@ pub struct FilterChain {
     /// The chain accepts only connections to this port. If absent, it accepts all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub port: Option<u16>,
-    /// The conditions for this chain in the listener's matcher, where the first matching chain gets the connection. Either all chains of a
-    /// listener set this field, or none. If it is set, Envoy does not use its usual matching by SNI and address, where the most specific
-    /// chain wins.
+    /// The conditions under which the listener's matcher selects this chain. The first chain that matches gets the connection. This
+    /// replaces Envoy's usual matching by SNI and address, where the most specific chain wins. Either all chains of a listener set this
+    /// field, or none does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub takes: Option<Traffic>,
     /// Whether the chain accepts only mesh callers, which it recognises by their ALPN protocol.
@@ -155,8 +157,8 @@ pub struct AccessLog {
     pub sink: Extension,
 }
 
-/// Mutual TLS for callers in the mesh. A client certificate is required. No ALPN protocol is offered, because Envoy would speak HTTP/1 if `kuma`
-/// were negotiated.
+/// Mutual TLS settings for accepting callers in the mesh. A client certificate is required. The listener offers no ALPN protocol, because
+/// Envoy would speak HTTP/1 if the protocol `kuma` were negotiated.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct DownstreamTls {
     /// Secret with this proxy's certificate.
@@ -242,7 +244,7 @@ impl Listener {
 }
 
 impl HttpManager {
-    /// Returns a manager with default settings, whose routes and statistics have this name.
+    /// Returns an HTTP connection manager with default settings. `name` is used for both its route configuration and its statistics.
     pub fn new(name: &str) -> Self {
         Self {
             stat_prefix: name.into(),
@@ -264,7 +266,8 @@ impl HttpManager {
         }
     }
 
-    /// Normalizes each path to one spelling, or rejects the request. A rule that protects paths needs this.
+    /// Makes Envoy normalize request paths, merge repeated slashes, and reject paths with an escaped slash. Otherwise a caller could bypass
+    /// a path rule by spelling the path differently.
     pub fn protect_paths(&mut self) {
         (self.normalize_path, self.clear_paths_only) = (true, true);
     }
@@ -300,7 +303,8 @@ pub struct HttpManager {
     /// Name of the route configuration.
     pub routes: String,
     pub normalize_path: bool,
-    /// Rejects paths with an escaped slash, which many servers read as a plain one, and merges repeated slashes. Rules that protect paths need this.
+    /// Whether Envoy merges repeated slashes, and rejects paths with an escaped slash, which many servers read as a plain slash. Without
+    /// this, a caller could bypass rules that match on the path.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub clear_paths_only: bool,
     /// Whether the caller's identity is passed to the application in `x-forwarded-client-cert`. A
@@ -312,10 +316,11 @@ pub struct HttpManager {
     /// with mutual TLS, so that adding a policy later does not change the listener.
     pub remember_caller: bool,
     pub grpc_stats: bool,
-    /// Whether the caller's proxy is told when a request was not forwarded, so that it can retry any method.
+    /// Whether this proxy adds a header to its error response when it did not forward the request. The caller's proxy then knows that a
+    /// retry is safe for any HTTP method.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub marks_undelivered: bool,
-    /// Filters of policies that every request passes.
+    /// HTTP filters that policies add, and that run for every request on any route.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub guards: Vec<Extension>,
     /// Policy filters that are disabled by default. A route enables a filter by having a configuration for it.
@@ -345,7 +350,7 @@ pub struct TcpProxy {
     /// The pause between connection attempts. If absent, there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub back_off: Option<BackOff>,
-    /// The filter state whose hash chooses the host, if the cluster has a hash ring.
+    /// Key of the Envoy filter state object that is hashed to choose a host. It has an effect only if the cluster balances by hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hashed_state: Option<&'static str>,
     /// A format string for a custom field of the PROXY protocol header. The field tells the `zone-ingress` program the purpose of the
@@ -357,7 +362,8 @@ pub struct TcpProxy {
     /// Whether the permissions are checked right after the TLS handshake, instead of at the caller's first byte.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub decides_at_handshake: bool,
-    /// If a filter names a cluster that Envoy lacks, Envoy asks the zone for it and waits this long.
+    /// Timeout for on-demand cluster discovery. If an earlier filter selects a cluster that Envoy does not have, Envoy requests it from the
+    /// control plane and waits this long.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub waits_for_cluster: Option<Duration>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -49,13 +49,14 @@ pub struct Plan {
     pub patches: Vec<Modification>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metrics: Option<Metrics>,
-    /// The settings for the `zone-ingress` program, in a hidden zone or a relay.
+    /// Tunnel settings for the `zone-ingress` program. They are set in a hidden zone, which accepts no incoming connections, and in a zone
+    /// that relays calls to a hidden zone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnels: Option<Arc<Settings>>,
     /// The DNS records for the application, if its connections are redirected to the proxy.
     #[serde(skip)]
     pub names: Option<Arc<Records>>,
-    /// The services that the proxy gets on demand.
+    /// The services in this plan, if the proxy loads services on demand instead of getting all of them.
     #[serde(skip)]
     pub chosen: Option<Arc<Chosen>>,
     /// A message for each part that could not be built, in a stable order.

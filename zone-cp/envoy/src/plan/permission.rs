@@ -3,7 +3,8 @@
 use serde::Serialize;
 use ursa_model::kind::mesh_traffic_permission::Access;
 
-/// One list of callers from a policy's rule. A caller is in the list if any of `matches` applies. All fields of a match must apply.
+/// One list of callers that a MeshTrafficPermission rule allows or denies. A caller is in the list if it satisfies all fields of at least
+/// one entry in `matches`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Permission {
     /// KRI of the MeshTrafficPermission. It is used as the name of the RBAC action.
@@ -17,10 +18,10 @@ pub struct Permission {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Permissions {
     pub deny: Vec<Permission>,
-    /// The lists that allow: for each rule its `allow`, then its `allowWithShadowDeny`.
+    /// The lists of allowed callers. Each policy rule contributes its `allow` list, followed by its `allowWithShadowDeny` list.
     pub allow: Vec<Permission>,
-    /// The `allowWithShadowDeny` lists, which the shadow matcher treats as denials. If empty, there
-    /// is no shadow matcher.
+    /// The `allowWithShadowDeny` lists. Envoy's RBAC shadow matcher reports these callers as denied, but does not block them. If empty, no
+    /// shadow matcher is configured.
     pub shadow_deny: Vec<Permission>,
 }
 
@@ -31,7 +32,7 @@ impl Permissions {
         matches.any(|m| m.path.is_some() || m.grpc.is_some())
     }
 
-    /// Some match asks for an SNI, so the listener has to inspect TLS.
+    /// Whether any permission matches on the SNI. If so, the listener needs the TLS inspector.
     pub fn needs_sni(&self) -> bool {
         self.deny
             .iter()

@@ -11,13 +11,13 @@ use ursa_model::{
     },
 };
 
-/// The methods that may be repeated. Source: RFC 9110, 9.2.2.
+/// The HTTP methods whose requests are safe to send twice. Source: RFC 9110, 9.2.2.
 pub(crate) const IDEMPOTENT_METHODS: [&str; 6] = ["GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"];
 
 /// Response header by which a proxy says that it did not forward the request, so a retry is safe.
 ///
-/// Every proxy removes it from the responses that it forwards. An application might copy the header
-/// from one of its own calls, although it did receive the request.
+/// Every proxy removes this header from the responses that it forwards. Otherwise an application that did process a request could copy the
+/// header from an upstream response, and so cause an unsafe retry.
 pub(crate) const UNDELIVERED_HEADER: &str = "x-ursa-undelivered";
 
 /// Envoy's response flags for a request that it did not forward: connection failure, no healthy
@@ -29,7 +29,7 @@ const UNDELIVERED_RETRY_ON: &str = "connect-failure,refused-stream,reset-before-
 /// A route's retry_policy. `None` in a field leaves Envoy's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct RetryPolicy {
-    /// Envoy's comma-separated conditions.
+    /// The conditions that trigger a retry, as Envoy's comma-separated `retry_on` list.
     pub retry_on: String,
     /// Whether `retry_on` applies only to idempotent methods. Other requests are then retried only
     /// if they did not reach the application.

@@ -140,9 +140,9 @@ pub struct Forward {
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub enum PathRewrite {
-    /// Replaces what the prefix (or exact path) matched.
+    /// Replaces the part of the path that the route's prefix or exact match covered.
     Prefix(String),
-    /// Replaces what the pattern matches in the path.
+    /// Replaces each part of the path that matches `pattern` by `with`.
     Regex { pattern: String, with: String },
 }
 

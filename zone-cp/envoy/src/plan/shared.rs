@@ -20,7 +20,8 @@ struct Inner<T> {
 }
 
 impl<T> Shared<T> {
-    /// Returns the encoding, and calls `encode` on first use. A shared part has the same name in all plans.
+    /// Returns the encoded resource. Only the first call runs `encode`. Reusing its result is safe, because a shared resource has the same
+    /// name in every proxy's plan.
     pub(crate) fn encoded(&self, encode: impl FnOnce(&T) -> XdsResource) -> XdsResource {
         self.0.encoded.get_or_init(|| encode(&self.0.value)).clone()
     }

@@ -1,9 +1,9 @@
 //! MeshAccessLog: a line for each request or connection, in a file of the proxy's machine or at an OpenTelemetry collector ([`otel`]).
 //!
-//! Many proxies share outbounds, so the format reads the proxy's own values from Envoy's node metadata ([`PROXY`]).
-//! An access log is part of a listener, so changing it closes that listener's connections. An Envoy that cannot open a file rejects the listener, and
-//! then gets it without logs (`Encoder::without_logs`).
-//! Source: Kuma, `pkg/plugins/policies/meshaccesslog/plugin`; Envoy, "Common Expression Language", `extensions/access_loggers/file/v3`.
+//! Many proxies share the same outbound listeners, so the log format reads per-proxy values from Envoy's node metadata ([`PROXY`]). An
+//! access log is part of a listener, so changing the log closes that listener's connections. If Envoy cannot open a log file, it rejects
+//! the listener. The control plane then sends the listener again without logs (`Encoder::without_logs`). Source: Kuma,
+//! `pkg/plugins/policies/meshaccesslog/plugin`; Envoy, "Common Expression Language", `extensions/access_loggers/file/v3`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +66,8 @@ impl Effect for AccessLogs {
         }
     }
 
-    /// An ingress cannot see who calls, so rules that name callers log nothing.
+    /// Adds the access logs to a zone ingress' filter chain. An ingress cannot see the caller's identity, so rules that match on the caller
+    /// log nothing.
     fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, _cluster: &mut Cluster) {
         let traffic = Traffic::of_others("UNSPECIFIED", destination(&chain.handler));
         let is_about = |matching: &Match| matching.spiffe_id.is_none() && matching.sni.as_ref().is_some_and(|asked| asked.value == sni);
@@ -151,7 +152,7 @@ struct Traffic {
 }
 
 impl Traffic {
-    /// Returns the values for the application's outgoing traffic.
+    /// Returns the log placeholder values for the application's outgoing traffic.
     fn own(destination: String) -> Self {
         Self {
             direction: "OUTBOUND",
@@ -162,7 +163,8 @@ impl Traffic {
         }
     }
 
-    /// Returns the values for incoming traffic. The caller's certificate names the source, if it can be read.
+    /// Returns the log placeholder values for incoming traffic. The source is taken from the caller's certificate, if the proxy can read
+    /// that certificate.
     fn of_others(direction: &'static str, destination: String) -> Self {
         Self {
             direction,

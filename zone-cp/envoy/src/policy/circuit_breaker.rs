@@ -38,8 +38,8 @@ impl Effect for CircuitBreakers {
         }
     }
 
-    /// Applies the limits at the egress, because only the egress sees the servers' responses and
-    /// the total number of connections to them.
+    /// Applies an external service's circuit breaker at the zone egress. Only the egress sees the external servers' responses and the total
+    /// number of connections to them.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         let servers = to.destination.outside().map_or(0, |service| service.spec.endpoints.len());
         limit_to(rules, to, &mut way.cluster, servers > 1);

@@ -1,10 +1,9 @@
 //! Builds the clusters of the collectors for logs and traces. Collectors are outside of the mesh,
 //! so no policy applies to them.
 //!
-//! A proxy gets a cluster for every collector that any of its policies names, because several
-//! proxies may share outbound listeners. A collector that does not exist gets a cluster without
-//! hosts, so that nothing waits for it, and the proxy gets a warning. Source: Kuma,
-//! `pkg/plugins/policies/core/xds/otel.go`.
+//! A proxy gets a cluster for every collector that any of its policies names, because several proxies may share outbound listeners. If a
+//! named collector does not exist, the proxy gets a warning and a cluster without hosts, so that Envoy does not wait for a missing cluster.
+//! Source: Kuma, `pkg/plugins/policies/core/xds/otel.go`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -122,7 +121,7 @@ pub(crate) fn name(reference: &BackendRef) -> String {
     }
 }
 
-/// The cluster that access logs for a backend go to.
+/// Returns the name of the cluster that receives the access logs for this OpenTelemetry backend.
 pub(crate) fn of_logs(reference: &BackendRef) -> String {
     format!("system_meshaccesslog_otel_{}", name(reference))
 }

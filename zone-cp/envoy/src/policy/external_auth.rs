@@ -29,8 +29,8 @@ use crate::{
     plan::{Extension, TextMatch},
 };
 
-/// Headers that carry a caller's credentials. They are not removed before the check, even if the
-/// service may overwrite them, because the service must read them.
+/// Request headers that carry a caller's credentials. The authorization service must read them. So they are never removed before the check,
+/// unlike other headers that the service is allowed to overwrite.
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
 /// Headers that describe one connection or one body. They are not sent to the authorization service.
 const OF_CONNECTION: [&str; 5] = ["connection", "upgrade", "transfer-encoding", "expect", "te"];
@@ -45,8 +45,8 @@ const ORIGINAL_REQUEST: [(&str, &str); 4] = [
     ("x-forwarded-uri", "%REQ(:path)%"),
     ("x-original-url", "%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%"),
 ];
-/// Headers with the client's address. At a gateway, the client's values are not sent to the authorization service. They could be forged,
-/// because the gateway corrects these headers only after this filter.
+/// Headers with the client's address. A gateway does not pass the client's values of these headers to the authorization service. The values
+/// could be forged, because the gateway corrects them only after the authorization filter has run.
 const CLIENT_ADDRESS: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
 
 /// A check that a proxy sends to an authorization service for each request.
@@ -59,7 +59,7 @@ pub(crate) struct Check {
 }
 
 impl Check {
-    /// Returns the filters in their order.
+    /// Returns the Envoy HTTP filters that perform this authorization check, in the order in which they must run.
     pub(crate) fn filters(self) -> Vec<Extension> {
         let is_read = |name: &str| {
             let mut read = self.conf.request_headers.iter().map(String::as_str).chain(CREDENTIALS);

@@ -28,11 +28,11 @@ const MAX_RETRIES: u32 = 1000;
 /// Panic threshold: 1 %. With Envoy's 50 %, a dead zone that has most of the instances would still get its share of the calls.
 pub(crate) const PANIC_MILLIONTHS: i64 = 1_000_000;
 
-/// The delay between connection attempts of a TCP proxy. Envoy chooses a host for each attempt, and
-/// does not remember which hosts failed (`source/common/tcp_proxy/tcp_proxy.cc`).
+/// The delay between connection attempts of a TCP proxy. Envoy chooses a host for each attempt, and does not remember which hosts failed
+/// (`source/common/tcp_proxy/tcp_proxy.cc`).
 ///
-/// The delay gives Envoy's workers time to learn that a host was ejected (see [`Outliers::at_once`]). Without the delay, one connection in
-/// five runs out of attempts before the workers know.
+/// The delay gives Envoy's worker threads time to learn that a failed host was ejected (see [`Outliers::at_once`]). Without the delay, one
+/// connection in five uses up all its attempts before that happens.
 const CONNECT_BACK_OFF: BackOff = BackOff {
     base: Duration::from_millis(25),
     max: Some(Duration::from_millis(250)),

@@ -52,8 +52,8 @@ impl Effect for FaultInjections {
         FILTERS.map(|name| Extension::new(name, (), none)).into()
     }
 
-    /// Adds the faults to an inbound's routes. Each caller gets only the most specific list of faults, so a rule can exempt one caller from
-    /// the faults that all other callers get.
+    /// Adds the faults to an inbound's routes. If several rules match a caller, only the faults of the most specific rule apply. So a rule
+    /// can exempt one caller from faults that apply to all other callers.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         let common: Option<Conf> = rules.for_all();
         let callers = rules.of_callers();
@@ -82,8 +82,8 @@ struct Injected {
 }
 
 impl Injected {
-    /// Converts a fault. Returns `None` if it has no effect, or has only values that another
-    /// control plane accepted but Envoy would reject.
+    /// Converts a policy's fault. Values that Envoy would reject are skipped; another control plane may have accepted them. Returns `None`
+    /// if the fault then has no effect.
     fn of(fault: &Fault) -> Option<Self> {
         let (abort, delay) = (fault.abort.as_ref(), fault.delay.as_ref());
         let out = Self {

@@ -41,7 +41,8 @@ use crate::{
     quotas::{KEY, RATE_LIMIT_TIMEOUT, Terms, cluster},
 };
 
-/// The two filters that call the rate limit service. Each Envoy enables exactly one of them (see [`cluster`]).
+/// Two variants of the rate limit filter. They call the control plane through different clusters. Runtime keys in an Envoy's bootstrap
+/// enable exactly one of the two (see [`cluster`]).
 const WAYS: [RateLimitFilter; 2] = [
     RateLimitFilter {
         filter: "envoy.filters.http.ratelimit",
@@ -103,7 +104,8 @@ impl Effect for GlobalRateLimits {
         WAYS.map(|way| Extension::new(way.filter, way, RateLimitFilter::encode)).into()
     }
 
-    /// Adds the limits to an inbound. A caller that a rule names is counted separately.
+    /// Adds the rate limits to an inbound's routes. If a policy rule matches a specific caller, that caller's requests are counted
+    /// separately.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         if rules.is_empty() {
             return;

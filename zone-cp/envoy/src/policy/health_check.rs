@@ -23,9 +23,8 @@ const UNHEALTHY: u32 = 5;
 const HEALTHY: u32 = 1;
 /// Minimum duration in a check. Envoy counts in milliseconds, so with a shorter timeout no answer would be in time.
 const SHORTEST: Duration = Duration::from_millis(1);
-/// Maximum timeout of a check. It is limited because Envoy accepts no cluster update until each
-/// host of a new cluster has finished its first check. For the same reason, the first check starts
-/// immediately and `initialJitter` has no effect.
+/// Maximum timeout of a health check. Envoy accepts no cluster update until each host of a new cluster has finished its first check, so a
+/// long timeout would block updates. To keep that wait short, the first check also starts immediately, and `initialJitter` has no effect.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct HealthChecks;
@@ -43,8 +42,8 @@ impl Effect for HealthChecks {
         }
     }
 
-    /// Makes the egress check each external server. A sidecar's check goes through the egress, and
-    /// shows only that some server is healthy.
+    /// Makes the zone egress run health checks against each server of an external service. A sidecar cannot do that: its checks go through
+    /// the egress, so they only show that at least one server is healthy.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         self.cluster(rules, to, &mut way.cluster);
     }

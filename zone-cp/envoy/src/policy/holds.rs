@@ -28,12 +28,13 @@ use crate::{
     plan::{Extension, TextMatch},
 };
 
-/// Filter name. It differs from Envoy's usual one, which a MeshProxyPatch may use for real authorization.
+/// Name of the scale-from-zero filter. It is an `ext_authz` filter, but does not have Envoy's usual name, because a MeshProxyPatch may add
+/// a real authorization filter with that name.
 const FILTER: &str = "ursa.scale_from_zero";
-/// Envoy's timeout for the control plane's answer. It is longer than the control plane's own limit.
+/// How long Envoy holds a request while the control plane starts a Pod. It is longer than the control plane's own timeout for that start.
 const RESPONSE_TIMEOUT: Duration = LONGEST.saturating_add(Duration::from_secs(5));
 
-/// Returns the listener's filter, which is off until a route configures it.
+/// Returns the HTTP filter that holds requests while a service scales up from zero. The filter does nothing until a route enables it.
 pub(crate) fn of_listener() -> Extension {
     Extension::new(FILTER, (), |()| {
         pack_any(ExtAuthz {
@@ -56,8 +57,8 @@ pub(crate) fn of_listener() -> Extension {
     })
 }
 
-/// Returns the route configuration that holds requests until a backend has started, or `None` if no
-/// backend must be started. A multi-zone service that runs in any zone needs no start.
+/// Returns the per-route filter configuration that holds requests until a backend has scaled up from zero. Returns `None` if no backend
+/// needs to be started. A multi-zone service needs no start if it already runs in at least one zone.
 pub(crate) fn of_route(builder: &Builder<'_>, backends: &[RouteBackend]) -> Option<Extension> {
     let services: BTreeSet<&str> = backends
         .iter()

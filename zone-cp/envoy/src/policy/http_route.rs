@@ -34,7 +34,7 @@ pub struct Route {
     pub filters: Vec<Filter>,
     /// The backends that get the requests. No backend has weight 0. The list is empty only if `all_unresolved` is set.
     pub backends: Vec<RouteBackend>,
-    /// Total weight of the backends that resolve to no HTTP port.
+    /// Total weight of the rule's backends that cannot be resolved to an existing HTTP port. Their share of the requests gets an error.
     pub unresolved_weight: u64,
     /// Whether the rule names backends and none of them resolves. Every request then gets an error, unless it is redirected.
     pub all_unresolved: bool,
@@ -204,8 +204,8 @@ pub(crate) fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMu
 /// Returns the status for requests without a backend. It is 404 if no rule of an HTTPRoute matches,
 /// 503 if all weights are 0, and 500 if a backend does not exist.
 ///
-/// Source: Gateway API, `HTTPRouteSpec.rules`, `HTTPRouteRule.backendRefs`. It names no status for
-/// weights of 0, which disable a route. Istio answers 503 for those.
+/// Source: Gateway API, `HTTPRouteSpec.rules`, `HTTPRouteRule.backendRefs`. The specification gives no status for a route whose weights are
+/// all 0. Istio responds with 503 in that case.
 fn error_status(backends: &[BackendRef], unresolved_weight: u64) -> u32 {
     let is_unmatched = |backend: &BackendRef| {
         backend

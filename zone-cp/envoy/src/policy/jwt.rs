@@ -35,11 +35,11 @@ use crate::{
 mod claims;
 
 const FILTER: &str = "envoy.filters.http.jwt_authn";
-/// An Ed25519 public key that is not on the curve, so no signature is valid for it. It is added to every key set: Envoy skips keys that it cannot
-/// read, but rejects the listener if a set has no readable key.
+/// A dummy Ed25519 public key. It is not on the curve, so no signature is valid for it. It is added to every JWT key set, because Envoy
+/// skips keys that it cannot parse, and rejects the listener if a set has no key left.
 const NO_KEY: &str = "AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
-/// Key ID of [`NO_KEY`]. No token has this ID, so Envoy never tries that key. A token with an unknown key ID therefore still gets the error
-/// for a missing key.
+/// Key ID of the dummy key [`NO_KEY`]. No real token has this ID, so Envoy never tries the dummy key. For a token with an unknown key ID,
+/// Envoy therefore still reports that no key matches.
 const NO_KEY_ID: &str = "nobody's key";
 /// A name that no token has as its issuer or audience. It is used to refuse all tokens when a provider is missing.
 const NOBODY: &str = "nobody: the provider is missing";
@@ -49,7 +49,7 @@ pub(crate) fn require(matched: &Matched, sets: &KeySets, section: &str, inbound:
     conf(matched, section).map_or_else(Vec::new, |conf| require_by(conf, sets, section, inbound))
 }
 
-/// Returns the merged MeshJWT of a section.
+/// Returns the merged MeshJWT configuration of the inbound named `section`.
 pub(crate) fn conf(matched: &Matched, section: &str) -> Option<Conf> {
     matched.inbound.get(section)?.get(&Kind::MeshJWT)?.for_all()
 }
@@ -143,7 +143,8 @@ fn readable(set: &str) -> String {
 struct Authentication {
     /// The providers, each with its key set.
     providers: Vec<(Provider, String)>,
-    /// The rules in order. The first one that matches a request decides which providers' tokens count. An empty list of providers means all.
+    /// The token requirements in order, each as (request match, whether a token is needed, accepted providers). The first rule that matches
+    /// a request applies. An empty list of providers accepts all providers.
     rules: Vec<(RouteMatch, TokenNeed, Vec<String>)>,
 }
 
@@ -199,8 +200,8 @@ impl Authentication {
 /// Spellings of the `Bearer` scheme. Its name is case-insensitive (RFC 9110, 11.1), but Envoy compares it exactly.
 const SCHEMES: [&str; 3] = ["Bearer ", "bearer ", "BEARER "];
 
-/// Returns the default places to read a token from. They are Envoy's own defaults, but set explicitly, because Envoy's defaults accept only
-/// one spelling of `Bearer`.
+/// Returns the default request locations from which a JWT is read. They equal Envoy's defaults, but are listed explicitly, because Envoy by
+/// default accepts only one spelling of `Bearer`.
 fn usual_sources() -> Sources {
     Sources {
         headers: vec![HeaderSource {

@@ -17,7 +17,7 @@ use crate::plan::{
 
 pub(crate) mod locality;
 
-/// Envoy's default minimum ring size. The minimum must not exceed the maximum size.
+/// Envoy's default minimum size of the hash ring.
 const SMALLEST_RING: u32 = 1024;
 
 pub(super) struct LoadBalancing;
@@ -30,7 +30,8 @@ impl Effect for LoadBalancing {
     fn cluster(&self, rules: &ResourceRules, to: &Backend<'_>, cluster: &mut Cluster) {
         let Some(conf) = conf(rules.get(&to.kri())) else { return };
         cluster.balancer = conf.load_balancer.as_ref().map(Balancer::of);
-        // External servers, and the egresses in front of them, have no labels to compare with.
+        // Do not use locality weights for an external service. Neither its servers nor the zone egresses have labels that could be compared
+        // with the caller's.
         cluster.weighs_localities = to.destination.outside().is_none() && !locality::tags(&conf).is_empty();
     }
 

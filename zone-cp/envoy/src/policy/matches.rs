@@ -1,4 +1,4 @@
-//! Turns the request matches and percentages that several kinds of policies have into those of a plan.
+//! Converts request matches and percentages from the policy model to the plan's types. Several policy kinds use these conversions.
 
 use ursa_model::kind::mesh_http_route::{HeaderMatch, IntOrString, Match, PathMatchType, QueryParamMatchType};
 

@@ -47,7 +47,8 @@ impl TlsTerms {
             .values()
             .find_map(|kinds| kinds.get(&Kind::MeshTLS)?.for_all::<Conf>());
         let Some(conf) = of_inbound else {
-            // A proxy without inbounds has no inbound rules. It only calls, so it uses the mesh-wide policies.
+            // A proxy without inbounds has no inbound rules to read the TLS versions from. It only makes outgoing connections, so let it
+            // use TLS 1.2 too if any mesh-wide MeshTLS exists.
             let is_of_all = |policy: &Arc<Policy>| policy.target.as_ref().is_none_or(|target| target.kind == TargetKind::Mesh);
             let only_calls = matched.inbound.is_empty() && policies.of(Kind::MeshTLS).iter().any(is_of_all);
             return Self {
@@ -55,7 +56,7 @@ impl TlsTerms {
                 ..Self::default()
             };
         };
-        // Versions below TLS 1.2 become 1.2, because there are no ciphers for them.
+        // Raise versions below TLS 1.2 to 1.2, because none of the supported ciphers works with the older versions.
         let said = |version: Option<TlsVersion>| version.filter(|v| *v != TlsVersion::Auto).map(|v| v.max(TlsVersion::V12));
         let version = conf.tls_version.unwrap_or_default();
         let newest = said(version.max).unwrap_or(TlsVersion::V13);

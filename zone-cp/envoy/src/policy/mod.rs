@@ -59,7 +59,7 @@ pub(super) trait Effect: Sync {
         Vec::new()
     }
 
-    /// Changes an inbound. It has a route for each caller that some policy names.
+    /// Applies this policy kind to an inbound. An HTTP inbound already has a separate route for each caller that a policy rule matches.
     fn inbound(&self, _rules: &InboundRules, _inbound: &mut Inbound) {}
 
     /// Changes a zone ingress' chain and cluster for one SNI.
@@ -107,7 +107,7 @@ pub(super) static EFFECTS: &[&dyn Effect] = &[
     &access_log::AccessLogs,
 ];
 
-/// An inbound under construction.
+/// The filter chain, cluster and routes of an inbound, while policies are being applied to them.
 pub(super) struct Inbound {
     /// The inbound's HTTP protocol, or `None` for a TCP inbound.
     pub(super) protocol: Option<HttpProtocol>,
@@ -165,7 +165,7 @@ pub(super) fn ingress(matched: &Matched, section: &str, sni: &str, chain: &mut F
     }
 }
 
-/// Calls `change` for every policy kind with `to` rules, to apply them to an outbound.
+/// Calls `change` with the effect and the `to` rules of each policy kind that has such rules. It applies policies to an outbound.
 fn each(matched: &Matched, mut change: impl FnMut(&dyn Effect, &ResourceRules)) {
     for effect in EFFECTS {
         if let Some(rules) = matched.outbound.get(&effect.kind()) {
@@ -252,7 +252,7 @@ mod made {
         }
     }
 
-    /// The cluster of the backend in west, and a route to it.
+    /// Returns the cluster of the test backend in the zone `west` and a route's forwarding action to it, with the policies applied.
     pub(super) fn outbound(policies: &Policies, over: Option<&str>) -> (Cluster, Forward) {
         let (matched, destinations) = (matched(policies), destinations());
         let to = destinations.port(&west()).unwrap();

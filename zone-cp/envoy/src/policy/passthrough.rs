@@ -55,13 +55,13 @@ pub(crate) struct Ways {
     pub(crate) first_bytes: Option<Ports>,
 }
 
-/// A parsed match.
+/// One match of a MeshPassthrough (an allowed destination), in parsed form.
 struct ParsedMatch<'a> {
     of: &'a Match,
     port: Option<u16>,
     /// The matched network. Absent if the match is for a host name.
     network: Option<Prefix>,
-    /// Name of its cluster.
+    /// Name of the Envoy cluster for the connections that this match allows.
     name: String,
 }
 
@@ -133,7 +133,7 @@ impl<'a> ParsedMatch<'a> {
                 cluster: self.name.clone(),
                 weight: 1,
             }],
-            // Nothing is known about external servers, so requests have no timeout.
+            // The response times of external servers are unknown, so disable the request timeout.
             timeout: Some(Duration::ZERO),
             ..Forward::default()
         };
@@ -141,7 +141,7 @@ impl<'a> ParsedMatch<'a> {
     }
 }
 
-/// Kuma's name of a cluster or filter chain.
+/// Returns the name that Kuma gives to a passthrough cluster or filter chain.
 fn name(protocol: &str, value: Option<&str>, port: Option<u32>) -> String {
     let value = value.map(|value| format!("_{value}")).unwrap_or_default();
     let port = port.map_or_else(|| "*".to_owned(), |port| port.to_string());
@@ -167,10 +167,10 @@ fn http(name: &str) -> Handler {
     Handler::Http(HttpManager::new(name))
 }
 
-/// Builds the chains that pass these matches, for IPv6 or IPv4.
+/// Builds the filter chains that allow the connections described by these MeshPassthrough matches. `ipv6` selects the address family.
 pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
     let mut ways: Vec<ParsedMatch<'_>> = matches.iter().filter_map(ParsedMatch::read).filter(|way| way.is_in(ipv6)).collect();
-    // Exact names come before wildcards. Two policies may have the same match.
+    // Sort exact host names before wildcards. Two policies may have the same match, and sorting puts such duplicates next to each other.
     ways.sort_by_key(|way| (way.of.value.starts_with('*'), std::cmp::Reverse(way.of.value.len()), way.of));
     let mut out = Ways {
         first_bytes: first_bytes(&ways),
@@ -188,8 +188,8 @@ pub(crate) fn matched(matches: &[Match], ipv6: bool) -> Ways {
         out.add(&way.name, way.traffic(Some(Speaks::Http)), http(&way.name));
         out.requests(&way.name, &[way]);
     }
-    // Hosts on one port share a chain, and routes tell them apart. A chain for a specific port
-    // comes first, and also includes the hosts that have no port.
+    // Build one filter chain for each port, in which routes tell the hosts apart. Matches without a port get a last chain that accepts any
+    // port. Their hosts are also added to every port's chain, because a connection uses only the first chain that matches.
     let ports: BTreeSet<Option<u16>> = to_hosts.iter().map(|way| way.port).collect();
     for port in ports.into_iter().rev() {
         let name = name("http", None, port.map(u32::from));
@@ -242,7 +242,8 @@ impl Ways {
     }
 }
 
-/// Returns the ports whose first bytes are inspected before a chain is chosen. Ports where the server speaks first are excluded.
+/// Returns the ports on which Envoy inspects a connection's first bytes before it chooses a filter chain. MySQL ports are excluded, because
+/// there the server sends first, and Envoy would wait in vain.
 fn first_bytes(ways: &[ParsedMatch<'_>]) -> Option<Ports> {
     let is_silent = |way: &&ParsedMatch<'_>| way.of.protocol == Protocol::Mysql;
     let silent: BTreeSet<u16> = ways.iter().filter(is_silent).filter_map(|way| way.port).collect();

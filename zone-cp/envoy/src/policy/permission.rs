@@ -19,8 +19,8 @@ use crate::{
     },
 };
 
-/// Name of the RBAC filter for callers without an identity. It differs from the usual name, so that
-/// per-route permissions do not replace this filter's rules.
+/// Name of the RBAC filter that applies deny rules to plaintext callers, which have no identity. It differs from Envoy's usual RBAC filter
+/// name, so that per-route permissions do not replace this filter's rules.
 const DENIALS: &str = "envoy.filters.http.rbac.denials";
 
 pub(super) struct TrafficPermissions;
@@ -96,7 +96,8 @@ fn retain(lists: &mut Vec<Permission>, keep: impl Fn(&Access) -> bool) {
 }
 
 impl Permissions {
-    /// Builds the lists for an inbound. An egress has one chain per SNI, so entries for other SNIs are left out.
+    /// Builds the allow and deny lists for an inbound. At a zone egress, each filter chain serves one SNI, so entries that match other SNIs
+    /// are left out.
     fn of(rules: &InboundRules, inbound: &Inbound) -> Self {
         let mut all = Self::new(rules);
         if let Some(sni) = &inbound.sni {

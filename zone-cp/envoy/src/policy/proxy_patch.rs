@@ -28,8 +28,8 @@ mod merge;
 
 /// Kuma's `origin` for resources that a MeshProxyPatch adds.
 const OWN: &str = "mesh-proxy-patch";
-/// If at most this many modifications change a resource, it gets one fallback version per modification, which omits that modification. A
-/// final fallback always omits all modifications.
+/// Maximum number of modifications of one resource for which individual fallbacks are built. A fallback is a version of the resource that
+/// is sent if Envoy rejects the patched one. Each individual fallback omits one modification. The last fallback always omits all of them.
 const MAX_ALONE: usize = 8;
 
 /// Returns the modifications that apply to a proxy.
@@ -46,7 +46,7 @@ struct Original<'a> {
     message: DynamicMessage,
     /// The original encoding, or `None` if a modification added the resource.
     encoded: Option<XdsResource>,
-    /// The resource's definition in the modification that added it, if a modification did.
+    /// If a modification added this resource, the definition that the modification contains. Otherwise `None`.
     added: Option<&'a str>,
     /// Index of the first modification that can apply to the resource.
     since: usize,
@@ -173,8 +173,8 @@ fn origin(plan: &Plan, kind: XdsType, name: &str) -> &'static str {
     if name.starts_with("self_zoneegress_") {
         return "egress";
     }
-    // The name alone does not show the origin, because zone proxies and outbounds both name their
-    // clusters and routes after services.
+    // Zone proxies and sidecars both name their clusters and routes after services. So the name alone does not show the origin, and the
+    // kind of proxy must be checked too.
     let is_of_zone = plan.listeners.values().any(|listener| listener.direction == Direction::Unspecified);
     let leads_outside = plan
         .clusters
@@ -267,7 +267,8 @@ impl Original<'_> {
         }
     }
 
-    /// Returns the fallbacks of a patched resource: versions that omit one modification each, then the original.
+    /// Returns the versions to send if Envoy rejects the patched resource: first versions that each omit one modification, then the
+    /// unmodified resource.
     fn instead(&self, modifications: &[(usize, &Modification)], by: &[usize]) -> Vec<XdsResource> {
         let without = |left_out: &usize| {
             let others: Vec<(usize, &Modification)> = modifications.iter().filter(|(index, _)| index != left_out).copied().collect();

@@ -173,7 +173,8 @@ impl RequestLimit {
     }
 }
 
-/// Gives each client address its own bucket. Envoy does that for a descriptor without a value.
+/// Gives each client address its own token bucket. It uses a rate limit descriptor without a value, for which Envoy creates one bucket per
+/// distinct value.
 fn for_each_client(limit: HttpLimit) -> HttpLimit {
     let address = Action {
         action_specifier: Some(ActionSpecifier::RemoteAddress(RemoteAddress {})),

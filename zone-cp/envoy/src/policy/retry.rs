@@ -42,8 +42,8 @@ impl Effect for Retries {
     /// Kuma. With `numRetries: 0` the route has no retries, whereas Kuma would use the
     /// destination's.
     ///
-    /// If a MeshRetry applies and has no `grpc` section, only gRPC calls that never reached the application are retried. No value of
-    /// `grpc.retryOn` can configure this behaviour.
+    /// If a MeshRetry applies but has no `grpc` section, a gRPC call is retried only if it never reached the application. This behaviour
+    /// cannot be expressed with `grpc.retryOn`.
     fn route(&self, rules: &ResourceRules, to: &Backend<'_>, over: Option<&Kri>, forward: &mut Forward) {
         let (destination, protocol) = (to.kri(), to.port.app_protocol.as_str());
         let of = |rule: Option<&ursa_policy::ResourceRule>| retry_policy(&rule?.conf()?, protocol);
@@ -126,9 +126,8 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
         host_selection_max_attempts: conf.host_selection_max_attempts,
         ..RetryPolicy::default()
     };
-    // With the default conditions of a new mesh, only idempotent methods are retried, unless the
-    // user lists retriable request headers. Any other list of conditions has the same meaning as in
-    // Kuma.
+    // If `retryOn` equals the list in a new mesh's default policy, retry only idempotent methods, unless the user lists retriable request
+    // headers. Any other `retryOn` list has the same meaning as in Kuma.
     let is_default = conf.retry_on.as_ref().is_some_and(|list| *list == defaults::HTTP_RETRY_ON);
     out.idempotent_only = is_default && out.retriable_request_headers.is_empty();
     let listed = conf.retry_on.iter().flatten().filter(|_| !is_default);

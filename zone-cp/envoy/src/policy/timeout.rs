@@ -52,8 +52,8 @@ impl Default for TimeoutConf {
 }
 
 impl TimeoutConf {
-    /// The timeouts of an inbound for callers that no policy names, if policies name other callers. As in Kuma, each timeout is off or
-    /// twice the outbound default, so that the caller's timeouts fire first.
+    /// The inbound timeouts for callers that match no MeshTimeout rule, when rules exist for other callers. As in Kuma, each timeout is
+    /// either disabled or twice the outbound default, so that the caller's own timeout fires first.
     const UNTOUCHED_INBOUND: Self = Self {
         connect: Duration::from_secs(10),
         idle: Duration::from_secs(2 * 3600),
@@ -120,7 +120,8 @@ impl Effect for Timeouts {
         }
     }
 
-    /// Applies the rules that name exactly this SNI and no caller, or else the rules for all traffic.
+    /// Sets the timeouts of a zone ingress' filter chain. It uses the rules that match exactly this SNI without naming a caller. If there
+    /// are none, it uses the rules for all traffic.
     fn ingress(&self, rules: &InboundRules, sni: &str, chain: &mut FilterChain, cluster: &mut Cluster) {
         let conf: Option<Conf> = rules.for_sni(sni).or_else(|| rules.for_all());
         let timeout = conf.map_or(TimeoutConf::UNTOUCHED_INBOUND, |conf| TimeoutConf::from(&conf));
@@ -153,8 +154,8 @@ impl Effect for Timeouts {
         forward.idle_timeout = Some(timeout.stream_idle);
     }
 
-    /// Applies the connection timeouts at the egress, because it opens the connections to the
-    /// servers. Request timeouts are set at the caller, or by the egress' own `rules`.
+    /// Applies an external service's connection timeouts at the zone egress, because the egress opens the connections to the external
+    /// servers. Request timeouts are set in the caller's proxy, or by the `rules` of a policy that targets the egress.
     fn outside(&self, rules: &ResourceRules, to: &Backend<'_>, way: &mut Inbound) {
         let Some(conf) = rules.get(&to.kri()).and_then(|rule| rule.conf::<Conf>()) else {
             return;

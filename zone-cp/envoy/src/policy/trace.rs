@@ -50,7 +50,7 @@ pub(crate) struct Tracer {
     cluster: String,
     collector: Collector,
     service: String,
-    /// Default tags of every span. A policy's tag with the same name overrides them.
+    /// The tags that every span of this proxy has by default. A tag with the same name in the policy overrides the default.
     own: BTreeMap<&'static str, String>,
 }
 

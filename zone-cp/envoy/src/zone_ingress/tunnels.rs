@@ -46,12 +46,13 @@ use crate::{
 
 /// Name of the cluster that leads to the Unix socket of the `zone-ingress` program.
 const PROGRAM: &str = "self_zoneingress_program";
-/// Name of a listener and a cluster in a hidden zone. The listener accepts tunnel connections from the `zone-ingress` program. The cluster
-/// adds TLS, and sends them back to that program.
+/// Name of the listener and the cluster that add TLS to the outgoing tunnel connections of a hidden zone (a zone that accepts no incoming
+/// connections). The listener accepts these connections from the `zone-ingress` program. The cluster wraps them in TLS, and sends them back
+/// to that program.
 const DIAL: &str = "self_zoneingress_dial";
 /// Envoy's limit of connections to the `zone-ingress` program. The program has its own, lower limit.
 const MAX_CONNECTIONS: u32 = 100_000;
-/// Maximum number of other ingresses that a relay asks for a tunnel.
+/// Maximum number of other ingresses in the same zone that a relay ingress asks when it has no usable tunnel to a hidden zone itself.
 const MAX_SIBLINGS: usize = 32;
 
 /// Adds the listeners, clusters and settings for tunnels. Returns the chains for the ingress' listener, which listens at `socket`.
@@ -131,8 +132,8 @@ fn relay_zone(builder: &mut Builder<'_>, section: &str) -> Vec<FilterChain> {
         Vec::new(),
         to_program("relay", "call:%REQUESTED_SERVER_NAME%".into()),
     );
-    // The real cluster also carries tunnels, so policies must not change it. Give them a dummy cluster, and keep only their changes to the
-    // chain.
+    // Apply the policies only to the filter chain, and give them a dummy cluster to modify. The chain's real cluster also carries the
+    // tunnel connections, which policies must not affect.
     let mut unused = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
     policy::ingress(builder.matched, section, "", &mut calls, &mut unused);
     let mut chains = vec![calls];
@@ -187,8 +188,9 @@ fn tunnel_chain(builder: &Builder<'_>, zone: &str) -> Result<FilterChain, String
     })
 }
 
-/// Finds the SNIs that name no zone, and returns the hidden zones that serve each of them. Older zones and Kuma send such SNIs for a
-/// MeshMultiZoneService. All zones send them for an external service that is pinned to one zone's egress.
+/// Maps each SNI that does not contain a zone name to the hidden zones that serve it. Such SNIs occur in two cases. Kuma and older Ursa
+/// zones send them for a MeshMultiZoneService. All zones send them for an external service that must be called through one specific zone's
+/// egress.
 fn shared_names<'a>(builder: &mut Builder<'a>, hidden: &BTreeSet<&str>) -> BTreeMap<String, BTreeSet<&'a str>> {
     let (mesh, mut names) = (builder.mesh, BTreeMap::new());
     for destination in builder.destinations.iter() {
@@ -204,7 +206,8 @@ fn shared_names<'a>(builder: &mut Builder<'a>, hidden: &BTreeSet<&str>) -> BTree
                 let members: Vec<_> = members.map(|member| crate::endpoints::newest(mesh, member)).collect();
                 members.iter().for_each(|member| builder.reads.behind(&member.resource));
                 let is_empty = |member: &&Arc<Parsed<MeshService>>| member.spec.state == ServiceState::Unavailable;
-                // Use zones without a ready instance only if no zone has one. Callers' proxies follow the same rule.
+                // Skip zones in which the service has no ready instance, unless that is true of all zones. The callers' proxies follow the
+                // same rule.
                 let are_all_empty = members.iter().all(is_empty);
                 let usable = members.into_iter().filter(|member| are_all_empty || !is_empty(member));
                 usable.filter_map(|member| member.resource.zone()).collect()
@@ -260,8 +263,9 @@ fn dial_cluster(builder: &Builder<'_>, relay: &str, uplink: String) -> Result<Cl
     })
 }
 
-/// Adds a listener for each ingress address of another zone. This zone's proxies call the listener instead of that address, and the
-/// `zone-ingress` program forwards the call through the HTTP proxy.
+/// Adds the listeners for a zone that reaches other zones only through an HTTP proxy. There is one listener for each remote ingress
+/// address. This zone's proxies connect to that listener instead of the remote address, and the `zone-ingress` program forwards the
+/// connection through the HTTP proxy.
 fn forward_listeners(builder: &mut Builder<'_>, socket: &Socket) {
     let ports = &builder.mesh.relays.forward_ports;
     if ports.len() == FORWARD_PORTS.len() {

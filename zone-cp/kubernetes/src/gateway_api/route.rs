@@ -1,6 +1,7 @@
 //! The spec of HTTPRoute, GRPCRoute and TLSRoute, which share their structure. Source: Gateway API, `apis/v1/{httproute,grpcroute,tlsroute}_types.go`.
 //!
-//! A field of type `Value` has the same schema in a MeshHTTPRoute. It is passed on, and the MeshHTTPRoute's validation checks it.
+//! A field of type `Value` is not parsed here. It has the same schema as in a MeshHTTPRoute, so it is copied into the generated
+//! MeshHTTPRoute and validated there.
 
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::{Map, Value};
@@ -8,7 +9,8 @@ use ursa_model::duration::GoDuration;
 
 use super::{List, Part, Reference};
 
-/// The parents in a route's spec. They are read first, because a route may be for another controller.
+/// The `parentRefs` of a route's spec. They are parsed before the rest of the spec, because they show whether the route belongs to this
+/// controller at all.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(crate) struct RouteParents {

@@ -77,7 +77,7 @@ impl Type {
     }
 }
 
-/// A watch event, with the number of its watch.
+/// An event from one of the inventory's Kubernetes watches, with the index of that watch.
 pub(super) type InventoryUpdate = (usize, Update<DynamicObject>);
 
 type Objects = BTreeMap<(String, String), DynamicObject>;

@@ -1,7 +1,8 @@
 //! Remembers the listeners with which a Gateway was last accepted.
 //!
-//! A MeshGateway lacks the `allowedRoutes` and `certificateRefs` of its listeners, so the zone stores their spec in a Config beside it. That Config is a
-//! ConfigMap in the namespace of the installation: it survives a restart, and the Gateway's owner cannot edit it.
+//! A MeshGateway does not have the `allowedRoutes` and `certificateRefs` of its listeners. So the zone stores the Gateway's
+//! `spec.listeners` in a separate Config resource. That Config is a ConfigMap in the control plane's namespace, so it survives a restart,
+//! and the Gateway's owner cannot edit it.
 
 use kube::api::DynamicObject;
 use serde_json::json;
@@ -38,8 +39,8 @@ pub(super) fn record(owner: &str, listeners: &List<ListenerSpec>, place: &Instal
 
 /// Returns the `spec.listeners` with which a Gateway was last accepted. `stored` is its MeshGateway.
 ///
-/// Earlier releases did not store that list in a Config. If the Config is missing, this returns those of the Gateway's current listeners
-/// that are also in the MeshGateway.
+/// Earlier releases did not store the accepted listeners in a Config resource. If that Config is missing, this function returns the
+/// Gateway's current listeners, limited to those that the MeshGateway also has.
 pub(super) fn listeners(gateway: &DynamicObject, stored: &Resource, view: &View) -> List<ListenerSpec> {
     let recorded = || {
         let record = view.get(&key(stored.label(OWNER)?)?)?;

@@ -156,7 +156,7 @@ impl Listener {
         });
     }
 
-    /// Returns `Ok` if the listener goes into the MeshGateway.
+    /// Returns `Ok` if the listener can be used, and so is included in the generated MeshGateway. Otherwise returns the reason.
     pub(super) fn usable(&self) -> Result<(), ConditionFailure> {
         let needed = [&self.accepted].into_iter().chain(self.lacks_certificate.then_some(&self.resolved));
         let problem = needed.filter_map(|result| result.as_ref().err()).next();
@@ -204,8 +204,8 @@ fn certificate(
         Some((copy.clone(), stored.spec.to_value()))
     };
     let Some(secret) = context.inventory.get(Type::Secret, namespace, name) else {
-        // Keep the mesh's last copy of the Secret if the Helm chart no longer lists the Gateway's namespace. The control plane then cannot
-        // read the Secret, but the Secret was not deleted.
+        // If the Gateway's namespace was removed from the Helm chart's list of gateway namespaces, the control plane can no longer read the
+        // Secret. The Secret was not deleted, so keep using the copy that is stored in the mesh.
         if namespace == own
             && !context.zone.runs_gateways_in(namespace)
             && let Some(last) = last_copy()

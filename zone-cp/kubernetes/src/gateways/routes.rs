@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// Maximum length of the namespace in the label [`ROUTE_ORDER`].
+/// Maximum number of characters of a route's namespace that are included in the value of the label [`ROUTE_ORDER`].
 const ORDER_NAMESPACE: usize = 50;
 
 pub(super) struct Route<'a> {
@@ -49,7 +49,8 @@ pub(super) fn attach<'a>(kind: Type, object: &'a DynamicObject, gateways: &mut [
             wanted.entry(at).or_default().push((reference.written.clone(), named.clone()));
         }
     }
-    // Report unreadable parents only for a TLSRoute. For the other kinds of route, the mesh's controller reports them.
+    // Report invalid `parentRefs` only for a TLSRoute. For an HTTPRoute or GRPCRoute, the controller that applies routes to the mesh
+    // already reports them.
     let mut parents = if kind == Type::TlsRoute {
         Parent::unreadable(&parent_refs)
     } else {
@@ -64,7 +65,7 @@ pub(super) fn attach<'a>(kind: Type, object: &'a DynamicObject, gateways: &mut [
         object,
         namespace: &namespace,
         spec: &spec,
-        // Replace an unreadable host name with an empty one, which is invalid and covers all hosts.
+        // Replace a host name that cannot be parsed with an empty one. An empty name is invalid, and is treated as matching all hosts.
         hostnames: spec
             .hostnames
             .0
@@ -80,7 +81,7 @@ pub(super) fn attach<'a>(kind: Type, object: &'a DynamicObject, gateways: &mut [
     Route { kind, object, parents }
 }
 
-/// A route, read once for all of its Gateways.
+/// A parsed route. It is parsed once, and then attached to each of its parent Gateways.
 struct Draft<'a> {
     kind: Type,
     object: &'a DynamicObject,

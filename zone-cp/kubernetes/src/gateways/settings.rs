@@ -39,8 +39,9 @@ fn invalid<T>(why: String) -> Result<T, ConditionFailure> {
 }
 
 impl Settings {
-    /// Recovers a Gateway's last accepted settings from its stored MeshGateway. The settings for the Deployment and Service get default
-    /// values: they are not used, because those objects are never written while the Gateway is not accepted.
+    /// Recovers a Gateway's last accepted settings from its stored MeshGateway. The settings for the Deployment and Service cannot be
+    /// recovered, and get default values. That is harmless, because the controller never writes those objects while the Gateway is not
+    /// accepted.
     pub(super) fn last_accepted(stored: &Resource) -> Self {
         let spec = stored.spec::<MeshGateway>().ok();
         Self {
@@ -64,8 +65,8 @@ impl Settings {
         zone: &Zone,
     ) -> Result<Self, ConditionFailure> {
         let namespace = gateway.namespace().unwrap_or_default();
-        // Reject a Gateway in the control plane's namespace, because every Pod in that namespace gets a token that lets the Pod act as an
-        // egress.
+        // Reject a Gateway in the control plane's namespace. Every Pod in that namespace can get a token that lets it act as a zone egress,
+        // and a Gateway's Pods must not have that right.
         if namespace == zone.place.namespace {
             return invalid(format!(
                 "namespace {namespace} is the control plane's: make the Gateway in another one"

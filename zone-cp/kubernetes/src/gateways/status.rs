@@ -95,7 +95,8 @@ fn of_class(class: &DynamicObject, now: &str) -> Value {
         "parametersRef has no effect"
     };
     let mut status = json!({"conditions": [conditions(class, now).of("Accepted", Ok(note))]});
-    // Older CRDs drop `supportedFeatures`. If the field is missing, write it only when a condition changes, to avoid an endless loop of writes.
+    // With an older CRD, the API server drops `supportedFeatures` from every write. So if the stored status lacks the field, add it only
+    // when a condition changes. Otherwise the status would be rewritten forever.
     let known = &class.data["status"];
     if known["conditions"] != status["conditions"] || !known["supportedFeatures"].is_null() {
         status["supportedFeatures"] = FEATURES.iter().map(|name| json!({"name": name})).collect();

@@ -72,7 +72,7 @@ pub(super) struct Gateway<'a> {
     pub(super) settings: Result<Settings, ConditionFailure>,
     /// The Gateway's mesh. The backends of the Gateway's routes must be in this mesh.
     pub(super) mesh: String,
-    /// The part of the spec that `listeners` were read from.
+    /// The Gateway's `spec.listeners`, from which the field `listeners` was built.
     listener_specs: List<ListenerSpec>,
     pub(super) listeners: Vec<Listener>,
     pub(super) routes: Vec<Put>,
@@ -120,7 +120,8 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
                     .into_iter()
                     .filter_map(|kind| Some((kind, made_of(object, inventory, kind)?))),
             ),
-            // Treat a Gateway without a class as not accepted. The class is missing while the chart is being reinstalled.
+            // Treat a Gateway whose GatewayClass does not exist as not accepted. This happens, for example, while the Helm chart is being
+            // reinstalled.
             None => unaccepted.push(object),
         }
     }
@@ -235,7 +236,8 @@ impl<'a> Gateway<'a> {
         json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: workload::name(name), labels::K8S_NAMESPACE: namespace}})
     }
 
-    /// Returns the Gateway's Secrets, its MeshGateway, the record of its listeners, and its routes.
+    /// Returns the zone resources for this Gateway: its Secrets, its MeshGateway, a Config that stores its accepted listeners, and its
+    /// routes.
     fn resources(&mut self, place: &Installation) -> Result<Vec<Put>, ConditionFailure> {
         let settings = self.settings.as_ref().map_err(Clone::clone)?;
         if self.listeners.iter().all(|listener| listener.accepted.is_err()) {

@@ -19,7 +19,7 @@ const MAX_TOKEN: u64 = 64 * 1024;
 pub(super) enum Failure {
     /// A later attempt may succeed.
     Unavailable(String),
-    /// The request, the token or a role must change.
+    /// The global control plane rejected the request. A retry fails too, until the request, the token or the token's roles change.
     Refused(String),
     /// The path does not exist.
     NotFound,
@@ -27,7 +27,7 @@ pub(super) enum Failure {
     Outdated,
 }
 
-/// A connection on behalf of one zone's cluster.
+/// A connection to the REST API of the global control plane. Its requests act on behalf of one zone's Kubernetes cluster.
 pub(super) struct GlobalConnection<'a> {
     connection: Connection,
     address: String,
@@ -104,7 +104,7 @@ impl<'a> GlobalConnection<'a> {
             .map_err(|why| Failure::Unavailable(format!("The answer of the global control plane cannot be read: {why}")))
     }
 
-    /// Reads a resource of a mesh that the cluster does not own yet.
+    /// Reads one resource from the global control plane. It is used for a resource that this Kubernetes cluster does not own yet.
     pub(super) async fn resource(&mut self, key: &ResourceKey) -> Result<Option<OwnedResource>, Failure> {
         let path = format!("/meshes/{}/{}/{}", part(key.mesh()), key.kind().descriptor().path, part(key.name()));
         match self.exchange(Method::GET, &path, None).await {

@@ -21,7 +21,8 @@ use crate::{
     progress::Submission,
 };
 
-/// Annotation with the waves in which a change is rolled out, such as `east; rest`. It is also the prefix of the other rollout annotations.
+/// Annotation that lists the groups of zones (waves) to which a change is rolled out in turn, such as `east; rest`. Its name is also the
+/// prefix of the other rollout annotations.
 pub(crate) const ROLLOUT: &str = "ursa.io/rollout";
 /// Labels that control planes compute. They are not sent to the global control plane, and not compared.
 const COMPUTED: [&str; 8] = [
@@ -47,7 +48,7 @@ pub(crate) struct Desired {
     pub(super) submission: Submission,
 }
 
-/// Returns the labels that a user has chosen.
+/// Returns the labels that a user set, without those that control planes compute.
 pub(super) fn chosen(labels: &Labels) -> Labels {
     let chosen = labels
         .iter()
@@ -125,8 +126,8 @@ impl Desired {
         })
     }
 
-    /// Hashes the object's content together with the global control plane's `history` ID. The zone submits the object again whenever this
-    /// hash changes. That includes a restore of the global control plane, which changes the ID.
+    /// Hashes the object's content together with `history`, an ID that changes when the global control plane is restored from a backup. The
+    /// zone sends the object to the global control plane again whenever this hash changes.
     pub(super) fn hash(&self, history: &str) -> String {
         let content = json!([self.labels, self.spec, self.rollout]).to_string();
         hashed(history, "", &[&content]).trim_start_matches('-').to_owned()

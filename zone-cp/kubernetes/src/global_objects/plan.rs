@@ -1,9 +1,10 @@
 //! Compares the cluster's global objects with the global control plane, and decides the next write and the status of each object.
 //!
 //! Invariants:
-//! - A resource is deleted only if its object is missing, and neither the namespace nor the CRD has been recreated since the object
-//!   existed.
-//! - Content that was rolled back or overridden is not submitted again until an object changes.
+//! - A resource at the global control plane is deleted only if its Kubernetes object is missing. It is not deleted if the object's
+//!   namespace or CRD has been recreated since the object existed.
+//! - If a change was rolled back or overwritten at the global control plane, the zone does not send it again until a user changes an
+//!   object.
 //! - If a changed object asks for a rollout, that rollout also includes all other changes in the same mesh that can be rolled out,
 //!   including deletions.
 
@@ -23,14 +24,14 @@ use crate::progress::{Progress, Submission};
 /// Kinds whose deletion stops all calls of a mesh. The zone never deletes them, so a user must do that at the global control plane.
 const GUARDED: [Kind; 2] = [Kind::Mesh, Kind::MeshIdentity];
 
-/// The reason in the status of an object that waits for an action.
+/// The status reason of an object whose change has not been sent to the global control plane yet.
 pub(super) const PENDING: &str = "Pending";
 
 /// The global objects of a cluster.
 #[derive(Default)]
 pub(super) struct Objects {
     pub(super) valid: BTreeMap<ResourceKey, Desired>,
-    /// Objects that exist but cannot be used. Their resources stay as they are.
+    /// Keys of the objects that exist but are invalid. Their resources at the global control plane are left unchanged.
     pub(super) invalid: BTreeSet<ResourceKey>,
     /// The value of [`CLUSTER_ID`] for each kind. A kind has none while its CRD or the namespace is being deleted.
     pub(super) ids: BTreeMap<Kind, String>,
@@ -53,15 +54,16 @@ pub(super) enum Action {
     },
 }
 
-/// The result of one comparison. After an action, the caller compares again.
+/// The next write to the global control plane and the objects' statuses, as decided by comparing the two sides. After it performs the
+/// write, the caller must compare again.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
     pub(super) action: Option<Action>,
-    /// The objects that the action submits.
+    /// Keys of the objects whose content `action` sends to the global control plane.
     pub(super) submitted: BTreeSet<ResourceKey>,
-    /// The status of each valid object, before the action.
+    /// The status of each valid object before `action` is performed.
     pub(super) statuses: BTreeMap<ResourceKey, (Progress, Submission)>,
-    /// The resources that stay although their objects are missing.
+    /// Keys of the resources that are kept at the global control plane although their Kubernetes objects no longer exist.
     pub(super) kept: Vec<ResourceKey>,
     /// Whether a rollout of this cluster is running.
     pub(super) has_rollout: bool,
@@ -82,7 +84,8 @@ struct Planner<'a> {
     plan: Plan,
     /// Writes that are applied without a rollout, because they cannot be rolled out or do not affect traffic.
     direct: Batch<'a>,
-    /// Resources whose [`CLUSTER_ID`] label is to be removed, so that a later pass does not delete them.
+    /// Resources that are kept although their Kubernetes objects are missing. Their [`CLUSTER_ID`] label will be removed, so that a later
+    /// pass does not delete them.
     spared: Vec<&'a OwnedResource>,
     /// The writes that can be part of a rollout, by mesh.
     meshes: BTreeMap<&'a str, Batch<'a>>,
@@ -91,7 +94,8 @@ struct Planner<'a> {
     retried: BTreeSet<&'a str>,
 }
 
-/// Compares `objects` with `global`.
+/// Compares the cluster's global-scope `objects` with `global`, the state of the global control plane. Returns the next write and the
+/// status of each object.
 pub(super) fn plan(zone: &str, objects: &Objects, global: &Owned) -> Plan {
     let stored: BTreeMap<_, _> = global.resources.iter().map(|stored| (&stored.key, stored)).collect();
     let is_new = |object: &&Desired| {
@@ -293,7 +297,8 @@ impl<'a> Planner<'a> {
         Map::from_iter([("put".to_owned(), put.collect()), ("delete".to_owned(), delete.collect())])
     }
 
-    /// Chooses the action. A rollout comes last, because it may need a Mesh that the changeset creates.
+    /// Chooses the next write to the global control plane. Direct changes are written before a rollout is started, because the rollout may
+    /// need a Mesh that they create.
     fn finish(mut self) -> Plan {
         self.plan.has_rollout = self.active().next().is_some();
         if let Some(outdated) = self.active().find(|rollout| !self.is_still_wanted(rollout)) {

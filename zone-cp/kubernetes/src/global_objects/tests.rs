@@ -43,7 +43,8 @@ impl Model {
         model
     }
 
-    /// Replaces the objects, as Flux does, and returns the actions that follow.
+    /// Replaces all objects at once, as Flux does when it applies a Git commit. Returns the names of the resulting writes to the global
+    /// control plane.
     fn commit(&mut self, objects: &[(&str, u32, Option<&str>)]) -> Vec<&'static str> {
         let before = std::mem::take(&mut self.objects.valid);
         for (name, seconds, waves) in objects {

@@ -56,7 +56,7 @@ const IP_FAMILY: Flag = Flag {
 const OF_SIDECAR: [Flag; 4] = [CONCURRENCY, DRAIN_TIME, LOG_LEVEL, COMPONENT_LOG_LEVELS];
 /// Annotation: variables for the sidecar, as `A=1;B=2`.
 const ENVIRONMENT: &str = "kuma.io/sidecar-env-vars";
-/// The annotations that other modules read or set.
+/// The supported Pod annotations that other modules read or set. They cause no warning about an ignored annotation.
 const OTHERS: [&str; 10] = [
     GATEWAY,
     INJECTED,

@@ -43,8 +43,8 @@ pub(super) fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut 
             continue;
         }
         let mut headers = Vec::new();
-        // There are two probe paths, for compatibility. A sidecar of an earlier release uses `path`. A newer sidecar uses `exact` if it is
-        // set.
+        // Compute two paths for the rewritten probe, for compatibility. A sidecar of an earlier release understands only `path`. A newer
+        // sidecar uses `exact` instead, if it is set.
         let (path, exact) = if let Some(asked) = probe.get("httpGet") {
             let (host, has_tls) = (asked["host"].as_str().filter(|host| !host.is_empty()), asked["scheme"] == "HTTPS");
             // Leave a hook unchanged if it has a host, because it then calls another server. Also leave it unchanged if it uses TLS,

@@ -30,8 +30,8 @@ use crate::{
     plan::{Extension, TextMatch},
 };
 
-/// Name of the claims filter. It differs from the name of the permission filter, whose per-route
-/// rules would otherwise replace the claim rules.
+/// Name of the RBAC filter that checks JWT claims. It must differ from the name of the traffic permission filter. With the same name, the
+/// per-route permissions would replace the claim rules.
 const FILTER: &str = "ursa.jwt_claims";
 
 /// The accepted values, by provider and claim.

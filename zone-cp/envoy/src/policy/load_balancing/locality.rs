@@ -29,8 +29,8 @@ const MOST_OVERPROVISIONING: u64 = 100_000;
 pub(crate) struct Order {
     /// The preferred groups within the caller's zone, best first.
     near: Vec<Near>,
-    /// The caller's topology labels and their values, most preferred first. Each label gets its own
-    /// priority, ahead of the rest of the caller's zone.
+    /// The caller's topology labels and their values, most preferred first. Endpoints that match one of these labels get that label's
+    /// priority level. These levels come before the other endpoints in the caller's zone.
     nearest: Vec<(&'static str, String)>,
     far: Far,
     /// Whether groups have weights. If so, every group needs a weight, because Envoy sends nothing
@@ -50,12 +50,12 @@ struct Near {
 /// When the endpoints of other zones are used.
 #[derive(Clone, Debug, Default, PartialEq)]
 enum Far {
-    /// After the endpoints of the caller's zone. This is the default.
+    /// Other zones are tried after the endpoints of the caller's zone. This is the default.
     #[default]
     Last,
-    /// Together with the endpoints of the caller's zone.
+    /// Other zones have the same priority as the caller's zone.
     Alike,
-    /// In the order of these rules. A zone that no rule matches is never used.
+    /// Other zones are tried in the order of these failover rules. A zone that no rule matches is never used.
     By(Vec<ToZone>),
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn compared(matched: &Matched, destinations: &Destinations, caller: &
 }
 
 impl Order {
-    /// Returns the caller's order for a destination, or `None` if it is the default order.
+    /// Returns the order in which this caller prefers the endpoints of a destination, or `None` if the default order applies.
     pub(crate) fn of(matched: &Matched, to: &Backend<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
         let order = Self::of_policy(matched, to, caller, zone);
         let topology = preferred_topology(to.destination.service_labels()).iter();
@@ -163,7 +163,8 @@ impl Order {
                     );
                 }
             } else if let Some(priority) = self.priority(group) {
-                // Weigh the group by its endpoints, so that each endpoint gets the same share as without groups.
+                // Give the group the sum of its endpoints' weights, so that each endpoint gets the same share of traffic as it would
+                // without groups.
                 let weight = group.endpoints.iter().fold(0, |sum: u32, e| sum.saturating_add(e.weight));
                 for endpoint in &group.endpoints {
                     put(rest_of_zone + priority, &group.zone, None, weight, endpoint);
@@ -201,8 +202,9 @@ fn leads_to(to: &ToZone, zone: &str) -> bool {
     }
 }
 
-/// Returns the default weight of an affinity tag that is followed by `after` more tags. The tag gets 90 % of the traffic that the earlier
-/// tags leave. Endpoints that match no tag have weight 1.
+/// Returns the default load balancing weight of an affinity tag. `after` is the number of tags that follow it in the policy. The weights
+/// are 9, 90, 900 and so on from the last tag to the first, and endpoints that match no tag have weight 1. So each tag gets 90 % of the
+/// traffic that the earlier tags do not take.
 fn default_weight(after: usize) -> u32 {
     let power = u32::try_from(after).ok().and_then(|after| 10_u32.checked_pow(after));
     power.and_then(|power| power.checked_mul(9)).unwrap_or(u32::MAX / 2)

@@ -57,7 +57,8 @@ fn in_config(filter: &mut DynamicMessage, change: impl FnOnce(&mut DynamicMessag
     Ok(())
 }
 
-/// Changes a list of filters. A filter that is to be added before or after another one is skipped if that one is missing.
+/// Applies a modification to a list of filters. If a filter must be inserted before or after a filter that is not in the list, it is not
+/// inserted.
 fn filters(parent: &mut DynamicMessage, field: &str, kind: &str, change: &Change<FilterMatch>) -> Result<(), String> {
     let name = change.matching.as_ref().and_then(|matching| matching.name.as_deref());
     let is_meant = |filter: &Field| name.is_none_or(|name| name_of(filter) == name);

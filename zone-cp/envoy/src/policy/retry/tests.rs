@@ -42,8 +42,8 @@ fn the_list_of_a_new_mesh_is_the_safe_default() {
     let back_off = json!({"baseInterval": "25ms", "maxInterval": "250ms"});
     let conf = |retry_on: &[&str]| json!({"numRetries": 5, "backOff": back_off, "retryOn": retry_on});
     assert_eq!(http(conf(&defaults::HTTP_RETRY_ON)), safe::default_policy());
-    // The default conditions in another order count as a user's own list. As in Kuma, exactly the listed conditions and methods are then
-    // retried.
+    // If `retryOn` lists the default conditions in a different order, it is treated as a custom list. As in Kuma, exactly the listed
+    // conditions and methods are then retried.
     let mut other = defaults::HTTP_RETRY_ON;
     other.swap(0, 1);
     let other = http(conf(&other));

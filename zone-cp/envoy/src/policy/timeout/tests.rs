@@ -127,7 +127,8 @@ fn a_route_has_timeouts_of_requests_and_the_rest_is_the_destination_s() {
         of(json!({"http": {"requestTimeout": "3s", "streamIdleTimeout": "11s"}})),
         [7, 3600, 3, 11]
     );
-    // A route without its own value inherits the destination's idle timeout, but not its request timeout.
+    // This route's policy sets neither timeout. The route inherits the destination's stream idle timeout (12 s), but uses the default
+    // request timeout (15 s).
     assert_eq!(of(json!({"idleTimeout": "1s"})), [7, 3600, 15, 12]);
     assert_eq!(
         outbound(&policies(Kind::MeshTimeout, [("t", to_mesh(json!({"idleTimeout": "1s"})))]), None),

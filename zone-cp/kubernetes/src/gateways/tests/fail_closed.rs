@@ -161,7 +161,7 @@ fn grants_and_routes_apply_while_a_gateway_is_not_accepted() {
             cluster.delete(Type::Secret, "shop-tls");
         },
         |cluster| {
-            // An earlier version wrote no record of the listeners.
+            // Simulate an earlier release, which did not store the Gateway's accepted listeners in a Config resource.
             let records = cluster.state.view().list(Kind::Config);
             let ops: Vec<Op> = records.map(|record| Op::delete(record.key.clone())).collect();
             if !ops.is_empty() {

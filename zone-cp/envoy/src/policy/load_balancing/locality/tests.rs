@@ -79,7 +79,7 @@ fn arranged(order: &Order) -> Vec<(u32, String, Option<u32>, usize)> {
         .collect()
 }
 
-/// Returns the arranged groups without their weights.
+/// Returns the priority and `zone/sub-zone` name of each endpoint group under these locality settings.
 fn zones(locality: Value) -> Vec<(u32, String)> {
     let groups = arranged(&order(locality, true).unwrap()).into_iter();
     groups
