@@ -61,13 +61,13 @@ pub struct Head {
     pub revision: Revision,
     /// Oldest revision that can still be read from the backup.
     pub oldest: Revision,
-    /// Time of the newest change.
+    /// Time of the newest change to the resources in the backup.
     pub changed: Timestamp,
     pub taken: Timestamp,
     /// The node that wrote the backup, and that node's term.
     pub node: u64,
     pub term: u64,
-    /// Members of that node's group.
+    /// The ids and addresses of the Raft group's members, as known to the node that wrote the backup.
     pub members: BTreeMap<u64, String>,
     pub feature_level: u32,
     /// Number of resources of each kind.
@@ -169,7 +169,7 @@ pub fn write(head: &Head, state: &State, recipients: &[age::Recipient], out: imp
     Ok(())
 }
 
-/// Computes the checksum of what is written through it.
+/// A writer that computes a checksum of all bytes that pass through it.
 struct Summed<W> {
     out: W,
     sum: Sha256,
@@ -255,8 +255,8 @@ impl<R: BufRead> Backup<R> {
     /// The file is incomplete, damaged, or of a newer version.
     pub fn state(mut self) -> Result<State, Error> {
         let read = State::read_snapshot(&mut self.body);
-        // A damaged file often fails to parse before its checksum is verified. Report the checksum error in that case, because it is more
-        // useful.
+        // Parsing a damaged file often fails before the checksum is verified. Report the checksum error in that case, because it is more
+        // useful than the parse error.
         let state = match read {
             Ok(state) => state,
             Err(SnapshotError::Io(error)) => return Err(error.into()),
@@ -275,7 +275,7 @@ impl<R: BufRead> Backup<R> {
     }
 }
 
-/// A reader that returns everything except the trailer, which it keeps for the final check.
+/// A reader for the content of a backup. It does not return the trailer at the end of the file, but keeps it to check the content.
 struct Body<R> {
     input: R,
     ahead: Vec<u8>,

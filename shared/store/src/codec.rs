@@ -13,7 +13,7 @@ use ursa_state::{Changeset, Command};
 
 use crate::entry::EntryId;
 
-/// The first feature level. A state that names no level is at this level.
+/// The lowest feature level. A state that stores no feature level is at this level.
 pub(crate) const FIRST: u32 = 1;
 /// A feature level that exists only for upgrade tests. At this level, encoded commands start with a different version byte.
 #[cfg(any(test, feature = "testing"))]
@@ -45,7 +45,7 @@ impl Proposal {
         Self::at(command, FIRST)
     }
 
-    /// Like [`Proposal::new`], for a group at this feature level.
+    /// Like [`Proposal::new`], but uses the encoding of the feature level `level`.
     ///
     /// # Errors
     /// The errors of [`Proposal::new`].
@@ -84,7 +84,8 @@ impl Proposal {
         self.encoded.len()
     }
 
-    /// Copies the proposal with a new request id. Only a deliberate defect for testing the simulation uses this.
+    /// Copies the proposal with a new request id. It is used only by a deliberately injected bug, which tests that the simulation detects
+    /// bugs.
     #[cfg(feature = "defects")]
     pub(crate) fn under_new_id(&self) -> Self {
         let Command::Change(set) = self.command() else {
@@ -144,7 +145,7 @@ pub struct MemberAddress {
 }
 
 impl MemberAddress {
-    /// A member with this address.
+    /// Creates a `MemberAddress` that is not marked as `moved`.
     pub fn at(address: &str) -> Self {
         Self {
             address: address.to_owned(),
@@ -186,17 +187,17 @@ fn is_known(version: u8) -> bool {
     version == VERSION
 }
 
-/// Content of an entry.
+/// The content of a Raft log entry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Payload {
-    /// First entry of a new leader.
+    /// The empty entry that a newly elected leader appends first.
     Blank,
     Command(Proposal),
     Members(Members),
 }
 
 impl Payload {
-    /// Encodes the content.
+    /// Encodes this payload for storage in the log.
     pub fn encode(&self) -> Bytes {
         match self {
             Self::Blank => Bytes::from_static(&[VERSION, BLANK]),

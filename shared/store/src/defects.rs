@@ -3,7 +3,7 @@
 //! They exist only in builds with the feature `defects`. In all other builds [`on`] is the constant `false`, so the compiler removes the
 //! code. No program is built with the feature, because `ursa-plane`, which all programs use, does not compile with it.
 
-/// One defect.
+/// A deliberate bug in the store. A test switches it on to check that the simulation detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "defects"), allow(dead_code, reason = "asked for, never set"))]
 pub enum Defect {
@@ -36,7 +36,7 @@ pub enum Defect {
     EarlyInAnyTerm,
 }
 
-/// Whether this build contains the defects.
+/// Whether this build contains the deliberate bugs that are used to test the simulation.
 pub const COMPILED: bool = cfg!(feature = "defects");
 
 /// Whether this defect is switched on.
@@ -194,7 +194,7 @@ mod chosen {
     }
 }
 
-/// Functions that produce the wrong results of seeded defects.
+/// Functions that compute the wrong results which the deliberate bugs (`Defect`) need.
 #[cfg(feature = "defects")]
 mod wrong {
     use serde_json::{Value, json};

@@ -36,7 +36,7 @@ pub enum Error {
     /// There is no quorum, or the deadline has passed. Nothing was changed. Reads may be repeated.
     #[error("not available: {0}")]
     Unavailable(String),
-    /// The store has reached its size limit. Deletes, and writes that do not make it larger, are accepted.
+    /// The store has reached its size limit. It still accepts deletes, and writes that do not increase its size.
     #[error(
         "the store holds {bytes} bytes, and this would add {growth}: at most {limit} (store.max_bytes) are allowed; delete what is not needed, \
          or raise the limit on all nodes"
@@ -87,8 +87,8 @@ pub enum OpenError {
         log.display(), dir.display()
     )]
     LogLost { dir: PathBuf, log: PathBuf },
-    /// The log is shorter than when it was last written. This node had acknowledged the missing entries, and possibly no other node has
-    /// them.
+    /// The log is shorter than when it was last written. This node had acknowledged the missing entries to its group, and it may have been
+    /// the only node that stored them.
     #[error(
         "the log in {}/ is incomplete: {lacking}, so entries or votes that this node has confirmed were taken from it; put back the files of \
          {} as they were (a backup from before will not do), or remove this node from the group and add a new one with an empty folder under \
@@ -98,7 +98,7 @@ pub enum OpenError {
     Shortened {
         dir: PathBuf,
         log: PathBuf,
-        /// Description of the missing part.
+        /// Describes which part of the log is missing.
         lacking: String,
     },
     /// The folder belongs to a member of a group, but the list of the other members is gone.
@@ -133,7 +133,7 @@ pub enum OpenError {
     Log(#[from] log::Error),
     #[error(transparent)]
     Snapshot(#[from] snapshot::Error),
-    /// The Raft core did not start. The text has its reason.
+    /// The Raft core did not start. The string gives the reason.
     #[error("the store cannot start: {0}")]
     Start(String),
 }

@@ -70,7 +70,7 @@ struct Node {
     /// The history id. It is set once the first log entry has been applied. From then on, an empty log is an error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     history: Option<HistoryId>,
-    /// Random id of this folder. It differs from that of any other folder of the same node.
+    /// Random id of this data folder. If the node starts again with a new, empty folder, that folder gets a different id.
     #[serde(default = "Uuid::new_v4")]
     folder: Uuid,
     /// How often the folder was opened.
@@ -277,7 +277,7 @@ impl Folder {
         self.node.history.is_some()
     }
 
-    /// The history of the data, once it is known.
+    /// The history id of the data in this folder. `None` until the first log entry has been applied.
     pub fn history(&self) -> Option<HistoryId> {
         self.node.history
     }
@@ -334,7 +334,8 @@ impl Folder {
         written
     }
 
-    /// Gives the folder a new id and a new history, and removes it from its group. Blocks on the disk.
+    /// Gives the folder a new id and the history id `history`, and records that its node no longer belongs to a Raft group. Blocks on the
+    /// disk.
     ///
     /// # Errors
     /// `node.json` cannot be written.
@@ -349,7 +350,7 @@ impl Folder {
         self.write_node()
     }
 
-    /// The lock, to be checked before anything in the folder is written.
+    /// Returns a weak reference to the folder's lock. Upgrade it before you write anything to the folder.
     pub fn lock(&self) -> WeakLock {
         self.lock.clone()
     }

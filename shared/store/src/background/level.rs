@@ -1,5 +1,5 @@
-//! Raises the feature level of the group once all members support a higher one. The leader does this with one log entry. The level is not
-//! raised while a member is unreachable, and no node can join while the raise is in progress.
+//! Raises the feature level of the Raft group once all members support a higher level. The leader does this with one log entry. The level
+//! is not raised while a member is unreachable, and no node can join while the level is being raised.
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ use crate::net::Peers;
 use crate::raft::members;
 use crate::store::{Inner, Store};
 
-/// Interval between checks of the members' feature levels. A new leader or a new announcement also triggers a check. The timer is needed
-/// because no event tells when a member starts or stops responding.
+/// Interval between checks of the members' feature levels. A check also runs when the leader changes, or when a member announces its
+/// levels. The timer is needed because no event tells when a member starts or stops responding.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// If a member has not responded for this long, the feature levels that it announced are ignored. It may have restarted with another
 /// version.
@@ -41,7 +41,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
 }
 
 impl Store {
-    /// Raises the level if this node leads and all members know a higher one. Returns the resulting level.
+    /// Raises the feature level if this node is the leader and all members support a higher level. Returns the resulting level.
     ///
     /// # Errors
     /// Fails if the proposal of the new level fails.

@@ -1,6 +1,7 @@
-//! Tracks the leader's contact with a majority. When contact is lost, the leader stops acting as leader (it is muted), so that the other
-//! members can elect a new one. [`super::check_quorum`] decides when. This module also starts and stops openraft's clock
-//! ([`super::clock`]), and adapts the clock's speed to the round-trip times. Its loop never waits for the calls that it makes.
+//! Tracks the leader's contact with a majority of the Raft group. A leader that has lost this contact stops acting as leader, so that the
+//! other members can elect a new one. The code calls such a leader "muted". [`super::check_quorum`] decides when this happens. This module
+//! also starts and stops openraft's clock ([`super::clock`]), and adapts the clock's speed to the round-trip times. The module's loop never
+//! waits for the responses to its calls.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,12 +22,12 @@ use crate::net::{ConnectionClass, Peers, admission};
 use crate::raft::Timings;
 use crate::store::{Inner, Store};
 
-/// State of the node at a tick.
+/// The Raft state of this node, sampled at each tick of the heartbeat timer.
 struct TickSample {
     /// The term in which this node leads, if it does.
     leads: Option<u64>,
     voters: Vec<u64>,
-    /// The member that should lead next.
+    /// The member to which this node would transfer the leadership.
     next: Option<u64>,
     role: Role,
     /// The number of committed entries. It is set only if this node leads and has uncommitted entries.
@@ -43,7 +44,8 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
     let mut check_quorum = CheckQuorum::Follower;
     let mut clock = Clock::new(timings.heartbeat);
     let mut led = None;
-    // The calls in flight: hello messages and leadership transfers. A call returns `true` if it was a hello that got a response.
+    // The pending calls to other members: `Hello` calls and leadership transfers. A future returns `true` only for a `Hello` call that got
+    // a response.
     let mut calls: FuturesUnordered<BoxFuture<'static, bool>> = FuturesUnordered::new();
     let mut answered = 0;
     loop {
@@ -108,7 +110,7 @@ pub(super) async fn run(inner: Weak<Inner>, peers: Peers, closing: CancellationT
     }
 }
 
-/// Adapts the speed of the Raft core's clock to the round-trip times. Returns whether the speed has changed.
+/// Adapts the speed of openraft's clock to the round-trip times between this node and its peers. Returns whether the speed has changed.
 fn adapt(peers: &Peers, base: &Timings) -> bool {
     let (clock, now) = (&peers.shared.clock, Instant::now());
     let mut round_trips = peers.shared.round_trips.lock();
@@ -181,7 +183,8 @@ fn transfer_message(me: u64, term: u64, next: u64) -> bytes::Bytes {
         node_id: me,
         committed: true,
     };
-    // Do not name this node's last log entry, so that a member can become leader without having this leader's uncommitted entries.
+    // Leave this node's last log entry out of the message. A member can then become leader even if it lacks this leader's uncommitted
+    // entries.
     wire::encode(&Transfer {
         from,
         to: next,

@@ -35,8 +35,8 @@ pub(super) async fn retry(inner: Weak<Inner>, mut refused: watch::Receiver<Optio
     }
 }
 
-/// Transfers leadership if the leader's disk refuses writes and a majority has working disks. It picks the member with the newest entries
-/// among those with a working disk.
+/// Transfers leadership if the leader's disk refuses writes and a majority has working disks. Among the members with a working disk, the
+/// one with the newest log entries becomes the leader.
 pub(super) async fn hand_over(inner: Weak<Inner>, peers: Peers, mut refused: watch::Receiver<Option<Refused>>, closing: CancellationToken) {
     let (mut leads, mut others) = (peers.leader(), peers.shared.disks.others());
     let mut backoff = Backoff::new(RETRY_DELAYS.0, RETRY_DELAYS.1);

@@ -13,7 +13,7 @@ use crate::disk::{Disk, DiskFile};
 #[derive(Debug)]
 struct OverlayFile {
     below: Option<Arc<dyn DiskFile>>,
-    /// The whole content, once it was changed.
+    /// The whole content of the file, held in memory after the first change. `None` while the file is unchanged.
     changed: Mutex<Option<Vec<u8>>>,
 }
 

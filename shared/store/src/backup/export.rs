@@ -33,7 +33,8 @@ impl Export {
 }
 
 impl Store {
-    /// Exports everything that is applied on this node. `program` is the version to name in the backup.
+    /// Takes the state that this node has applied so far, so that it can be written as a backup. `program` is the program version that the
+    /// backup's header records.
     ///
     /// # Errors
     /// [`crate::Error::Stopped`].

@@ -1,12 +1,14 @@
-//! Turns a data folder without a running store into the first node of a new history, after a restore or a recovery.
+//! Converts the data folder of a stopped node, after a restore or a recovery. The node becomes the first member of a new Raft group, with a
+//! new history id.
 //!
 //! The switch happens in a single atomic rename. Before the rename the folder belongs to the old history, and after it to the new one. The
 //! remaining steps are done here or when the store is next opened. So a power loss at any step leaves either the old folder or the new one
 //! (`a_recovered_node_is_the_old_one_or_the_new_one_whenever_the_power_goes` in `backup/tests.rs`).
 //!
-//! The revisions of the new history start far above the old ones, and the state names its origin ([`ursa_state::HistoryOrigin`]). Nodes and folders
-//! of the old history are refused because of their history id. A zone keeps the resources that are missing from the new history until an operator
-//! decides. `global-cp/tests/it/backup.rs` shows this with real nodes and a zone.
+//! The revisions of the new history start far above the old ones, and the state records which history it came from
+//! ([`ursa_state::HistoryOrigin`]). Nodes and folders of the old history are rejected because of their history id. If a zone has resources
+//! that the new history lacks, the zone keeps them until an operator decides what to do. `global-cp/tests/it/backup.rs` shows this with
+//! real nodes and a zone.
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -59,7 +61,7 @@ pub(super) async fn start_new_history(
     };
     let first = EntryId { term, index: index - 1 };
     let second = EntryId { term, index };
-    // Saving the higher term first is safe, because it does not change the data in the folder.
+    // Save the new, higher term first. This is safe if a later step fails, because a vote does not change the stored resources.
     let vote = Vote {
         term,
         node_id: member.node_id,
@@ -72,8 +74,8 @@ pub(super) async fn start_new_history(
     };
     let state = state.begin_anew(&anew);
     save(disk, snapshots, &member, first, &state).await?;
-    // From here on the folder belongs to the new history. The remaining steps write a second snapshot, and a log that starts after the
-    // first snapshot.
+    // The snapshot that was just saved has switched the folder to the new history. The remaining steps write a log that starts after that
+    // snapshot, and a second snapshot.
     log.purge(first).await?;
     let (sender, written) = tokio::sync::oneshot::channel();
     log.append(
@@ -135,8 +137,9 @@ async fn save(
     failed.map_or(Ok(()), Err)
 }
 
-/// Completes an interrupted restore or recovery. This is needed if the newest snapshot has a different history id than the folder, and
-/// records an origin. The folder then gets a new id, and its list of the other members is deleted. Blocks on the disk.
+/// Completes a restore or recovery that was interrupted. Such an interruption is detected when the newest snapshot has a `HistoryOrigin`,
+/// and its history id differs from the data folder's. The folder then gets a new id, and its list of the other members is deleted. Blocks
+/// on the disk.
 pub(crate) fn settle(disk: &dyn Disk, folder: &mut Folder, state: Option<&State>) -> Result<(), OpenError> {
     let Some(state) = state else { return Ok(()) };
     let other = folder.history().is_some_and(|known| known != state.history_id());
@@ -150,7 +153,8 @@ pub(crate) fn settle(disk: &dyn Disk, folder: &mut Folder, state: Option<&State>
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(io("remove", met)(error)),
         _ => {}
     }
-    // The removal must be durable first. Otherwise a power loss could leave the new folder with the old list of members.
+    // Make the removal of `peers.json` durable before the folder gets its new id. Otherwise a power loss could leave the new folder with
+    // the old list of members.
     disk.sync_dir(&folder.part("")).map_err(io("sync", folder.part("")))?;
     let file = folder.part("node.json");
     folder.renewed(state.history_id()).map_err(io("write", file))

@@ -1,8 +1,9 @@
 //! Recovery of a group that has lost its majority: inspects the data folders of its nodes, compares them, and turns one into the first node
 //! of a new history.
 //!
-//! The nodes must not run. Inspection changes nothing. A power loss during recovery leaves the folder in its old or its new state. Before a
-//! recovery, [`answering`] asks the other members, so that a group that still has a majority is not recovered by mistake.
+//! The nodes must be stopped. Inspection changes nothing. A power loss during recovery leaves the folder in its old or its new state.
+//! Before a recovery, [`answering`] checks which other members are still running, so that a group that still has a majority is not
+//! recovered by mistake.
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -28,11 +29,11 @@ use crate::net::tls::Identity;
 use crate::raft::payload;
 use crate::store::{Opening, StoreConfig, Stored, open_stored};
 
-/// Bytes of entries that are read at a time.
+/// Maximum number of bytes of log entries that are read in one call.
 const PIECE: usize = 4 << 20;
 /// Maximum size of `node.json`, in bytes.
 const MAX_NODE: u64 = 64 << 10;
-/// How long to wait for a member's response. A running member needs far less time.
+/// Timeout for checking whether another member is still running. A running member responds in far less time.
 const ANSWER: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// A summary of a state at one revision, with which an operator can compare data folders.
@@ -55,7 +56,7 @@ impl StateSummary {
     }
 }
 
-/// Content of a data folder.
+/// The result of inspecting the data folder of a stopped node.
 #[derive(Clone, Debug)]
 pub struct Survey {
     pub dir: PathBuf,
@@ -69,7 +70,7 @@ pub struct Survey {
     /// recovery treats them as committed.
     pub sure: StateSummary,
     pub all: StateSummary,
-    /// Number of uncommitted changesets.
+    /// Number of changesets in the log that this node does not know to be committed.
     pub doubtful: u64,
     /// Describes entries that are missing from the end of the log. The cause is damage, or a power loss on a disk that did not sync.
     pub lacking: Option<String>,
@@ -203,8 +204,8 @@ async fn opened(config: &StoreConfig, disk: &Arc<dyn Disk>) -> Result<Stored, Op
     })?
 }
 
-/// Returns the folder to recover from, which is the one whose node would win an election. Its log contains every entry that a majority of
-/// these nodes has acknowledged. Returns `None` if the folders belong to different histories.
+/// Returns the best data folder to recover from: the one whose node would win a Raft election. That folder's log contains every entry that
+/// a majority of the inspected nodes has acknowledged. Returns `None` if the folders have different history ids.
 pub fn best(surveys: &[Survey]) -> Option<&Survey> {
     let first = surveys.first()?;
     if surveys.iter().any(|other| other.history != first.history) {

@@ -1,5 +1,5 @@
-//! Restores a backup into an empty data folder, as the first node of a new cluster with a history of its own. A folder that cannot be used
-//! is refused without a change. The store refuses to open a folder in which a restore was interrupted.
+//! Restores a backup into an empty data folder. The folder's node becomes the first node of a new cluster, with a new history id. A folder
+//! that cannot be used is rejected and left unchanged. The store refuses to open a folder in which a restore was interrupted.
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const MARK: &str = "restore-unfinished";
 /// Names that may be in the folder before a restore: the server certificates, and the `lost+found` of a file system's root.
 const ALLOWED_NAMES: [&str; 2] = ["tls", "lost+found"];
 
-/// Why nothing was restored.
+/// Why the restore of a backup failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error(
@@ -75,7 +75,7 @@ fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> OpenE
 fn names(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
     let listed = match disk.real_path(dir) {
         None => disk.list(dir),
-        // `Disk::list` leaves out folders, so a real folder is listed here.
+        // `Disk::list` omits subfolders, so use `std::fs` if the disk is a real one.
         Some(path) => std::fs::read_dir(path).and_then(|entries| {
             let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
             names.collect()
@@ -117,7 +117,7 @@ pub fn is_possible(config: &StoreConfig, disk: &dyn Disk) -> Result<(), RestoreE
     Ok(())
 }
 
-/// Makes the data folder of `config` from a backup. Returns the new history and its origin.
+/// Restores a backup into the data folder of `config`. Returns the new history id, and a record of where the restored state came from.
 ///
 /// # Errors
 /// See [`RestoreError`].

@@ -260,7 +260,7 @@ async fn looking_changes_nothing_and_tells_what_is_there() {
     assert!(survey.sure.revision <= survey.all.revision && survey.committed <= survey.last);
     assert_eq!(survey.doubtful, u64::from(survey.sure.revision < survey.all.revision));
     assert_eq!(["/node", "/node/log", "/node/snapshots"].map(before), files);
-    // Without a snapshot, the members are those of the first entry.
+    // If the node has no snapshot yet, the inspection takes the members from the first log entry.
     let young = SimDisk::new(2);
     drop(on_disk(&young, &Tasks::new()).await.unwrap());
     let survey = surveyed(&young.power_loss()).await;
@@ -457,7 +457,8 @@ async fn no_bytes_make_it_panic() {
     let mut inside = Vec::new();
     let mut reader = age::Reader::new(std::slice::from_ref(&identity), file.as_slice()).unwrap();
     reader.read_to_end(&mut inside).unwrap();
-    // Changes the content and recomputes the checksum, so that the later checks see it.
+    // Each round changes random bytes of the backup and recomputes the checksum, so that the damage reaches the code after the checksum
+    // check.
     let content = inside.len() - TRAILER;
     let mut whole = 0;
     for _ in 0..2000 {

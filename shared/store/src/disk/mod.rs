@@ -76,8 +76,8 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// After an error, it is unknown which changes of the directory are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Whether calls may block on a real device. If not, callers run them without extra threads. A paused test clock would otherwise
-    /// advance while a thread works.
+    /// Whether calls on this disk may block on a real device. If they cannot, callers make them on the current thread. This matters in
+    /// tests: Tokio's paused clock would advance while another thread does the work.
     fn waits(&self) -> bool {
         true
     }
@@ -221,7 +221,7 @@ where
         return work();
     }
     let (done, result) = oneshot::channel();
-    // Shared, so that the work is not lost if the thread cannot be started.
+    // Keep `work` in a shared slot, so that this function can take it back if the thread cannot be started.
     let work = Arc::new(Mutex::new(Some(work)));
     let taken = work.clone();
     let thread = std::thread::Builder::new().name("store-aside".to_owned()).spawn(move || {

@@ -28,7 +28,7 @@ impl Disk for RealDisk {
             }
         }
         ursa_runtime::fs::create_dir(dir, DIR_MODE)?;
-        // The name of a folder becomes durable when its parent is synced.
+        // Sync the parent of each new folder, so that the new folder survives a power loss.
         for made in missing {
             match made.parent() {
                 Some(parent) if !parent.as_os_str().is_empty() => self.sync_dir(parent)?,

@@ -79,7 +79,7 @@ enum DirOp {
     Rename { from: String, to: String, inode: u64 },
 }
 
-/// The state of the power during the current call.
+/// Whether the simulated disk has power during the current call.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Power {
     On,
@@ -163,7 +163,7 @@ impl SimDisk {
         self.state.lock().refuses = why;
     }
 
-    /// Whether the machine is on and this handle belongs to the current process.
+    /// Whether the simulated machine has power, and this handle was created after the last simulated crash.
     pub fn is_on(&self) -> bool {
         let state = self.state.lock();
         state.generation == self.generation && state.is_on()
@@ -225,7 +225,8 @@ impl SimDisk {
         Ok(dir.live.iter().map(|(name, inode)| (name.clone(), content(inode))).collect())
     }
 
-    /// Starts a call, and fails if this handle belongs to a dead process. The call is counted if `changes` is true.
+    /// Locks the disk's state at the start of a disk call. Fails if this handle was created before the last simulated crash. If `changes`
+    /// is true, the call is counted in `ops`.
     fn enter(&self, changes: bool) -> io::Result<parking_lot::MutexGuard<'_, State>> {
         let mut state = self.state.lock();
         if state.generation != self.generation {
@@ -567,7 +568,7 @@ impl DiskFile for SimFile {
         Ok(())
     }
 
-    /// Preallocates the space but extends the length only partly, which is enough to leave a tail of zeros.
+    /// Preallocates all of the space, but extends the file by at most three sectors. That is enough to simulate zeros at the end of a file.
     fn reserve(&self, from: u64, len: u64) -> io::Result<()> {
         if let Some(why) = self.disk.enter(false)?.refuses {
             return Err(why.into());

@@ -26,20 +26,20 @@ const LOCK: Duration = Duration::from_secs(5);
 /// Maximum number of changes and of bytes per batch when a whole database is copied. sled keeps a batch in memory.
 const BATCH: (usize, usize) = (512, 4 << 20);
 const META: &[u8] = b"m";
-/// Version of this layout.
+/// Version of the layout of keys and values in the sled database.
 const FORMAT: u32 = 3;
 
-/// The tables. Each has its own keys.
+/// The tables of the node's local database. Each table has a separate key space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Table {
     /// Events, keyed by their id in big-endian order.
     Events = b'e',
-    /// Single values by name, such as the revision up to which changes were reported as events.
+    /// Single values, keyed by name. An example is the newest revision whose changes have been recorded as events.
     Marks = b'p',
-    /// For each zone: the metadata of its saved observed resources.
+    /// One row for each zone. It holds metadata about that zone's rows in the `Observed` table.
     Copies = b'c',
-    /// The saved observed resources of all zones.
+    /// The saved copies of the resources that the zones have observed and reported.
     Observed = b'o',
     /// In a zone: the traffic statistics of its proxies, by minute and by hour.
     Traffic = b't',
@@ -144,8 +144,8 @@ impl Db {
     }
 
     /// Copies the intact values of a possibly damaged database to a new database at `path`. It first copies the events, newest first. Then
-    /// it copies the observed state and the traffic statistics until `deadline`. The zones' saved observed state is valid only if every row
-    /// could be read. Returns the new database and the number of events.
+    /// it copies the zones' observed resources and the traffic statistics, until `deadline`. The copy of the observed resources is valid
+    /// only if every row could be read. Returns the new database and the number of copied events.
     pub(super) fn rescue(from: &Path, path: &Path, keys: &Keys, deadline: Deadline) -> Result<(Self, usize), Error> {
         guarded(|| {
             let db = start(from)?;
@@ -249,7 +249,7 @@ impl Db {
         }
     }
 
-    /// Number of bytes that content of this length takes in the database.
+    /// Returns how many bytes a value of `content` bytes takes in the database, including its checksum and the encryption overhead.
     pub(crate) fn size_of(&self, content: usize) -> u64 {
         let sealed = if self.key.is_some() { OVERHEAD } else { 0 };
         (size_of::<u32>() + sealed + content) as u64

@@ -17,11 +17,11 @@ use super::{Batch, Db, Error, FULL_SCAN_TIMEOUT, Local, OP_TIMEOUT, Table};
 
 /// An event that is repeated within this time counts as the same event.
 const REPEAT_WINDOW: Duration = Duration::from_secs(3600);
-/// Maximum number of reports that are written in one batch.
+/// Maximum number of event reports that are written to the database in one batch.
 const MAX_BATCH: usize = 512;
 /// Interval at which written events are flushed to the operating system.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Number of periods without reports after which old events are deleted.
+/// If no event is reported for this many flush intervals (`PERIOD`), expired events are deleted without waiting for the next report.
 const IDLE_PERIODS: u32 = 60;
 /// Minimum and maximum backoff before events are written again after an error.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -40,7 +40,7 @@ pub struct Retention {
     pub max_bytes: u64,
 }
 
-/// The stored events of this node. Clones share them.
+/// A handle to the events that this node has stored. All clones refer to the same events.
 #[derive(Clone, Debug)]
 pub struct EventLog(Arc<Inner>);
 
@@ -73,12 +73,12 @@ fn decode(content: &[u8]) -> Result<Event, Error> {
     serde_json::from_slice(content).map_err(|error| Error::Damaged(error.to_string()))
 }
 
-/// The writer's summary of the stored events.
+/// The state of the task that writes events: a summary of the events that are stored.
 #[derive(Debug, Default)]
 struct Writer {
     newest: u64,
     bytes: u64,
-    /// The newest revision whose changes were recorded.
+    /// The newest store revision whose changes have been recorded as events.
     told: u64,
     /// The events of the last hour, by their deduplication hash.
     recent: HashMap<u64, Recent>,
@@ -165,7 +165,7 @@ impl Writer {
         db.apply(batch)
     }
 
-    /// Deletes the oldest events until the limits are met.
+    /// Deletes the oldest events until the age and size limits in `keep` are met.
     fn forget(&mut self, db: &Db, keep: &Retention) -> Result<(), Error> {
         let now = now();
         let oldest = keep.max_age.map_or(0, |age| now.saturating_sub(micros(age)));
@@ -319,7 +319,8 @@ impl EventLog {
         })
     }
 
-    /// Returns events with ids above `than`, oldest first, and the id up to which the result is complete.
+    /// Returns events with ids above `than`, oldest first. Also returns the last id that was scanned, which the caller can pass as `than`
+    /// in the next call.
     ///
     /// # Errors
     /// See [`Error`].

@@ -1,8 +1,8 @@
-//! Decides whether the node's local database can be reused after a restart. Two marker files beside sled's folders are used for this.
-//! `boot` holds the machine's boot id from the time when the database was written. `clean` shows that the database was closed cleanly, and
-//! lists sled's files with their lengths and checksums.
+//! Decides whether the node's local database can be reused after a restart. The decision uses two marker files next to sled's folders. The
+//! file `boot` holds the boot id that the machine had when the database was written. The file `clean` shows that the database was closed
+//! cleanly, and lists sled's files with their lengths and checksums.
 //!
-//! `clean` is written after all files that it lists are on disk. It is removed durably before any of them changes.
+//! The file `clean` is written only after all files that it lists are on disk. It is removed durably before any listed file changes.
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -24,7 +24,8 @@ struct Clean {
     files: Vec<(PathBuf, u64, u32)>,
 }
 
-/// Id of the current boot of the machine. Empty if it is unknown; an empty id never counts as equal.
+/// Returns the id of the machine's current boot, or an empty string if it is unknown. Callers treat an empty id as different from every
+/// other id, even an empty one.
 pub(super) fn boot_id() -> String {
     std::fs::read_to_string(BOOT_ID).map(|id| id.trim().to_owned()).unwrap_or_default()
 }
@@ -52,7 +53,7 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Erro
     move |source| Error::Io { action, path, source }
 }
 
-/// Whether the databases in `dir` may be used again. Marks them as in use.
+/// Returns whether the databases in `dir` can be reused after this restart, and marks them as in use.
 pub(super) fn begin(dir: &Path, boot_id: &str) -> Result<bool, Error> {
     let clean = match ursa_runtime::fs::read_bounded(&dir.join("clean"), MAX_MARK) {
         Ok(bytes) => serde_json::from_slice::<Clean>(&bytes)

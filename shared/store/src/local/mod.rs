@@ -48,7 +48,7 @@ pub enum Error {
     Closed,
     #[error("it did not answer in time")]
     Slow,
-    /// The disk refuses writes at the moment, so nothing was tried.
+    /// The disk rejects writes at the moment, so the operation was not attempted.
     #[error("the disk refuses writes")]
     Refused,
 }
@@ -85,7 +85,7 @@ struct Inner {
     state: RwLock<State>,
     /// Becomes true when the first attempt to open or replace the database has ended, even if it failed.
     opened: watch::Sender<bool>,
-    /// Number of times that the database was emptied since the start.
+    /// Number of times since the process started that the database was replaced by an empty or possibly incomplete one.
     emptied: AtomicU64,
     refused: watch::Receiver<Option<Refused>>,
 }
@@ -106,7 +106,7 @@ impl Local {
         let opening = local.clone();
         let thread = std::thread::Builder::new().name("store-local".to_owned());
         let started = thread.spawn(move || {
-            // An error does not matter: nothing reads this folder any more.
+            // Delete the cache folder of earlier versions. Errors are ignored, because nothing reads that folder any more.
             let _ = before.map(std::fs::remove_dir_all);
             opening.begin(&marks::boot_id());
             opening.0.opened.send_replace(true);
@@ -210,7 +210,7 @@ impl Local {
         }
     }
 
-    /// Waits until the database was opened at the start.
+    /// Waits until the first attempt to open the database has finished.
     ///
     /// # Errors
     /// Opening takes too long, or the database is closed.
@@ -348,7 +348,7 @@ impl Local {
         }
     }
 
-    /// Whether the database still has to be encrypted with the active key.
+    /// Whether the database must be re-encrypted because it does not use the active data key.
     ///
     /// # Errors
     /// The database does not respond in time, or is closed.
@@ -357,7 +357,7 @@ impl Local {
         let local = self.clone();
         let asked = tokio::task::spawn_blocking(move || match &*local.0.state.read() {
             State::Open(db) => db.key_id() != local.0.keys.active_id(),
-            // No database is open, but old ones that could not be opened or deleted may still be on disk with an old key.
+            // No database is open. But the disk may still hold old databases that use an old key, if they could not be opened or deleted.
             State::Without => local.0.keys.active_id().is_some() && !marks::databases(&local.0.dir).is_empty(),
             State::Closed => false,
         });

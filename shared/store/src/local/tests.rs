@@ -57,7 +57,7 @@ async fn a_restart_keeps_everything_and_tells_of_doubts() {
         assert_eq!(log.told().await.unwrap(), Some(7), "{context}");
         put(&local, 100..110).await;
         local.flush().await.unwrap();
-        // The mark of the clean close was removed when the database was opened.
+        // Simulate a power loss: drop the database without closing it. Opening it has already removed the `clean` marker file.
         drop((local, log));
         let local = open(dir.path(), "boot-3");
         assert_eq!((count(&local).await, local.emptied()), (50, 1), "{context}");
@@ -110,7 +110,7 @@ async fn any_damage_costs_the_content_and_nothing_else() {
     assert!(noticed > 0, "no damage was noticed");
 }
 
-/// Simulates a disk that refuses writes for a while.
+/// If the database cannot be created at startup, `reopen` creates it once the obstacle is gone.
 #[tokio::test]
 async fn one_that_cannot_be_made_is_made_later() {
     let dir = tempfile::tempdir().unwrap();

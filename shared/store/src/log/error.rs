@@ -38,7 +38,7 @@ pub enum Error {
         path.display()
     )]
     Missing { path: PathBuf },
-    /// The caller passed an entry that does not follow the last one. Nothing was changed.
+    /// The caller tried to append an entry that does not directly follow the log's last entry. Nothing was changed.
     #[error("entry {got} does not follow {after}")]
     Hole { got: EntryId, after: String },
     /// An earlier write or sync failed, or the log was closed.
@@ -46,7 +46,7 @@ pub enum Error {
     Failed(#[from] Failure),
 }
 
-/// Why the log accepts no more calls. The first reason is kept.
+/// Why the log rejects all further calls. If several failures occur, the log keeps the first one.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// A write or sync failed. It is unknown what reached the disk, and a repeated sync would prove nothing.
@@ -62,8 +62,8 @@ pub enum Failure {
 pub struct Refused {
     /// Text of the system error.
     pub reason: String,
-    /// Whether the log's preallocated space is used up, or nearly so. New writes then wait, and so do all writes that are queued behind
-    /// them.
+    /// Whether the log's preallocated space is used up, or nearly so. If it is, a new write waits for free space, and blocks all writes
+    /// that are queued after it.
     pub closed: bool,
 }
 

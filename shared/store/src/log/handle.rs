@@ -111,7 +111,7 @@ impl<E: Item> Log<E> {
         })
     }
 
-    /// Returns the state of the log, including the effects of jobs that are not durable yet.
+    /// Returns the state of the log, including the effects of queued writes that are not durable yet.
     pub fn state(&self) -> LogState {
         let memory = self.memory.lock();
         LogState {
@@ -132,14 +132,14 @@ impl<E: Item> Log<E> {
         self.memory.lock().watch_failed()
     }
 
-    /// Returns a watch that holds the reason while the disk refuses writes. Jobs are still written as long as there is preallocated space.
-    /// After that they wait, see [`Log::retry`].
+    /// Returns a watch channel that holds the error while the disk rejects writes. The log continues to write into its preallocated space.
+    /// When that space is used up, writes wait, see [`Log::retry`].
     pub fn refused(&self) -> watch::Receiver<Option<Refused>> {
         self.memory.lock().watch_refused()
     }
 
-    /// Makes the writer check whether the disk accepts writes again, and write the waiting jobs. Submitting any other job has the same
-    /// effect.
+    /// Makes the log's writer check whether the disk accepts writes again. If it does, the writer performs the writes that are waiting.
+    /// Submitting any other write triggers this check too.
     ///
     /// # Errors
     /// The log accepts no more calls.
@@ -147,8 +147,9 @@ impl<E: Item> Log<E> {
         self.submit(Op::Retry, None).await
     }
 
-    /// Appends entries that follow the last one. They can be read on return, and `done` is called when they are durable. Waits only for
-    /// room in the queue. Cancel-safe: if it is dropped before it returns, nothing was appended.
+    /// Appends entries at the end of the log. They can be read as soon as this call returns, and `done` is called when they are durable.
+    /// The call waits only for space in the writer's queue. It is cancel-safe: if the future is dropped before it completes, nothing is
+    /// appended.
     ///
     /// # Errors
     /// Fails with [`Error::Hole`], or if the log accepts no more calls. `done` is not called in either case.
@@ -260,7 +261,7 @@ impl<E: Item> Log<E> {
         }
         match self.foreign().is_empty() {
             true => Ok(()),
-            // While the disk is full, no new file is started and the current one is continued.
+            // A file still uses an old key. This happens while the disk is full, because the writer then cannot start a new file.
             false => Err(Error::Io {
                 action: "encrypt anew all of",
                 path: self.dir.to_path_buf(),
@@ -314,7 +315,7 @@ impl<E: Item> Log<E> {
     }
 }
 
-/// Applies a job to the in-memory index, or refuses the job.
+/// Applies a write operation to the log's in-memory index. Returns an error if the log rejects the operation.
 fn admit<E: Item>(memory: &mut Memory<E>, op: &Op<E>) -> Result<(), Error> {
     if let Some(failure) = memory.failed() {
         return Err(failure.into());
@@ -357,7 +358,7 @@ fn run<E: Item>(mut writer: Writer<E>, mut queue: mpsc::Receiver<Job<E>>, runnin
     drop(running);
 }
 
-/// The next batch: `first` and all jobs that are waiting.
+/// Collects the next batch of writes: `first`, and the jobs that are already in `queue`, until the batch has `limit` bytes.
 pub(super) fn gather<E: Item>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E>>, limit: usize) -> Vec<Job<E>> {
     let mut bytes = weight(&first.op);
     let mut jobs = vec![first];
@@ -370,7 +371,7 @@ pub(super) fn gather<E: Item>(first: Job<E>, queue: &mut mpsc::Receiver<Job<E>>,
     jobs
 }
 
-/// The writer for a simulated disk: it runs in the caller, or as a task if syncs take simulated time.
+/// Sets up the log's writer for a simulated disk. The writer runs on the caller's thread, or as a task if syncs take simulated time.
 fn aside<E: Item>(writer: Writer<E>) -> Queue<E> {
     #[cfg(any(test, feature = "testing"))]
     if writer.disk.sync_time().is_some() {

@@ -36,7 +36,7 @@ pub(super) enum Found<E> {
     },
 }
 
-/// The index and the newest entries.
+/// The in-memory part of the log: the disk position of every entry, and a cache of the newest entries.
 #[derive(Debug)]
 pub(super) struct Memory<E> {
     pub vote: Option<Vote>,
@@ -130,7 +130,7 @@ impl<E> Memory<E> {
         })
     }
 
-    /// Removes the entries after `to`. While the log is being opened, `to` may be older than all known entries.
+    /// Removes the entries after `to`. When the log's records are replayed at startup, `to` may be older than every entry in this index.
     pub(super) fn truncate_after(&mut self, to: Option<EntryId>) {
         let keep = to.map_or(0, |id| id.index + 1);
         while self.range().end > keep
@@ -144,7 +144,8 @@ impl<E> Memory<E> {
         self.settle();
     }
 
-    /// Updates the positions of entries whose file was rewritten. Entries that were truncated meanwhile stay removed.
+    /// Updates the disk positions of the entries in log file `seq` after that file was re-encrypted. Entries that were truncated during the
+    /// re-encryption stay removed.
     pub(super) fn moved(&mut self, seq: u64, part: SegmentFile, places: &[(EntryId, RecordPosition, RecordPosition)]) {
         for (id, from, to) in places {
             if let Some(slot) = self.slot(id.index).filter(|slot| slot.term == id.term && slot.place == Some(*from)) {
@@ -154,7 +155,7 @@ impl<E> Memory<E> {
         self.files.insert(seq, part);
     }
 
-    /// Removes the entries up to `upto`. `upto` may be after the last entry, when a snapshot replaces the log.
+    /// Removes the entries up to `upto`. When a snapshot replaces the log, `upto` may be newer than the last entry.
     pub(super) fn purge(&mut self, upto: EntryId) {
         self.purged = self.purged.max(Some(upto));
         while self.first <= upto.index
@@ -191,7 +192,7 @@ impl<E> Memory<E> {
         self.cache_limit
     }
 
-    /// Why the log accepts no more calls, if so.
+    /// Returns the failure that has stopped the log, or `None` while the log works.
     pub(super) fn failed(&self) -> Option<Failure> {
         self.failed.borrow().clone()
     }
@@ -362,7 +363,8 @@ mod tests {
 
     #[test]
     fn at_open_the_base_may_be_ahead_of_what_is_known_to_be_purged() {
-        // The files with the entries up to 10 were deleted. The purge record that allowed the deletion comes later in the log.
+        // Simulate the replay at startup: the files with the entries up to 10 were deleted, but the purge record that allowed the deletion
+        // has not been read yet.
         let mut memory: Memory<()> = Memory::new(Some(id(1, 10)), 0);
         memory.purged = None;
         assert!(!memory.is_whole());

@@ -5,7 +5,8 @@
 //!   again.
 //! - **After a failed write or sync nothing more is written or reported as durable**, because the page cache can no longer be trusted.
 //! - **A full or read-only disk does not stop the node.** The disk rejects a batch before any of it is synced, so earlier data stays valid.
-//!   Submitted jobs wait, in order, until they can be written at the same offset ([`room`]). The callers stop submitting entries meanwhile.
+//!   Submitted writes wait, in order, until the rejected batch can be written again at its original offset ([`room`]). The callers stop
+//!   submitting entries meanwhile.
 //! - **Only a torn tail is repaired.** An incomplete write at the end, left by a power loss, is truncated when the log is opened. Damage
 //!   anywhere else is an error that names the file and the offset. "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018)
 //!   explains why the two cases must be told apart.
@@ -62,7 +63,7 @@ pub trait Item: Clone + Send + Sync + 'static {
     fn decode(id: EntryId, bytes: &[u8]) -> Result<Self, String>;
 }
 
-/// Sizes of the log. The defaults suit a disk that syncs in 0.1 to 10 ms.
+/// Size limits for the log's files, cache and write batches. The defaults suit a disk that syncs in 0.1 to 10 ms.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// A new file is started when the current one reaches this size, in bytes. The default is 8 MiB: small enough that purging frees space
@@ -73,12 +74,12 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Maximum number of jobs in the writer's queue. Callers wait while it is full. The default is 1024.
     pub queue: usize,
-    /// A batch is written once it reaches this many encoded bytes, even if more jobs are waiting. This limits the delay of its first job.
-    /// The default is 4 MiB.
+    /// Size limit of one write batch, in encoded bytes. A batch that reaches it is written even if more jobs are queued. This limits how
+    /// long the first job in the batch waits. The default is 4 MiB.
     pub batch_bytes: usize,
-    /// Bytes that are preallocated, so that writes in progress can complete when the disk becomes full. The default is 16 MiB. Half of that
-    /// is enough for three things together: a whole batch, the largest job (a changeset or an append from another node, 3 MiB), and 1 MiB
-    /// of votes and other small records.
+    /// Disk space that the log preallocates, in bytes, so that writes in progress can complete when the disk becomes full. The default is
+    /// 16 MiB. Half of that is enough for three things together: a whole batch, the largest single write (3 MiB, for a changeset or an
+    /// append from another node), and 1 MiB of votes and other small records.
     pub room_bytes: u64,
 }
 

@@ -9,9 +9,9 @@
 //! 14 zero     2
 //! 16 durable  8  this file was synced up to here when the record was written
 //! ```
-//! The field `durable` distinguishes an incomplete last write from damage. All bytes before that offset were on disk when the record was
-//! written. If they are unreadable now, acknowledged data is lost. The checksum's seed depends on the record's position, so swapped files
-//! and misdirected writes are detected.
+//! The header field `durable` is a file offset: all bytes before it were on disk when the record was written. It distinguishes an
+//! incomplete last write from damage: if bytes before that offset are unreadable now, acknowledged data is lost. The checksum's seed
+//! depends on the record's position, so swapped files and misdirected writes are detected.
 use crate::defects::{self, Defect};
 use crate::log::{EntryId, Vote};
 
@@ -19,7 +19,7 @@ use crate::log::{EntryId, Vote};
 pub(crate) const MAGIC: [u8; 4] = [0xFF, b'U', b'R', 0xFE];
 /// Length of the header.
 pub(crate) const HEADER: usize = 24;
-/// Records start at multiples of this.
+/// Every record starts at a file offset that is a multiple of this number of bytes.
 pub(crate) const ALIGN: usize = 8;
 /// The record layout version that this program writes.
 const VERSION: u8 = 1;
@@ -79,7 +79,7 @@ pub(crate) enum Invalid {
     Malformed(&'static str),
 }
 
-/// Highest known kind.
+/// The highest record kind that this program can decode.
 const LAST_KIND: u8 = 7;
 
 /// Appends a record to `buf`, which will be written at offset `base` of segment `seq`. Returns the record's offset in the segment, and its
@@ -311,7 +311,7 @@ mod tests {
         }
     }
 
-    /// Later versions must read this layout. The test changes only together with `VERSION`.
+    /// Checks the exact bytes of a record, which later versions must still be able to read. Change this test only together with `VERSION`.
     #[test]
     fn golden_bytes() {
         let mut file = Vec::new();

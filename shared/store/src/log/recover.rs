@@ -31,7 +31,7 @@ struct Scan<'a, E> {
     head: Head,
     newest_in: BTreeMap<u64, Option<u64>>,
     keys: &'a Keys,
-    /// Encryption of the current file.
+    /// The encryption metadata of the log file that is being read. `None` if the file is not encrypted.
     sealing: Option<Sealing>,
     /// The number of the previous file, and the offset at which its records end. If that file was re-encrypted, this is the offset in the
     /// original file.
@@ -45,7 +45,7 @@ struct ValidPrefix {
     /// End of the valid records.
     end: u64,
     len: u64,
-    /// Everything before this offset is known to have been synced.
+    /// All bytes of the file before this offset are known to have been synced.
     proven: u64,
     bytes: Vec<u8>,
 }
@@ -170,8 +170,8 @@ fn remove_leftovers(disk: &dyn Disk, dir: &Path, numbers: &[u64], first_needed: 
 }
 
 impl<E: Item> Scan<'_, E> {
-    /// Reads the consecutively numbered files up to the newest one. Returns `None` if there is no log. Removes an incomplete newest file
-    /// from `numbers`.
+    /// Reads the consecutively numbered log files up to the newest one. Returns `None` if there is no log. If the creation of the newest
+    /// file was interrupted, that file's number is removed from `numbers`.
     fn run(mut self, numbers: &mut Vec<u64>) -> Result<Option<(Self, u64, ValidPrefix)>, Error> {
         let Some(newest) = numbers.last().copied() else { return Ok(None) };
         let run = run_of(numbers);
@@ -219,7 +219,7 @@ impl<E: Item> Scan<'_, E> {
         Ok(Some((self, seq, good)))
     }
 
-    /// The key of the current file.
+    /// Returns the key that decrypts the log file that is being read, or `None` if the file is not encrypted.
     fn key(&self, path: &Path) -> Result<Option<Arc<DataKey>>, Error> {
         let key = self.sealing.map(|sealing| self.keys.get(sealing.key)).transpose();
         key.map_err(|source| Error::Key {
@@ -228,8 +228,8 @@ impl<E: Item> Scan<'_, E> {
         })
     }
 
-    /// Returns the length of this file as the next file's head record must state it. For a re-encrypted file, that is the length of the
-    /// original.
+    /// Each log file records the length of the file before it. Returns the length that the next file must record for the file at `path`. If
+    /// that file was re-encrypted, this is its length before the re-encryption.
     fn known_end(&self, end: u64, path: &Path) -> Result<u64, Error> {
         match self.sealing.and_then(|sealing| sealing.instead) {
             None => Ok(end),
@@ -277,8 +277,8 @@ impl<E: Item> Scan<'_, E> {
                     });
                 }
                 Err(Invalid::Malformed(reason)) => return Err(damaged(path, at, reason.to_owned())),
-                // The rest of the file is unused preallocated space. The writer removed that space, but a failed sync may have undone the
-                // removal. The head record of the next file states where this file really ends.
+                // The rest of the file is unused preallocated space. The writer had truncated the file to remove that space, but a failed
+                // sync may have undone the truncation. The first record of the next file states where this file really ends.
                 Err(Invalid::NotARecord(_)) if !newest && bytes.iter().skip(at).all(|byte| *byte == 0) => break,
                 Err(Invalid::NotARecord(reason)) if !newest => {
                     return Err(damaged(
@@ -340,8 +340,8 @@ impl<E: Item> Scan<'_, E> {
         Ok(())
     }
 
-    /// Reads the head record of a file. The head of the first file provides the initial state. Later heads are checked against the state so
-    /// far.
+    /// Reads the `Head` record at the start of a log file. In the oldest file, it provides the initial state of the log. In each later
+    /// file, it must match the state that the earlier files produced.
     fn begin_file(&mut self, head: &[u8], path: &Path) -> Result<(), Error> {
         let wrong = |reason: &str| damaged(path, segment::HEADER, reason.to_owned());
         let (head, sealing) = Head::decode(head).ok_or_else(|| wrong("the head cannot be read"))?;
@@ -362,7 +362,8 @@ impl<E: Item> Scan<'_, E> {
                 return Err(wrong("the file's head record does not match the earlier files"));
             }
         } else {
-            // All entries before this file were purged. If the head does not record that purge, a later record in the log does.
+            // This is the oldest file, so all earlier entries were purged. If `head` does not record that purge, a later record in the log
+            // does.
             self.memory = Memory::new(head.last, self.memory.cache_limit());
             self.memory.purged = head.purged;
             self.memory.vote = head.vote;
@@ -409,8 +410,8 @@ fn run_of(numbers: &[u64]) -> std::ops::RangeInclusive<u64> {
     first..=last
 }
 
-/// Whether the creation of this file was interrupted: it has no valid header or head record, and no later record proves that it ever had
-/// one.
+/// Whether the creation of this log file was interrupted. That is the case if its header or its `Head` record is invalid, and no later
+/// record proves that they had been synced.
 fn is_incomplete(bytes: &[u8], seq: u64) -> bool {
     let torn = match segment::check_header(bytes, seq) {
         Header::Bad => true,

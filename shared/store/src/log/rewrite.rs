@@ -1,8 +1,9 @@
-//! Re-encrypts a closed log file with another key. The new file is written while the log's writer keeps running. The writer then only
-//! renames it over the old file.
+//! Re-encrypts a finished log file with another key. The re-encrypted copy is written while the log's writer keeps running. The writer then
+//! only has to rename the copy over the old file.
 //!
 //! The file name always refers to a complete file, because the new file is synced before the rename. Readers that have the old file open
-//! can continue. The head of the next file states the length of the old file, so the new head records both the old and the new length.
+//! can continue. The next log file has recorded the length of the old file, so the `Head` record of the new file stores both the old and
+//! the new length.
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(super) struct Rewritten {
     part: SegmentFile,
     /// The old and the new position of each entry.
     places: Vec<(EntryId, RecordPosition, RecordPosition)>,
-    /// Receives the result of the rename.
+    /// Channel for reporting whether the re-encrypted file was renamed over the old file.
     pub done: Option<oneshot::Sender<io::Result<()>>>,
 }
 
@@ -54,7 +55,7 @@ pub(super) fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes the new file. Blocks on the disk.
+/// Writes a copy of log file `seq` under a temporary name, encrypted with `key`. Blocks on the disk.
 pub(super) fn rewrite(disk: &dyn Disk, dir: &Path, seq: u64, old: &SegmentFile, key: Arc<DataKey>) -> Result<Rewritten, Error> {
     let path = segment::path(dir, seq);
     let bytes = disk::read_all(&*old.file, MAX_FILE).map_err(failed("read", &path))?;

@@ -18,7 +18,8 @@ const RESERVED_PART: u64 = 4;
 const PROBE: u64 = 4096;
 
 impl<E: Item> Writer<E> {
-    /// Preallocates space for the buffer if there is not enough. If the file system does not support that, the log works too, only slower.
+    /// Preallocates more space in the current log file, if too little would be left after the write buffer is written. On a file system
+    /// without preallocation, the log still works, but more slowly.
     ///
     /// # Errors
     /// [`WriteError::Refused`]: the disk is full, and the buffer does not fit into the preallocated space.
@@ -33,9 +34,9 @@ impl<E: Item> Writer<E> {
         }
     }
 
-    /// Whether at least half of the preallocated space is left. New entries may use the first half, so that a follower with a full disk
-    /// keeps up for as long as possible. The second half is reserved for a batch that was already submitted. Otherwise that batch could
-    /// block a vote that is queued behind it.
+    /// Whether at least half of the preallocated space is left. The log accepts new entries only while this is true, which lets a follower
+    /// with a full disk keep up for a while. The other half is reserved for a batch that was already submitted. Without this reserve, that
+    /// batch could block a vote that is queued behind it.
     pub(super) fn has_room(&self) -> bool {
         self.current.written + self.room() / 2 <= self.current.reserved
     }
@@ -76,8 +77,8 @@ impl<E: Item> Writer<E> {
         Ok(())
     }
 
-    /// Starts the next file. The current one is trimmed and synced first, because a file that has a successor counts as complete. While
-    /// there is no space for another file, the current one is continued.
+    /// Starts the next log file. First it releases the current file's unused space and syncs that file, because recovery expects every file
+    /// except the newest to be complete. If the disk has no space for another file, the log continues to use the current one.
     pub(super) fn roll(&mut self, key: Option<Arc<DataKey>>) -> Result<(), WriteError> {
         if self.take_to(self.current.reserved + self.room() + self.part()).is_some() {
             return Ok(());

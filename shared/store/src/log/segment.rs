@@ -6,8 +6,8 @@
 //! 12 crc32c       4   over the other 20 bytes
 //! 16 number       8
 //! ```
-//! The head record repeats the state from earlier files, so that those files can be deleted. It also has the length of the previous file.
-//! That reveals a previous file that was truncated exactly at the end of a record.
+//! The head record repeats the log's state from earlier files, so that those files can be deleted. It also stores the length of the
+//! previous file. With that length, recovery detects a truncated previous file, even if the cut is exactly at the end of a record.
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use crate::seal::KeyId;
 
 /// First bytes of every segment.
 const MAGIC: &[u8; 8] = b"URSALOG\0";
-/// Newest known format. The header is the same in all formats.
+/// The newest log file format that this program can read. The file header has the same layout in all formats.
 pub(super) const FORMAT: u32 = 2;
 /// Format of files that are not encrypted.
 const PLAIN: u32 = 1;
@@ -58,7 +58,8 @@ impl Head {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Sealing {
     pub key: KeyId,
-    /// Set if the file was re-encrypted: its new length and its original length. The head of the next file states the original length.
+    /// Set only if this log file was re-encrypted. Holds the file's new length and its original length. The original length is needed
+    /// because the next log file has recorded it.
     pub instead: Option<(u64, u64)>,
 }
 
@@ -190,7 +191,8 @@ mod tests {
         assert_eq!(check_header(&newer, 7), Header::Newer(3));
     }
 
-    /// Later versions must read this layout. The test changes only together with `FORMAT`.
+    /// Checks the exact bytes at the start of a log file, which later versions must still be able to read. Change this test only together
+    /// with `FORMAT`.
     #[test]
     fn golden_head() {
         let id = |term, index| Some(EntryId { term, index });

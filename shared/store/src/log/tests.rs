@@ -1,7 +1,7 @@
 //! Tests of the log on a disk that loses power, and with damaged files.
 //!
-//! Each seed writes batches and cuts the power at a random call. The recovered log must match a prefix of the submitted jobs, and that
-//! prefix must contain every acknowledged job.
+//! For each random seed, the test writes batches and cuts the power at a random disk call. The recovered log must match a prefix of the
+//! submitted jobs, and that prefix must contain every acknowledged job.
 mod sealed;
 
 use std::collections::BTreeMap;
@@ -128,16 +128,17 @@ impl Model {
     }
 }
 
-/// One run of the node, from start to crash: the jobs that it submitted, and how many of them were acknowledged.
+/// One simulated run of the process, from start to crash. It records the writes that were submitted to the log, and how many of them were
+/// acknowledged.
 struct Life<'a> {
     rng: &'a mut StdRng,
     log: Log<Text>,
-    /// The expected content.
+    /// The content that the log is expected to have.
     model: Model,
     term: u64,
     committed: Option<EntryId>,
     effects: Vec<Effect>,
-    /// Number of acknowledged effects. The callbacks set it.
+    /// Number of changes in `effects` that the log has acknowledged as durable. The write callbacks update it.
     acknowledged: Arc<Mutex<usize>>,
 }
 
@@ -392,8 +393,8 @@ fn damage_is_named_by_file_and_offset() {
         disk.damage(path, |bytes| bytes[at] ^= 1 << rng.random_range(0..8)).unwrap();
         let unproven = *path == files.last().unwrap().0 && at as u64 >= proven(bytes, files.len() as u64);
         match open(&disk.power_loss()) {
-            // Damage in the last batch looks like an incomplete write. Here that batch holds only the close record and perhaps a head
-            // record, so no data is lost.
+            // The log may open despite the damage only if the damage is in the last batch, where it looks like an incomplete write. In this
+            // test that batch holds no entries, only the `Close` record and perhaps a `Head` record, so no data is lost.
             Ok(log) => {
                 assert!(unproven, "byte {at} of {} was damaged and nobody noticed", path.display());
                 assert_eq!(Model::of(&log), model);
@@ -450,7 +451,7 @@ fn zeros_behind_a_whole_file_are_no_damage_but_a_lost_record_is() {
     let disk = disk.power_loss();
     disk.damage(&path, |bytes| *bytes.last_mut().unwrap() = 1).unwrap();
     assert!(matches!(open(&disk), Err(Error::Damaged { .. })));
-    // The last record is overwritten with zeros, too.
+    // Now overwrite the last record with zeros. Opening the log must report this as damage.
     let (mut at, mut last) = (segment::HEADER, 0);
     while let Ok(record) = record::decode(&bytes, 1, at) {
         (last, at) = (at, at + record.size);

@@ -22,7 +22,7 @@ use crate::defects::{self, Defect};
 use crate::disk::{self, Disk, DiskFile};
 use crate::seal::{DataKey, Keys};
 
-/// Kind of job.
+/// An operation that is queued for the log's writer.
 pub(super) enum Op<E> {
     Append(Vec<E>),
     Vote(Vote),
@@ -30,11 +30,11 @@ pub(super) enum Op<E> {
     Committed(EntryId),
     Truncate(Option<EntryId>),
     Purge(EntryId),
-    /// Tries again to write what the disk refused.
+    /// Tries again to write the batch that the disk rejected.
     Retry,
     /// Starts a new file, with the active key.
     Roll,
-    /// Renames a rewritten file over the original.
+    /// Renames a re-encrypted copy of a log file over the original.
     Replace(Box<Rewritten>),
     Close,
 }
@@ -82,9 +82,9 @@ pub(super) fn refused_or_failed(error: io::Error) -> WriteError {
     }
 }
 
-/// Describes the bytes in the buffer.
+/// Metadata about the batch of records that is encoded in the writer's buffer.
 pub(super) struct Batch {
-    /// Number of waiting jobs in the batch.
+    /// Number of jobs from the front of `Writer::waiting` that this batch contains.
     jobs: usize,
     placed: Vec<(EntryId, RecordPosition)>,
     sync: bool,
@@ -103,13 +103,13 @@ pub(super) struct Current {
     pub written: u64,
     /// End of the synced data.
     pub durable: u64,
-    /// Length of the file. Everything after `written` is zeros.
+    /// Length of the file, including its preallocated space. All bytes after the offset `written` are zeros.
     pub reserved: u64,
     /// Whether the file's directory entry has been synced.
     pub named: bool,
 }
 
-/// Writes the batches.
+/// The log's writer. It encodes queued jobs as records, and writes them to disk in batches.
 pub(super) struct Writer<E> {
     pub disk: Arc<dyn Disk>,
     pub dir: PathBuf,
@@ -119,7 +119,7 @@ pub(super) struct Writer<E> {
     pub current: Current,
     /// The log's state after all records so far. It becomes the head record of the next file.
     pub head: Head,
-    /// Highest index in each file; `None` if it has no entry.
+    /// For each log file, by file number: the highest log index in that file, or `None` if the file has no entry.
     pub newest_in: BTreeMap<u64, Option<u64>>,
     pub buf: Vec<u8>,
     /// Jobs whose callbacks have not run yet.
@@ -216,7 +216,7 @@ impl<E: Item> Writer<E> {
         }
     }
 
-    /// Checks for free space, if the disk refused before and no job is waiting.
+    /// If the disk was rejecting writes, checks whether it has free space again. The writer calls this when no job is waiting.
     fn look_for_room(&mut self) {
         let refused = self.memory.lock().is_refused();
         if refused {
@@ -390,7 +390,7 @@ impl<E: Item> Writer<E> {
         Ok(())
     }
 
-    /// Registers the current file and puts its header and head into the buffer.
+    /// Adds the current log file to the in-memory index, and puts the file header and the `Head` record into the write buffer.
     pub(super) fn open_current(&mut self) {
         let seq = self.current.seq;
         let part = SegmentFile {
@@ -406,7 +406,7 @@ impl<E: Item> Writer<E> {
         self.put(&Content::Head(&head));
     }
 
-    /// Writes and syncs the header and head of a new file.
+    /// Writes and syncs the start of a new log file: the file header and the `Head` record.
     pub(super) fn flush_head(&mut self) -> io::Result<()> {
         self.current.file.write_at(0, &self.buf)?;
         self.current.written = self.buf.len() as u64;
@@ -430,7 +430,7 @@ impl<E: Item> Writer<E> {
     }
 }
 
-/// Creates the empty file with this number.
+/// Creates an empty log file with the number `seq`.
 pub(super) fn begin(disk: &dyn Disk, dir: &std::path::Path, seq: u64, key: Option<Arc<DataKey>>) -> io::Result<Current> {
     let file = disk.create(&segment::path(dir, seq))?;
     Ok(Current {

@@ -1,14 +1,16 @@
 //! Tracks how much of the log each member has acknowledged. A member that restarts with a shorter log is rejected, because the group may
 //! have relied on the missing entries.
 //!
-//! Each node records what it has acknowledged (`raft::confirmed`), and does not start with a shorter log. This module is a second check,
-//! for example in case that record was lost together with the log. A leader knows which index each follower has acknowledged. It stores
-//! that index when it loses contact with the follower, and sends it with every hello message.
+//! Each node records on its own disk which entries it has acknowledged (`raft::confirmed`), and does not start if its log is shorter. This
+//! module is a second check, for example in case that record was lost together with the log. A leader knows which index each follower has
+//! acknowledged. The leader stores that index when it loses contact with the follower, and includes the index in every `Hello` message.
 //!
-//! - An index counts only if the member acknowledged it itself and the group has committed it. Raft never truncates such entries.
+//! - An index is recorded for a member only if that member has acknowledged the entry and the group has committed it. Raft never truncates
+//!   such entries.
 //! - A follower with a shortened log never causes the leader to stop.
 //!
-//! `tests/group/shortened.rs` removes the end of a follower's log, with and without the follower's own record.
+//! `tests/group/shortened.rs` removes the end of a follower's log, both with and without the file in which the follower records what it has
+//! acknowledged.
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
@@ -92,7 +94,7 @@ impl AckedIndexes {
         member.settled
     }
 
-    /// The acknowledged and committed entries of all members.
+    /// Returns, for each member, the newest committed log entry that the member has acknowledged.
     pub(crate) fn all(&self) -> BTreeMap<u64, AckedIndex> {
         let members = self.members.lock();
         members.iter().filter_map(|(node, member)| Some((*node, member.settled?))).collect()
@@ -109,12 +111,14 @@ impl AckedIndexes {
         }
     }
 
-    /// Records that `node`, in the process with `instance_id`, lacks entries that it had acknowledged.
+    /// Records that member `node` has lost log entries that it had acknowledged. `instance_id` identifies the member's current process,
+    /// which is rejected with `refusal` from now on.
     pub(crate) fn lacks(&self, node: u64, instance_id: Uuid, refusal: Refusal) {
         self.members.lock().entry(node).or_default().lacks = Some((instance_id, refusal));
     }
 
-    /// Checks that `node` still has all entries that it acknowledged. `end` is where its log ended when its process `instance_id` started.
+    /// Checks that member `node` still has all log entries that it acknowledged. `instance_id` identifies the member's current process, and
+    /// `end` is the last entry that its log had when that process started.
     ///
     /// # Errors
     /// [`Refusal::Shortened`].
@@ -163,7 +167,7 @@ impl Shared {
         self.acked.ack(node, self.boot_of(node), vote, upto, committed);
     }
 
-    /// Stores what a follower has acknowledged. Call it when contact with the follower is lost.
+    /// Durably stores the newest committed entry that follower `node` has acknowledged. Call it when contact with the follower is lost.
     pub(crate) async fn lost_sight(&self, node: u64, vote: Vote, committed: Option<EntryId>) {
         let Some(settled) = self.acked.settled(node, self.boot_of(node), vote, committed) else {
             return;
@@ -213,13 +217,15 @@ mod tests {
     fn a_member_that_lacks_committed_entries_is_refused() {
         let acked = AckedIndexes::default();
         acked.ack(3, instance_id(1), VOTE, id(2, 9), Some(id(2, 7)));
-        // This process started with an empty log, which was correct then.
+        // The process that acknowledged the entries is accepted, although it started with an empty log. It received the entries after its
+        // start.
         assert_eq!(acked.check(3, instance_id(1), Some(None)), Ok(()));
         assert_eq!(acked.check(3, instance_id(2), Some(Some(id(2, 6)))), short(7, Some(6)));
         assert_eq!(acked.check(3, instance_id(2), Some(None)), short(7, None));
-        // Uncommitted entries may have been truncated on purpose.
+        // A restarted member may lack entries 8 and 9. They are not committed, so Raft may have truncated them.
         assert_eq!(acked.check(3, instance_id(2), Some(Some(id(2, 7)))), Ok(()));
-        // An older version does not report the end of its log. It is accepted without this check.
+        // A member that runs an older version does not report the end of its log. Such a member is accepted without the check for lost
+        // entries.
         assert_eq!(acked.check(3, instance_id(2), None), Ok(()));
         // The leader has committed more entries in the meantime.
         assert_eq!(acked.settled(3, instance_id(1), VOTE, Some(id(2, 12))).unwrap().index, 9);

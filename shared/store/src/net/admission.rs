@@ -3,16 +3,18 @@
 //!
 //! Every member durably records the id of each data folder that another node presents to it. In a group of N nodes, a node is admitted only
 //! under one of these conditions:
-//! - N - N/2 other members have recorded the node's folder, and know no other folder for that node. An earlier folder would have been
-//!   recorded by at least N/2 other members, so one of the responding members would have reported it.
-//! - N/2 other members have recorded the node's folder, and no member that responded holds any data. Then a majority, including this node,
-//!   is empty. So no majority can have acknowledged anything, and the group is being founded. Founding therefore needs only a majority.
+//! - At least `N - N/2` other members have recorded the node's data folder, and none of them knows another folder for that node. If the
+//!   node had an earlier folder, at least `N/2` other members would have recorded that one. The two sets overlap, so a responding member
+//!   would have reported the earlier folder.
+//! - At least `N/2` other members have recorded the node's data folder, and no member that responded holds any data. These members and the
+//!   node itself form a majority without data. So no write can have been committed yet, and the group is being founded. Founding therefore
+//!   needs only a majority.
 //!
-//! Only in the second case does the node write the initial membership itself. If any member holds data, the node gets the log from that
-//! member. So when a group of one is extended, the new nodes join it instead of founding a second group.
+//! A node writes the initial Raft membership itself only when it founds the group. If any member holds data, the node gets the log from
+//! that member instead. So when a single-node group is extended, the new nodes join it and do not found a second group.
 //!
-//! Founding nodes compare their configured members first. The group is not founded while two lists differ. A node that waits to be added
-//! must always meet the first condition.
+//! Before nodes found a group, they compare their configured lists of members. They do not found it while two lists differ. A node that is
+//! configured to wait until it is added never founds a group, so it always needs `N - N/2` other members.
 //!
 //! There is one case that these rules cannot detect. Of three nodes, one never started, one lost its folder, and the third, which has all the data,
 //! is unreachable. The first two then found a new group with a new history. When the third returns, it is refused because of its history id. This
@@ -35,7 +37,8 @@ use crate::codec::MemberAddress;
 use crate::disk;
 use crate::store::{FirstStart, Inner, Store};
 
-/// Timeout of a hello request. It is increased when the round-trip time between the members is long.
+/// Timeout of a `Hello` request, with which a node presents itself to another member. The timeout is increased when the round-trip time
+/// between the members is long.
 const HELLO_WAIT: Duration = Duration::from_secs(1);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(300));
 
@@ -51,7 +54,7 @@ fn is_new(noted: &BTreeMap<u64, bool>) -> bool {
     noted.values().all(|founded| !founded)
 }
 
-/// Sends a hello to a member.
+/// Sends a `Hello` request to member `node`, which presents this node's identity, and returns the response.
 ///
 /// # Errors
 /// See [`CallError`].
@@ -79,7 +82,8 @@ async fn send_hello(peers: &Peers, node: u64, words: Bytes) -> Result<HelloAnswe
     Ok(hello)
 }
 
-/// Sends hellos to the other members until this node may be admitted, then admits it.
+/// Sends `Hello` requests to the other members until enough of them have recorded this node's data folder. Then admits this node to the
+/// Raft group.
 pub(crate) async fn run(store: Weak<Inner>, peers: Peers, members: BTreeMap<u64, String>, tasks: Tasks, cancel: CancellationToken) {
     let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let mut noted = BTreeMap::new();
@@ -142,7 +146,7 @@ pub(crate) async fn run(store: Weak<Inner>, peers: Peers, members: BTreeMap<u64,
     }
 }
 
-/// Admits this node. `first` has the members if the group is being founded.
+/// Admits this node to the Raft group. If the group is being founded, `first` holds its initial members.
 async fn enter(store: &Store, peers: &Peers, first: Option<BTreeMap<u64, MemberAddress>>) -> Result<(), String> {
     let inner = store.inner();
     let mut founder = false;
@@ -209,8 +213,8 @@ mod tests {
         assert!(!enters(2, &[]) && enters(2, &[founded]));
     }
 
-    /// If a node is admitted twice, at least one member is involved in both admissions and detects the second one. The only exception is a
-    /// group in which a majority has no data.
+    /// If a node asks for admission twice, with two different data folders, at least one member takes part both times and detects the
+    /// change. The only exception is a group in which a majority has no data.
     #[test]
     fn any_two_admissions_share_a_member() {
         for members in 2..=7_usize {

@@ -3,8 +3,8 @@
 //!
 //! - A call that gets no response ends the stream, so a response is never matched to the wrong call
 //!   (`an_answer_on_an_append_stream_belongs_to_its_call` in `tests/group/usual.rs`).
-//! - The first call on a stream needs no more round trips than later calls. Otherwise, on a slow link, the first call of every new stream
-//!   would time out.
+//! - The first call on a stream must not need more round trips than later calls. Otherwise, on a slow link, the first call of every new
+//!   stream would time out.
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -18,7 +18,8 @@ pub(crate) enum AppendStream {
     #[default]
     Closed,
     Open(Box<Open>),
-    /// The follower runs a version without append streams. Unary calls are used until one fails.
+    /// The follower runs an older version that does not support append streams. The leader sends unary calls until one fails, and then
+    /// tries a stream again.
     Unary,
 }
 
@@ -66,8 +67,8 @@ impl AppendStream {
     }
 
     async fn ask_unary(&mut self, mut client: RaftClient<Channel>, call: Call) -> Result<Response<Answer>, Status> {
-        // Switch to unary calls before sending, so that the choice is kept if this call times out. Otherwise the next call would probe for
-        // stream support again, and be just as slow.
+        // Store the `Unary` state before sending, so that it is kept if this call times out. Otherwise the next call would first try to
+        // open a stream again, and would be as slow as this call.
         *self = Self::Unary;
         let answer = client.append(call).await;
         if answer.is_err() {

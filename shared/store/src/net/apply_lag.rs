@@ -1,5 +1,5 @@
-//! Measures how long this node has been behind its leader's commit index. Contact with a majority does not mean that a node can answer reads: a node
-//! whose disk refuses writes still hears its leader, but falls behind.
+//! Measures how long this node has been behind its leader's commit index. Contact with a majority does not mean that a node can serve
+//! reads: a node whose disk rejects writes still receives its leader's messages, but falls behind.
 use std::time::Duration;
 
 use parking_lot::Mutex;

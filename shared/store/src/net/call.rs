@@ -14,9 +14,9 @@ pub enum ConnectionClass {
     Append,
     /// Snapshots.
     Snapshots,
-    /// Forwarded proposals and read barriers, hellos, membership changes.
+    /// Proposals and read barriers that are forwarded to the leader, `Hello` requests, and membership changes.
     Requests,
-    /// Other services of the program.
+    /// Calls to the program's other gRPC services, which are not part of the store.
     OtherServices,
 }
 

@@ -1,7 +1,8 @@
 //! The connections to the other members, one for each member and purpose, and how a dead one is detected.
 //!
-//! Connections that carry small messages detect a dead peer with HTTP/2 pings. That does not work for entries, proposals and snapshots, because on a
-//! slow link a ping waits behind a large message. Those connections are replaced when calls time out and no bytes are transferred.
+//! Connections that carry small messages detect a dead peer with HTTP/2 pings. Pings do not work on connections that carry log entries,
+//! proposals or snapshots, because on a slow link a ping waits behind a large message. Such a connection is replaced when its calls time
+//! out and no bytes are transferred.
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,8 +82,9 @@ impl Connections {
         self.with(node, class, |connection| connection.unanswered_since = None);
     }
 
-    /// Records that a call which started at `began` has timed out. After `patience` without a response or any progress, the next call gets a new
-    /// connection. This recovers faster than TCP, which retransmits at growing intervals.
+    /// Records that a call which started at `began` has timed out. If a connection for large messages has had no response and has
+    /// transferred no bytes for the duration `patience`, the next call gets a new connection. This recovers faster than TCP, which
+    /// retransmits at growing intervals.
     pub(super) fn timed_out(&self, node: u64, class: ConnectionClass, began: Instant, patience: Duration) {
         self.with(node, class, |connection| {
             let unanswered = connection.unanswered_since.get_or_insert(began).elapsed();

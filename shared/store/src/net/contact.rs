@@ -1,6 +1,6 @@
 //! Tracks when this node was last in contact with a majority. A leader learns this from acknowledgements, and a follower from the leader's
-//! messages. The recorded time is never too late, because a follower subtracts the time since the leader's own last contact with a
-//! majority.
+//! messages. The recorded time is never later than the real contact, because a follower subtracts the time since the leader's own last
+//! contact with a majority.
 use std::time::Duration;
 
 use tokio::sync::watch;

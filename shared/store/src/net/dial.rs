@@ -1,5 +1,6 @@
 //! Connects to one member: finds its address, opens a TCP connection and does the TLS handshake. Connecting fails if a different node
-//! responds at the address. Each step has a deadline. A configuration mistake is remembered until a connection succeeds.
+//! responds at the address. Each step has a deadline. If connecting fails because of a configuration mistake, that error is stored until a
+//! connection succeeds.
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -19,10 +20,10 @@ use ursa_runtime::throttle::Throttle;
 use super::Refusal;
 use super::tls::{Identity, refusal_of};
 
-/// Deadline for TCP and the handshake. A lost SYN is repeated after 1 s. A member that needs longer counts as unreachable and is tried
-/// again.
+/// Timeout for the TCP connection and the TLS handshake. TCP repeats a lost SYN after 1 s. After this timeout the member counts as
+/// unreachable, and the connection is retried.
 const CONNECT: Duration = Duration::from_secs(2);
-/// Server name in the handshake. Only the URI in the certificate is checked.
+/// The server name (SNI) that is sent in the TLS handshake. It is a placeholder: the peer is verified only by the URI in its certificate.
 const SERVER_NAME: &str = "ursa-node";
 
 /// Connection state of a member.
@@ -40,10 +41,11 @@ pub(super) struct State {
 pub(super) struct Dialer {
     pub(super) identity: Arc<Identity>,
     addresses: RwLock<BTreeMap<u64, String>>,
-    /// Addresses from `dial` in the configuration, which override all others.
+    /// Member addresses from the `dial` setting of the configuration. They take precedence over addresses from any other source.
     detours: BTreeMap<u64, String>,
     states: Mutex<BTreeMap<u64, State>>,
-    /// Limits repeated log lines. `State::told` is not enough, because a member may reject some calls while it responds to others.
+    /// Rate limiter for repeated log messages about a member. The flag `State::told` alone cannot prevent them: each response resets the
+    /// flag, and a member may reject some calls while it responds to others.
     said: Throttle,
 }
 
@@ -59,7 +61,7 @@ impl Dialer {
         }
     }
 
-    /// Sets the address of a member that has none.
+    /// Stores `address` for member `node`, unless an address is already known for that member.
     pub(super) fn learn(&self, node: u64, address: &str) {
         if !address.is_empty() && !self.addresses.read().contains_key(&node) {
             self.addresses.write().insert(node, address.to_owned());
@@ -99,7 +101,8 @@ impl Dialer {
         state.answered = Some(Instant::now());
     }
 
-    /// Stores a configuration mistake. It is logged when it differs from the last one, and otherwise at most once a minute.
+    /// Stores `refusal` as the reason why this node cannot communicate with member `node`. A refusal that is not transient is logged if it
+    /// differs from the stored one. The same message is logged at most once a minute.
     pub(super) fn refused(&self, node: u64, refusal: &Refusal) {
         let mut states = self.states.lock();
         let state = states.entry(node).or_default();
@@ -108,7 +111,8 @@ impl Dialer {
         } else if state.problem.as_ref() != Some(refusal) {
             let may_tell = || self.said.pass(&format!("{node}: {refusal}")).is_some();
             match (&state.problem, refusal) {
-                // This refusal is normal while some members know a new node and others have not heard of it yet.
+                // `NotMember` is normal while some members know about a new node and others do not yet. So do not log it if a similar
+                // refusal is already stored.
                 (Some(Refusal::NotMember { .. } | Refusal::HasLeft { .. }), Refusal::NotMember { .. }) => {}
                 _ if !may_tell() => {}
                 (_, Refusal::NotMember { .. }) => {

@@ -38,8 +38,8 @@ impl Disks {
         own.as_ref().map(|own| format!("{}: {}", self.place, own.reason))
     }
 
-    /// Returns the reason if this node currently rejects log entries because of its disk. Accepted entries would wait for the disk, and
-    /// block the votes that are queued behind them.
+    /// Returns the reason if this node currently rejects log entries because of its disk. If the node accepted them, they would wait for
+    /// disk space, and would block the votes that are queued behind them.
     pub(crate) fn closed(&self) -> Option<String> {
         let closed = self.own.borrow().as_ref().is_some_and(|own| own.closed);
         if closed { self.own() } else { None }

@@ -13,7 +13,7 @@ use ursa_runtime::lease::Deadline;
 use super::call::Method;
 use crate::level::Levels;
 
-/// The fault that is injected on the link to a member.
+/// A network fault that a test injects on the link to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
     /// Requests are lost, so there are no responses either.
@@ -28,21 +28,21 @@ pub enum Cut {
     Nameless,
 }
 
-/// The faults of one node.
+/// The network faults that a test has injected into one node.
 #[derive(Debug)]
 pub(crate) struct Faults {
     cuts: watch::Sender<BTreeMap<u64, Cut>>,
     /// Simulates an older version, which does not report where its log ended at startup.
     pub(crate) hides_log_end: AtomicBool,
-    /// Respond like an older version that does not support append streams ([`super::append_stream`]).
+    /// If set, this node responds like an older version that does not support append streams ([`super::append_stream`]).
     pub(crate) knows_no_append_streams: AtomicBool,
-    /// Announce these feature levels.
+    /// If set, this node announces these feature levels instead of the ones that it really supports.
     pub(crate) announces: Mutex<Option<Levels>>,
-    /// Offset at which the sending of snapshots stops.
+    /// If set, an injected fault interrupts outgoing snapshot transfers at a given byte offset.
     snapshot: watch::Sender<Option<Stop>>,
 }
 
-/// How the sending of a snapshot stops.
+/// An injected fault that interrupts the sending of a snapshot at the byte offset `at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stop {
     pub(crate) at: u64,
@@ -76,7 +76,8 @@ impl Faults {
         self.snapshot.send_replace(stop);
     }
 
-    /// Waits while a snapshot may not be sent beyond `offset`. Returns whether to continue.
+    /// Applies the injected snapshot fault, if the transfer has reached it at `offset`. Waits while the fault stalls the transfer. Returns
+    /// `false` if the fault breaks the connection.
     pub(crate) async fn snapshot_goes_on(&self, offset: u64) -> bool {
         let mut stop = self.snapshot.subscribe();
         let now = *stop.borrow_and_update();
@@ -94,7 +95,7 @@ impl Faults {
         self.cuts.borrow().get(&node).copied()
     }
 
-    /// Returns when a request to `node` may be sent.
+    /// Applies the injected faults to an outgoing request. It returns only when the request may be sent to `node`.
     pub(crate) async fn request(&self, node: u64, method: Method) {
         match self.of(node) {
             Some(Cut::Requests) => std::future::pending().await,
@@ -103,7 +104,8 @@ impl Faults {
         }
     }
 
-    /// Returns when a response from `node` may be delivered. If the response is lost, it never returns, even after the fault is removed.
+    /// Applies the injected faults to a response from `node`, and returns when the response may be delivered. If a fault drops the
+    /// response, this function never returns, even after the fault is removed.
     pub(crate) async fn answer(&self, node: u64, method: Method, answer: &mut Result<Response<peer::Answer>, Status>) {
         match self.of(node) {
             None => {}

@@ -1,10 +1,11 @@
 //! Introduces a newly started process of this node to the other members, and handles members that do not recognise it.
 //!
-//! A member may record this node's new process only after this node has durably stored the instance id that the member knew before.
+//! Each process of this node has a random instance id. After a restart, a member may record the new id only after this node has durably
+//! stored the old id that the member knew.
 //!
-//! An admitted node is evicted in two cases. Either a member knows it by an instance id that is not recorded in its data folder, or more
-//! than half of the other members report a different identity for it. In the second case a single report is not enough, because the
-//! reporting member may itself run on an old copy of its folder.
+//! The group evicts an admitted node in two cases. In the first, a member has recorded an instance id for the node, and the node's data
+//! folder does not contain that id. In the second, more than half of the other members report a different identity for the node. A single
+//! report is not enough there, because the reporting member may itself run on an old copy of its folder.
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -27,7 +28,8 @@ pub(super) fn instance_ids(past: &peer::Past) -> Result<Vec<Uuid>, Refusal> {
 }
 
 impl Shared {
-    /// The list of this node's own instance ids that is sent to member `node`.
+    /// Builds the list of this node's instance ids (one for each start of the process) that member `node` may have recorded. The list is
+    /// sent to that member.
     pub(super) fn past_for(&self, node: u64) -> peer::Past {
         let instance_ids = self.known.possible(node);
         peer::Past {
@@ -38,8 +40,8 @@ impl Shared {
         }
     }
 
-    /// Handles a rejection from member `node`. If the member asks this node to introduce its new process, stores the instance id that the
-    /// member knew before. The member will then accept the next call.
+    /// Handles a rejection from member `node`. A `Refusal::Introduce` means that the member still knows this node by the instance id of an
+    /// earlier process. In that case this function stores the earlier id, and the member then accepts the next call.
     pub(super) async fn introduced(&self, node: u64, refusal: Refusal) -> Refusal {
         if let Refusal::Introduce { node: it, known } = &refusal
             && *it == self.node
@@ -50,8 +52,8 @@ impl Shared {
         refusal
     }
 
-    /// Checks the identity that the calling member has recorded for this node. If the check succeeds, the member may record this node's
-    /// current process.
+    /// Checks that the data folder and the instance id which the caller has recorded for this node really belong to this node. If they do,
+    /// the caller may record this node's current instance id.
     ///
     /// # Errors
     /// The calling member has recorded another data folder for this node, or a process that this node's folder has no record of.
@@ -73,8 +75,8 @@ impl Shared {
         match known {
             Some(known) if !possible.is_empty() && !possible.contains(&known) => {
                 if self.known.was_ours(known) {
-                    // The calling member knows an outdated process of this node, although it once knew a later one. So that member runs on
-                    // an old copy of its data folder.
+                    // The caller has recorded the instance id of an old process of this node, although the caller had already recorded a
+                    // newer one before. So the caller runs on an old copy of its data folder.
                     return Err(Refusal::OlderCopy { node: caller });
                 }
                 let refusal = Refusal::OlderCopy { node: self.node };
@@ -86,9 +88,8 @@ impl Shared {
         self.known.introduce(caller, known, self.me.instance_id).await
     }
 
-    /// Handles a rejection from member `by` that concerns this node's identity. If this node is not admitted yet and the member has
-    /// recorded another data folder for it, this node stops at once. An admitted node treats a single such rejection as a mistake of that
-    /// member.
+    /// Handles a rejection in which member `by` disputes this node's identity. Before this node is admitted, it stops at once if the member
+    /// has recorded another data folder for it. After admission, it treats a single such rejection as a mistake of that member.
     pub(super) fn told_of_me(&self, by: u64, refusal: &Refusal) {
         if !refusal.evicts(self.node) {
             return;
@@ -101,8 +102,8 @@ impl Shared {
             return;
         }
         if matches!(refusal, Refusal::Shortened { .. } | Refusal::Level { .. }) {
-            // One report is enough here. A member that runs on an old copy of its folder can report a log index or feature level that is
-            // too low, but never one that is too high.
+            // One member's report is enough to evict this node in these two cases. Even if that member runs on an old copy of its data
+            // folder, the log index or feature level that it reports can only be too low, never too high.
             self.evict(refusal);
             return;
         }

@@ -9,16 +9,18 @@
 //! Each process picks a random instance id. Counting starts is not enough, because a copy of a folder continues the count like the original.
 //!
 //! This node stores two things for each member: the member's instance id, and a list of this node's own instance ids that the member may
-//! have recorded. The list is short, because a new process of this node is introduced in three steps:
-//! 1. The member responds with [`Refusal::Introduce`] and the id that it knows.
-//! 2. This node stores that id and its current one.
-//! 3. The member records the new id.
+//! have recorded. The list stays short, because after a restart this node introduces its new instance id in three steps:
+//! 1. The member rejects this node's call with [`Refusal::Introduce`], which contains the instance id that the member has recorded for this
+//!    node.
+//! 2. This node durably stores the instance id that the member reported, together with its current instance id.
+//! 3. The member records this node's current instance id.
 //!
-//! The list grows only when a process dies between steps 2 and 3. A process that dies earlier leaves no trace on either side, so a node in
-//! a crash loop is never refused. When the list exceeds [`MAX_POSSIBLE`] ids, the oldest are dropped.
+//! This node's list of its own instance ids grows only when its process dies between steps 2 and 3. A process that dies earlier changes
+//! nothing on either side, so a node in a crash loop is never rejected. When the list exceeds [`MAX_POSSIBLE`] ids, the oldest are dropped.
 //!
-//! If a member knows this node by an instance id that this node's folder never had, then this node runs on an old copy of its folder. If
-//! the id is in `node.json` but was replaced long ago, then the member runs on an old copy of its own folder.
+//! The instance id that a member has recorded for this node shows which side runs on an old copy of its data folder. If this node's folder
+//! never had that id, this node runs on an old copy. If the id is in this node's `node.json` but was replaced long ago, the member runs on
+//! an old copy.
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -37,9 +39,11 @@ use crate::folder::{self, Folder, WeakLock};
 
 /// Maximum size of `peers.json`, in bytes. The file describes only a few members.
 const MAX_FILE: u64 = 1 << 20;
-/// Maximum number of members that are remembered, which bounds the size of the file. The CA's certificates already limit the possible ids.
+/// Maximum number of members that are recorded in `peers.json`, which bounds the size of that file. The number is also limited in practice,
+/// because each node id needs a certificate from the cluster's CA.
 const MAX_KNOWN: usize = 1024;
-/// Maximum number of this node's instance ids that are stored for one member. Normally there are two.
+/// Each start of this node creates an instance id. This is the maximum length of the list of such ids that one member may have recorded.
+/// The list normally has two ids.
 pub(crate) const MAX_POSSIBLE: usize = 16;
 
 /// Identifies one process of a node: the id of its data folder, the number of times that the folder was opened, and the random id of the
@@ -52,11 +56,12 @@ pub(crate) struct Instance {
     pub(crate) instance_id: Uuid,
 }
 
-/// Identity that a member presents.
+/// The identity that another member presents in its messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PresentedIdentity {
     pub(crate) instance: Instance,
-    /// The member's instance ids that this node may have recorded. `None` if the member runs an older version that does not store them.
+    /// The instance ids of the member's current and earlier processes that, according to the member, this node may have recorded. `None` if
+    /// the member runs an older version that does not track them.
     pub(crate) past: Option<Vec<Uuid>>,
 }
 
@@ -64,7 +69,7 @@ pub(crate) struct PresentedIdentity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RecordedIdentity {
     instance: Instance,
-    /// Whether the member's version stores which of its instance ids the other members may have recorded.
+    /// Whether the member runs a version that tracks its own instance ids, and lists them in `PresentedIdentity::past`.
     keeps: bool,
 }
 
@@ -79,7 +84,8 @@ struct Entry {
     acked: Option<AckedIndex>,
 }
 
-/// An [`Entry`] in the file. The first three fields are all set or all missing.
+/// The form in which an [`Entry`] is stored in `peers.json`. The fields `folder`, `start` and `instance_id` are either all set or all
+/// missing.
 #[derive(Serialize, Deserialize)]
 struct StoredEntry {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -138,7 +144,8 @@ enum IdentityCheck {
     Same,
     /// The member is new, or runs a later process on the same folder. Its identity must be recorded.
     Note,
-    /// Like `Note`, but the member must first store the instance id that this node has recorded for it so far.
+    /// The member is new or has restarted, but its identity cannot be recorded yet. The member must first store the instance id that this
+    /// node has recorded for it so far.
     Introduce,
     OtherFolder,
     OlderCopy,
@@ -146,7 +153,8 @@ enum IdentityCheck {
 }
 
 fn judge(known: Option<&RecordedIdentity>, found: &PresentedIdentity) -> IdentityCheck {
-    // An older version that does not store instance ids cannot introduce its new process.
+    // Before a member's new instance id is recorded, the member must list that id in `past`. Older versions send no such list, so their new
+    // id is recorded at once.
     let later = match &found.past {
         Some(past) if !past.contains(&found.instance.instance_id) => IdentityCheck::Introduce,
         _ => IdentityCheck::Note,
@@ -166,7 +174,7 @@ fn judge(known: Option<&RecordedIdentity>, found: &PresentedIdentity) -> Identit
     } else if *keeps || !past.is_empty() {
         IdentityCheck::OlderCopy
     } else {
-        // The member did not store instance ids when it was recorded, so only the start counts can be compared.
+        // When the member's identity was recorded, its version did not track instance ids. So only the number of starts can be compared.
         match instance.start.cmp(&found.instance.start) {
             Ordering::Less => later,
             Ordering::Equal => IdentityCheck::Doubled,
@@ -276,7 +284,7 @@ impl KnownPeers {
         self.entries.lock().get(&node).map(|entry| entry.ours.clone()).unwrap_or_default()
     }
 
-    /// Whether `instance_id` belongs to a recent process of this folder.
+    /// Whether `instance_id` belongs to one of the recent processes that opened this node's data folder.
     pub(crate) fn was_ours(&self, instance_id: Uuid) -> bool {
         self.instance_ids.contains(&instance_id)
     }
@@ -312,7 +320,8 @@ impl KnownPeers {
         self.change(writing, node, |entry| entry.met = Some(met)).await
     }
 
-    /// Stores that member `node` has recorded this node's instance id `known`, and may record `instance_id` from now on. Durable on return.
+    /// Durably stores which of this node's instance ids member `node` may have recorded: `known`, which the member has reported, and the
+    /// current id `instance_id`.
     ///
     /// # Errors
     /// `peers.json` cannot be written.
@@ -348,7 +357,8 @@ impl KnownPeers {
         self.change(writing, node, |entry| entry.acked = Some(acked)).await
     }
 
-    /// Changes an entry and writes the file, under the write lock. The write completes even if the caller's future is dropped.
+    /// Changes what is stored about one member and writes `peers.json`, under the write lock. The write completes even if the caller's
+    /// future is dropped.
     async fn change(
         &self,
         writing: tokio::sync::OwnedMutexGuard<()>,
@@ -382,7 +392,8 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Checks a member's identity. Returns `true` if nothing has to be stored.
+    /// Checks a member's identity. Returns `true` if this identity is already recorded, and `false` if it is valid but must still be
+    /// recorded.
     fn admit(&self, node: u64, found: &PresentedIdentity) -> Result<bool, Refusal> {
         let known = self.entries.lock().get(&node).and_then(|entry| entry.met);
         match judge(known.as_ref(), found) {

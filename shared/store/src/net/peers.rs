@@ -38,10 +38,11 @@ use crate::level::Levels;
 use crate::log::EntryId;
 use crate::raft::{ScaledClock, Timings};
 
-/// A connection counts as dead if it has had no response and no progress for this many durations of the leader's lease.
+/// A connection counts as dead if it has had no response and has transferred no bytes for `DEAD_AFTER` times the duration of the leader's
+/// lease.
 const DEAD_AFTER: u32 = 3;
 
-/// One member as this node sees it.
+/// The status of another member of the Raft group, as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerStatus {
     pub address: String,
@@ -67,10 +68,11 @@ pub(crate) struct Shared {
     pub(crate) known: KnownPeers,
     /// Last entry of this node's log when it was opened.
     log_end: Option<EntryId>,
-    /// The feature levels that this node supports. The field `level` is the group's level as far as this node knows. The field `announced`
-    /// holds the levels that the other members support.
+    /// The feature levels that this node supports.
     levels: Levels,
+    /// The feature level of the Raft group, as far as this node knows.
     level: watch::Receiver<u32>,
+    /// For each other member: the feature levels that it supports.
     pub(crate) announced: watch::Sender<BTreeMap<u64, Levels>>,
     pub(crate) acked: AckedIndexes,
     pub(crate) roster: Roster,
@@ -80,9 +82,10 @@ pub(crate) struct Shared {
     /// When this node last accepted a message of a leader.
     pub(crate) leader_heard: Mutex<Option<Instant>>,
     pub(crate) apply_lag: ApplyLag,
-    /// Whether this node has stopped sending leader messages, although Raft still considers it the leader. See `background::check_quorum`.
+    /// Whether this node has stopped sending heartbeats and appends, although openraft still considers it the leader. See
+    /// `background::check_quorum`.
     pub(crate) muted: AtomicBool,
-    /// Whether this leader has started a leadership transfer. It then sends no leader messages until another node leads.
+    /// Whether this leader has started a leadership transfer. It then sends no heartbeats or appends until another node is the leader.
     pub(crate) replaced: AtomicBool,
     pub(crate) disks: Disks,
     /// The newest entry that this leader has reported to a follower as committed. The follower may serve that entry at once, even if this
@@ -131,7 +134,7 @@ pub(crate) struct Parts {
     pub(crate) roster: Roster,
     pub(crate) admitted: bool,
     pub(crate) addresses: BTreeMap<u64, String>,
-    /// Addresses that override the ones that other members report.
+    /// Member addresses from the `dial` setting of the configuration. They take precedence over the addresses that other members report.
     pub(crate) detours: BTreeMap<u64, String>,
     pub(crate) identity: Arc<Identity>,
     pub(crate) message_limit: usize,
@@ -397,10 +400,10 @@ impl Shared {
         self.dial.refused(node, refusal);
     }
 
-    /// Checks that this node may send leader messages.
+    /// Checks that this node may still send the messages of a leader, such as heartbeats and appends.
     ///
     /// # Errors
-    /// This node has stopped acting as leader (it is muted).
+    /// This node has stopped acting as leader (`muted` is set).
     pub(crate) fn may_lead(&self) -> Result<(), CallError> {
         if self.muted.load(Ordering::Acquire) {
             return Err(CallError::Unreachable(
@@ -496,7 +499,8 @@ impl Shared {
     }
 
     async fn hear_unnoted(&self, node: u64, answer: peer::Answer) -> Result<Bytes, CallError> {
-        // Check the sender's identity only for a successful response. A rejection may come from a node that this node does not know.
+        // Check the sender's identity only if the response is a success. A rejection is accepted without the check, because its sender may
+        // be unknown to this node.
         match answer.result {
             Some(AnswerResult::Payload(payload)) => {
                 let checked = self.check_answer(node, answer.from).await;

@@ -63,8 +63,8 @@ pub enum Refusal {
     /// Two processes run on copies of one data folder.
     #[error("node {node} runs twice, on copies of one data folder: stop one of them for good")]
     Doubled { node: u64 },
-    /// The node is new, or has just restarted. The rejecting member records the node's new process only after the node has stored the
-    /// instance id in `known`.
+    /// The node is new or has just restarted, so the rejecting member does not know its current instance id. The node must durably store
+    /// the id in `known`, and then retry. Only then does the member record the current id.
     #[error("node {node} has just started and introduces itself")]
     Introduce {
         node: u64,
@@ -133,8 +133,8 @@ impl Refusal {
             | Self::Shortened { node: it, .. }
             | Self::Doubled { node: it }
             | Self::HasLeft { node: it, .. } => *it == node,
-            // Evict a node only if its version is too old for the group's level. If its version is too new for the reported level, the
-            // reporting node may be the outdated one.
+            // Evict a node only if its version is too old for the group's feature level. If its version is too new for the reported level,
+            // the member that reported the level may have outdated information.
             Self::Level { node: it, level, max, .. } => *it == node && level > max,
             _ => false,
         }

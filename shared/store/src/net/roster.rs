@@ -1,7 +1,8 @@
 //! The members of the group, as far as this node knows. Only their calls are accepted: a certificate of the cluster alone is not enough.
 //!
-//! After an outage, a node's log may not list a member that was added meanwhile and is now the leader. So two more kinds of nodes count as
-//! members: the configured ones, and the ones that other members list in their hello messages.
+//! After an outage, this node's log may not list a member that was added meanwhile and is now the leader. So besides the members in the
+//! log, two more kinds of nodes count as members: the nodes in this node's configuration, and the nodes that other members list in `Hello`
+//! messages.
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::RwLock;
@@ -10,7 +11,7 @@ use ursa_state::HistoryId;
 
 use super::{Peers, Refusal};
 
-/// The known members.
+/// The members of the Raft group, as far as this node knows.
 #[derive(Debug)]
 pub(crate) struct Roster {
     node: u64,
@@ -24,7 +25,8 @@ pub(crate) struct Roster {
 struct State {
     /// The members in the newest membership entry of the log, committed or not.
     effective: BTreeSet<u64>,
-    /// The nodes that have left the group. They count as removed once the membership in the log no longer lists them.
+    /// The nodes that are recorded as having left the Raft group. Such a node counts as removed only when the log's newest membership entry
+    /// no longer lists it.
     left: BTreeSet<u64>,
     history: HistoryId,
     /// For each other member: the list of members that it has reported.
@@ -44,7 +46,7 @@ impl Roster {
         }
     }
 
-    /// Sets the other members.
+    /// Replaces the set of all members except this node.
     pub(crate) fn set_others(&self, now: BTreeSet<u64>) {
         self.others.send_if_modified(|others| {
             let changed = *others != now;
@@ -71,7 +73,7 @@ impl Roster {
         }
     }
 
-    /// Sets the members from the log.
+    /// Stores the members that are listed in the newest membership entry of the Raft log.
     pub(crate) fn set_effective(&self, members: BTreeSet<u64>) {
         self.state.write().effective = members;
     }
@@ -88,7 +90,7 @@ impl Roster {
         state.left.contains(&node) && !state.effective.contains(&node)
     }
 
-    /// Sets the members that `by` reports.
+    /// Stores the list of group members that member `by` has reported.
     pub(crate) fn set_reported(&self, by: u64, members: BTreeSet<u64>) {
         self.state.write().told.insert(by, members);
     }

@@ -1,5 +1,5 @@
-//! Measures the round-trip times between the members, and computes the factor by which the Raft timings must be scaled. It reads no clock: the
-//! caller passes the time.
+//! Measures the round-trip times between the members, and computes the factor by which the Raft timings must be scaled. This module reads
+//! no clock: the caller passes the current time.
 //!
 //! Each node reports its longest round trip in every message. So all nodes choose the same scale without a leader, and without an entry in the log.
 use std::collections::{BTreeMap, VecDeque};
@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The round-trip time is the shortest duration among this many consecutive calls. That filters out a lost packet, a new connection or a
-/// paused process, which delay fewer calls.
+/// Number of consecutive calls from which the round-trip time is estimated. The shortest call counts. This filters out short disturbances,
+/// such as a lost packet, a new connection or a paused process.
 const SAMPLES: usize = 3;
-/// How long a measured round trip stays valid. It is also how long the timings stay scaled up after that was last needed. Members exchange
-/// hello messages every 2 s.
+/// How long a measured round-trip time stays valid. After the round-trip times have dropped, the Raft timings also stay scaled up for this
+/// long. Members measure the round-trip time at least every 2 s, with `Hello` messages.
 const MEMORY: Duration = Duration::from_secs(10);
 /// Number of round trips that the leader's lease must cover. The last acknowledged heartbeat is up to two round trips old, and a lost
 /// packet adds one more. A follower learns of the acknowledgement another two round trips later.
 const ROUND_TRIPS_PER_LEASE: u32 = 5;
-/// The part of a lease that does not depend on distance: Linux waits at least 200 ms before it sends a lost packet again (`TCP_RTO_MIN`).
+/// The fixed part of the minimum leader lease, which is added to the part that depends on the round-trip time. It covers one TCP
+/// retransmission: Linux waits at least 200 ms before it resends a lost packet (`TCP_RTO_MIN`).
 const RETRANSMISSION: Duration = Duration::from_millis(250);
 /// The maximum factor by which the timings are scaled. With the default timings, it is enough for a round trip of 850 ms.
 const MAX_SCALE: u32 = 10;
@@ -34,7 +35,7 @@ struct Member {
 #[derive(Debug, Default)]
 pub(crate) struct RoundTrips {
     members: BTreeMap<u64, Member>,
-    /// The current factor for the Raft timings, and when that factor was last needed.
+    /// The current factor for the Raft timings, and the last time at which the round-trip times required a factor this high.
     scale: Option<(u32, Instant)>,
 }
 
@@ -80,7 +81,8 @@ impl RoundTrips {
         recent.map(|(longest, _)| longest).fold(self.own_longest(now), Duration::max)
     }
 
-    /// Returns the factor by which to scale timings whose base lease is `lease`. The factor rises at once, but falls only after [`MEMORY`].
+    /// Returns the factor by which the Raft timings must be scaled. `lease` is the leader's lease without scaling. The factor rises at
+    /// once, but falls only after [`MEMORY`].
     pub(crate) fn scale(&mut self, lease: Duration, now: Instant) -> u32 {
         let needed = lease_for(self.longest(now));
         let needed = (1..MAX_SCALE).find(|scale| lease * *scale >= needed).unwrap_or(MAX_SCALE);

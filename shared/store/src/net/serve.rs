@@ -1,8 +1,9 @@
 //! The listener for the other members.
 //!
 //! Every request needs a certificate of this cluster that names a node. Handlers find that node as [`PeerNode`] in the request's
-//! extensions. Only members can call the other services on this listener, and their streams end when the member leaves the group. The
-//! store's own handlers check the membership themselves, so that they can return the reason for a rejection.
+//! extensions. The listener also serves gRPC services that are not part of the store. Only members can call those services, and their
+//! streams end when the member leaves the group. The store's own handlers check the membership themselves, so that they can return the
+//! reason for a rejection.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,7 +32,7 @@ pub struct PeerNode {
     pub id: u64,
 }
 
-/// Limits of the listener.
+/// Connection and stream limits of the listener for the other members.
 pub(crate) fn limits() -> Limits {
     Limits {
         max_concurrent_streams: MAX_STREAMS,
@@ -52,7 +53,7 @@ pub(crate) fn identified(ours: Router, others: Router, peers: &Peers) -> Router 
 }
 
 async fn members_only(State(peers): State<Peers>, request: Request, next: Next) -> Response {
-    // Set by the `identify` layer, which is outside of this one.
+    // The `identify` middleware runs before this one, and inserts the `PeerNode` extension.
     let Some(PeerNode { id }) = request.extensions().get::<PeerNode>().copied() else {
         return refused(UNAUTHENTICATED, "");
     };

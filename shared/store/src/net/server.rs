@@ -1,6 +1,6 @@
 //! Handles the calls of other nodes. Before a call's content is read, these are checked in order: certificate, membership, target node id,
-//! history id and data folder. A node that has not been admitted responds only to hello messages, so it neither votes nor acknowledges
-//! anything.
+//! history id and data folder. A node that has not been admitted to the group responds only to `Hello` calls, so it neither votes nor
+//! acknowledges anything.
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,10 +27,11 @@ use crate::store::{Inner, Store};
 
 /// Maximum time to process a call from another node.
 const LONGEST: Duration = Duration::from_secs(60);
-/// Maximum time for which one join request waits for admission. The joining node then asks again.
+/// Maximum time for which the server holds a request to join the group, while the joining node is not admitted yet. The joining node then
+/// sends the request again.
 const JOINING: Duration = Duration::from_secs(8);
 
-/// The gRPC service.
+/// The gRPC service that handles the calls of other Raft nodes.
 #[derive(Clone)]
 pub(crate) struct Service {
     peers: Peers,
@@ -41,7 +42,7 @@ pub(crate) struct Service {
     ending: CancellationToken,
 }
 
-/// The preconditions of a call.
+/// The conditions that the caller and this node must meet before a call is handled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Needs {
     Nothing,
@@ -64,7 +65,7 @@ impl Service {
     async fn check(&self, certified: Option<PeerNode>, call: &Call, needs: Needs) -> Result<Store, Refusal> {
         let shared = &self.peers.shared;
         let sender = call.from.as_ref().ok_or_else(|| malformed("a call without a sender"))?;
-        // The outer layer rejects every call without a certificate.
+        // This error should not occur, because the listener's middleware has already rejected calls without a certificate.
         let is = certified.ok_or_else(|| malformed("a call without a certificate"))?.id;
         if is != sender.node {
             return Err(Refusal::OtherCertificate { says: sender.node, is });

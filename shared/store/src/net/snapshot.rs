@@ -41,7 +41,7 @@ struct Reader {
     head: Option<Call>,
     peers: Peers,
     pace: Ticker,
-    /// Bytes that may be sent before the next tick.
+    /// Number of bytes that the rate limit still allows before the next tick of its timer.
     allowed: usize,
 }
 
@@ -110,7 +110,7 @@ pub(crate) async fn id(disk: &Arc<dyn Disk>, file: &Arc<dyn DiskFile>, size: u64
     .await
 }
 
-/// Asks how much of this file has arrived.
+/// Asks member `node` how many bytes of the snapshot file `id` it has already received.
 ///
 /// # Errors
 /// See [`CallError`].
@@ -121,7 +121,7 @@ pub(crate) async fn arrived(peers: &Peers, node: u64, id: &str, size: u64) -> Re
             let have: SnapshotHave = wire::decode(&answer).map_err(CallError::InvalidResponse)?;
             Ok(if have.offset < size { have.offset } else { 0 })
         }
-        // The follower may run an older version without this call, so start from the beginning.
+        // The follower may run an older version that cannot report its progress, so send the snapshot from the beginning.
         Err(CallError::Broken(_)) => Ok(0),
         Err(error) => Err(error),
     }

@@ -1,5 +1,5 @@
-//! Mutual TLS 1.3 between nodes. Both sides need a certificate of the cluster's CA that names a node in a URI, so rustls gets its own
-//! verifiers here. `ursa_pki::node` makes the certificates.
+//! Mutual TLS 1.3 between nodes. Both sides need a certificate from the cluster's CA that names a node in a URI. This module implements
+//! custom rustls verifiers to check that URI. `ursa_pki::node` creates the certificates.
 //!
 //! - Only two nodes of the same cluster can connect, and a client accepts only the node that it meant to call.
 //! - A renewed certificate is used from the next handshake on. An invalid certificate never replaces a working one.
@@ -164,7 +164,8 @@ impl Identity {
             outcome => {
                 let reason = outcome.err().unwrap_or_else(|| "it is another node's".to_owned());
                 tracing::error!(reason, "the renewed node certificate cannot be used, the previous one stays in use");
-                // Remember the invalid certificates as the source, so that they are not parsed again.
+                // Keep using the previous certificates. But store the invalid input in `from`, so that it is not parsed again at each
+                // handshake.
                 Arc::new(Loaded {
                     from: newest,
                     certified: current.certified.clone(),

@@ -86,7 +86,7 @@ fn answer(carried: Result<Bytes, TransportError>) -> Result<Response<Answer>, St
 }
 
 impl Store {
-    /// Answers calls of other nodes without a network listener.
+    /// Returns a `Listener` with which a simulation passes calls of other nodes to this store, without a network.
     pub fn listener(&self) -> Listener {
         Listener {
             routes: self.peer_routes(&CancellationToken::new()),

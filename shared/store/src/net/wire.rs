@@ -15,7 +15,7 @@ use crate::log::{EntryId, Vote};
 
 /// The encoding version that this program writes.
 const VERSION: u8 = 1;
-/// Length of term, index and size before each entry.
+/// Size in bytes of the prefix before each log entry in an append message. The prefix holds the entry's term, index and size.
 const ENTRY_HEAD: usize = 20;
 /// Maximum number of entries in one request. The leader sends at most 300.
 const MAX_ENTRIES: u32 = 100_000;
@@ -114,20 +114,21 @@ pub(crate) struct Installed {
     pub(crate) vote: Vote,
 }
 
-/// Head of a forwarded proposal. The encoded proposal follows, as in the log.
+/// The header of a proposal that is forwarded to the leader. In the message, the proposal follows this header, in the same encoding as in
+/// the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProposeHead {
-    /// Milliseconds for which the caller waits.
+    /// How long the caller waits for the response, in milliseconds.
     pub(crate) wait_ms: u64,
     /// Whether the receiver should forward the proposal, because the caller cannot reach the leader. A proposal is relayed at most once.
     #[serde(default)]
     pub(crate) relay: bool,
 }
 
-/// Asks for a read barrier.
+/// A request for a read barrier: the log entry that a node must have applied before it serves a linearizable read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BarrierCall {
-    /// Milliseconds for which the caller waits.
+    /// How long the caller waits for the response, in milliseconds.
     pub(crate) wait_ms: u64,
     /// Whether the receiver should forward the request to the leader, as in [`ProposeHead`].
     #[serde(default)]
@@ -180,7 +181,7 @@ pub(crate) enum Barrier {
     },
 }
 
-/// The content of a hello message from a node that is about to found a group. Hello messages from other nodes are empty.
+/// The content of the `Hello` request that a node sends when it is about to found a Raft group. All other `Hello` requests have no content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     /// The members in the sender's configuration.
@@ -188,8 +189,8 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
-    /// Checks that `node` founds the same group as the sender of this hello. `theirs` is the list of members in the configuration of
-    /// `node`.
+    /// Checks that member `node` is configured with the same members as the sender of this `Hello`. `theirs` is the list of members in the
+    /// configuration of `node`.
     ///
     /// # Errors
     /// [`Refusal::OtherMembers`], from the point of view of the node that sent this hello.
@@ -252,7 +253,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     }
 }
 
-/// Encodes version, length of the JSON, JSON, and `rest`.
+/// Encodes a message in this order: the version byte, the length of the JSON, `head` as JSON, and the raw bytes `rest`.
 pub(crate) fn encode_with(head: &impl Serialize, rest: &[u8]) -> Bytes {
     let json = serde_json::to_vec(head).unwrap_or_default();
     let mut bytes = BytesMut::with_capacity(5 + json.len() + rest.len());

@@ -27,11 +27,11 @@ fn malformed(reason: impl std::fmt::Display) -> Refusal {
     }
 }
 
-/// Handles an append or heartbeat. If the Raft core accepts the leader, this node adopts the leader's time of last contact with a majority
-/// as its own.
+/// Handles an append or heartbeat. The message says when the leader last had contact with a majority. If the Raft core accepts the leader,
+/// this node records that time as its own last contact with a majority.
 ///
-/// If `closed` is set, the disk has no space for log entries, and this function rejects them. In the Raft core they would wait for the
-/// disk, and block the votes that are queued behind them.
+/// If `closed` is set, the disk has no space for log entries, and this function rejects an append that carries entries. Otherwise the
+/// entries would wait for disk space inside the Raft core, and block the votes that are queued behind them.
 pub(crate) async fn append(store: &Store, shared: &Shared, closed: Option<String>, payload: &Bytes) -> Result<Bytes, Refusal> {
     let raft = &store.inner().raft;
     let (head, rest) = wire::decode_with::<AppendHead>(payload)?;

@@ -33,9 +33,9 @@ pub struct Timings {
     /// Whether `heartbeat`, `election_min` and `election_max` grow with the round-trip times between the members (`net::round_trips`). The
     /// default is true.
     pub adaptive: bool,
-    /// Number of entries between two snapshots. The default is 20,000. At 1 KiB each, that is about 20 MiB of log, which takes a second to
-    /// replay at startup. A large snapshot is written less often: the interval grows up to five times while the last snapshot is larger
-    /// than half of the log written since.
+    /// Number of log entries between two snapshots. The default is 20,000. At 1 KiB each, that is about 20 MiB of log, which takes a second
+    /// to replay at startup. Large snapshots are written less often: the next snapshot is postponed while the last one is larger than half
+    /// of the log that was written after it. The interval can grow to at most five times this value.
     pub snapshot_every: u64,
 }
 
@@ -93,9 +93,9 @@ pub(crate) fn config(timings: &Timings) -> Config {
         // Without pre-vote, a partitioned node deposes a healthy leader when it reconnects. That happened in 24 of 24 measured cases without
         // pre-vote, and in 0 of 54 with it.
         enable_pre_vote: Some(true),
-        // A restarted leader must win a new term. It may have committed an entry that two followers had stored, but its own disk had not.
-        // If a power loss then destroyed its copy and it continued in the same term, it would write a different entry at that index. A new
-        // term costs one election, which a single-node group starts at once (see `store`).
+        // A restarted leader must not continue in its old term. It may have committed an entry that two followers had stored, but that was
+        // not yet on its own disk. After a power loss it would lack that entry, and would write a different entry with the same term and
+        // index. Starting a new term costs one election, which a single-node group starts at once (see `store`).
         enable_leader_restore: Some(false),
         // This timeout counts from the last byte that was sent (`net::snapshot`). The default of 200 ms is only suitable for tests.
         install_snapshot_timeout: 120_000,
@@ -105,7 +105,8 @@ pub(crate) fn config(timings: &Timings) -> Config {
         snapshot_policy: SnapshotPolicy::LogsSinceLast(timings.snapshot_every),
         // A new member counts as caught up when it lags by at most this many entries.
         replication_lag_threshold: timings.snapshot_every.saturating_mul(2),
-        // openraft would purge up to the newest snapshot. The store purges up to the previous one itself (see `background`).
+        // Disable openraft's own log purging, which would purge up to the newest snapshot. The store purges the log itself, and only up to
+        // the second-newest snapshot (see `background`).
         max_in_snapshot_log_to_keep: u64::MAX,
         purge_batch_size: 1024,
         // Limit the number of proposals that are queued in the Raft core. Further proposals wait in the calling task, where they have a

@@ -1,14 +1,14 @@
 //! Detects a log that has lost its last entries. A node records outside of the log which entries and which vote it has acknowledged to
 //! other nodes. It does not start if the log lacks any of them. This record, called the *note*, is the file `confirmed` in the data folder.
 //!
-//! - The note names only entries and votes that were durable in the log when the note was written.
-//! - Before Raft truncates the log, the note is durably set back to the new end of the log.
-//! - Other writes of the note are not synced, so they cost almost nothing.
+//! - The `confirmed` file records only entries and votes that were already durable in the log when the file was written.
+//! - Before Raft truncates the log, the last entry in the `confirmed` file is durably lowered to the new end of the log.
+//! - All other writes of the `confirmed` file are not synced, so they cost almost nothing.
 //!
-//! The file has two slots that are written alternately. Each has a sequence number and a checksum, so an incomplete write loses only the
-//! newest note. The note survives a crash of the process, but a power loss may undo the updates since its last sync. The log loses nothing
-//! in that case, because it was synced before anything was acknowledged. If the note is outdated, the other members still know what this
-//! node has acknowledged, see `net::acked`.
+//! The `confirmed` file has two slots that are written alternately. Each slot has a sequence number and a checksum, so an incomplete write
+//! loses only the newest record. The file survives a crash of the process, but a power loss may undo the updates since its last sync. The
+//! log loses nothing in that case, because it was synced before anything was acknowledged. If the file is outdated, the other members still
+//! know what this node has acknowledged, see `net::acked`.
 //!
 //! "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018) explains why lost entries must be distinguished from entries that were
 //! never written.
@@ -25,16 +25,17 @@ use crate::log::{EntryId, LogState, Vote};
 
 const NAME: &str = "confirmed";
 const MAGIC: &[u8; 4] = b"UCF1";
-/// Length of a slot: checksum, magic, number, entry, vote.
+/// Size in bytes of one of the two slots in the `confirmed` file. A slot holds a checksum, a magic number, a sequence number, the last
+/// acknowledged entry and the vote.
 const SLOT: usize = 64;
-/// Offsets of the slots. They are in different sectors, because a disk writes a sector as a whole.
+/// Byte offsets of the two slots in the `confirmed` file. The slots are in different sectors, because a disk writes a sector as a whole.
 const SLOTS: [u64; 2] = [0, 4096];
 const MAX_FILE: u64 = 64 << 10;
 
 /// The content of the `confirmed` file: the last entry and the vote that this node has confirmed to others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Note {
-    /// A sequence number that increases with every write of the note.
+    /// A sequence number that increases with every write of the `confirmed` file.
     number: u64,
     last: Option<EntryId>,
     vote: Option<Vote>,
@@ -84,7 +85,8 @@ impl Note {
         })
     }
 
-    /// Describes the confirmed entries or vote that are missing from this log. Returns `None` if nothing is missing.
+    /// Compares `log` with the last entry and the vote that this node has acknowledged to other nodes. Returns a description of what the
+    /// log has lost, or `None` if nothing is missing.
     fn lacking(&self, log: &LogState) -> Option<String> {
         let name = |last: Option<EntryId>| last.map_or_else(|| "none".to_owned(), |id| format!("those up to {id}"));
         if self.last > log.last {
@@ -103,8 +105,8 @@ impl Note {
 #[derive(Debug)]
 struct State {
     note: Note,
-    /// A counter that increases whenever Raft truncates the log. Entries that were submitted in an earlier epoch are no longer recorded in
-    /// the `confirmed` file.
+    /// A counter that increases whenever Raft truncates the log. If an entry was submitted before a truncation and becomes durable after
+    /// it, its epoch is outdated, and the entry is not recorded in the `confirmed` file.
     epoch: u64,
 }
 
@@ -186,13 +188,14 @@ impl Confirmed {
         Ok(())
     }
 
-    /// Epoch to pass to [`Confirmed::has`] for entries that are submitted to the log now.
+    /// Returns the current epoch, a counter of the log's truncations. Read it when you submit entries to the log, and pass it to
+    /// [`Confirmed::has`] once they are durable.
     pub(crate) fn epoch(&self) -> u64 {
         self.state.lock().epoch
     }
 
-    /// Records that the log durably has the entries up to `last`, which were submitted at `epoch`. This is fast, because the write stays in the
-    /// page cache.
+    /// Records in the `confirmed` file that the entries up to `last` are durable in the log. `epoch` is the result of `epoch()` from when
+    /// the entries were submitted. This call is fast, because it does not sync the file.
     pub(crate) fn has(&self, epoch: u64, last: EntryId) {
         let mut state = self.state.lock();
         if state.epoch == epoch && state.note.last < Some(last) {
@@ -231,7 +234,8 @@ impl Confirmed {
         }
         self.write(&mut state, |note| note.last = to)?;
         drop(state);
-        // Hide the error kind, so that the caller does not retry it as a full disk. A failed sync must never be retried.
+        // Wrap the error to hide its kind, so that the caller does not treat it as a full disk and retry. A failed sync must never be
+        // retried.
         self.file.sync_data().map_err(io::Error::other)
     }
 
@@ -315,7 +319,8 @@ mod tests {
         let before = confirmed.epoch();
         confirmed.has(before, id(2, 7));
         confirmed.lower(Some(id(2, 4))).unwrap();
-        // This entry was submitted before the truncation and becomes durable only now, so the truncation removed it.
+        // This entry was submitted before the truncation, but is reported as durable only after it. The truncation has removed the entry,
+        // so it must not be recorded.
         confirmed.has(before, id(2, 9));
         drop(confirmed);
         let disk = disk.power_loss();
@@ -358,7 +363,7 @@ mod tests {
         open(&disk, &log(None, None)).unwrap();
     }
 
-    /// Later versions must read this format.
+    /// Checks the exact bytes of the `confirmed` file, which later versions must still be able to read.
     #[test]
     fn golden_note() {
         let note = Note {

@@ -1,7 +1,8 @@
 //! openraft's state machine on top of `ursa-state`, and the builder of its snapshots.
 //!
-//! - Proposals are answered after the new [`View`] was published, so a caller finds the effect of its write in the newest view.
-//! - There is one view per batch of entries, and never one with half of a changeset.
+//! - A proposal gets its response only after the new [`View`] (a read-only version of the state) was published. So a caller always finds
+//!   the effect of its write in the newest view.
+//! - The state machine publishes one view for each batch of log entries. A view never contains only a part of a changeset.
 //! - A snapshot is built from a clone of the persistent maps, while the store keeps running. [`SnapshotPolicy`] decides when.
 use std::io;
 use std::sync::Arc;
@@ -34,14 +35,14 @@ const BATCH: usize = 256;
 /// space becomes free.
 const NO_SPACE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(10));
 
-/// The state machine.
+/// Ursa's implementation of openraft's state machine. It applies committed log entries to the state.
 pub(crate) struct Machine {
     state: State,
     applied: Option<EntryId>,
     members: StoredMembershipOf<TypeConfig>,
     snapshots: Arc<Snapshots>,
     views: watch::Sender<View>,
-    /// Newest entry whose effect is in the newest view.
+    /// The newest log entry that has been applied and published to readers.
     seen: watch::Sender<Option<EntryId>>,
     disk: Arc<dyn disk::Disk>,
     noted: LevelFile,
@@ -50,7 +51,7 @@ pub(crate) struct Machine {
     policy: SnapshotPolicy,
     snapshot_requests: Arc<SnapshotRequests>,
     ended: Ended,
-    /// Whether nothing has been applied since the start.
+    /// Whether no log entry has been applied since the process started. Only the deliberate bugs that test the simulation use this flag.
     #[cfg(feature = "defects")]
     fresh: bool,
 }
@@ -110,7 +111,7 @@ impl Machine {
         self.views.subscribe()
     }
 
-    /// The newest entry whose effect is in the newest view.
+    /// Returns a watch of the newest log entry that has been applied and published to readers.
     pub(crate) fn applied(&self) -> watch::Receiver<Option<EntryId>> {
         self.seen.subscribe()
     }
@@ -153,7 +154,8 @@ impl Machine {
         }
     }
 
-    /// Stores the feature level of data that is about to be written without going through the log.
+    /// Durably stores `level` as the data folder's feature level. Call it before you write data of that level by another way than through
+    /// the Raft log.
     ///
     /// # Errors
     /// Fails if this program does not support the level, or on a disk error.
@@ -270,7 +272,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder> {
         let snapshots = self.snapshots.clone();
         let last = disk::run(&*self.disk, move || Ok(snapshots.newest_size())).await;
-        // If the size of the last snapshot cannot be read, a new one is made.
+        // If the size of the last snapshot cannot be read, it counts as 0, so the new snapshot is not postponed.
         let wanted = self.snapshot_requests.now.swap(false, Ordering::AcqRel) || force;
         if !wanted && !self.policy.is_now(last.unwrap_or_default()) {
             return None;
@@ -305,7 +307,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, _: &SnapshotMetaOf<TypeConfig>, snapshot: RaftSnapshot) -> Result<(), io::Error> {
-        // The metadata is read from the file, which has a checksum, and not taken from the sender.
+        // Ignore the snapshot metadata that openraft passes in. Read the metadata from the snapshot file instead, where a checksum protects
+        // it.
         let adopt = || {
             let (snapshots, snapshot) = (self.snapshots.clone(), snapshot.clone());
             move || snapshots.adopt(&snapshot)

@@ -21,12 +21,12 @@ pub(crate) struct GroupState {
     pub(crate) answering: BTreeSet<u64>,
     /// The voters that have not responded since this node became leader.
     pub(crate) unheard: BTreeSet<u64>,
-    /// Index up to which each member's log is known to match.
+    /// For each member: the highest index up to which its log is known to match the leader's log.
     pub(crate) matched: BTreeMap<u64, u64>,
     pub(crate) last: u64,
 }
 
-/// Why a change was not made.
+/// Why a change of the Raft membership failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Failed {
     NotLeader(Option<u64>),
@@ -45,7 +45,7 @@ pub(crate) enum Step {
     Set(u64, MemberAddress),
 }
 
-/// The current [`GroupState`]. A member counts as answering if it was heard within `patience`.
+/// Returns the current [`GroupState`]. A member is included in `answering` if it has responded within the duration `patience`.
 pub(crate) fn group_state(raft: &Raft, patience: Duration) -> GroupState {
     let metrics = raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
@@ -64,7 +64,8 @@ pub(crate) fn group_state(raft: &Raft, patience: Duration) -> GroupState {
     }
 }
 
-/// Waits until `node` has the entry at `index`, this node no longer leads, or the deadline passes. Returns whether the node has it.
+/// Waits until member `node` has the log entry at `index`, until this node is no longer the leader, or until the deadline. Returns whether
+/// member `node` has the entry.
 pub(crate) async fn caught_up(raft: &Raft, node: u64, index: u64, deadline: Deadline) -> bool {
     let mut metrics = raft.metrics();
     loop {
@@ -85,7 +86,7 @@ pub(crate) async fn caught_up(raft: &Raft, node: u64, index: u64, deadline: Dead
     }
 }
 
-/// Makes a change and waits until it is committed.
+/// Applies one change to the Raft membership, and waits until the change is committed.
 pub(crate) async fn change(raft: &Raft, step: Step, deadline: Deadline) -> Result<(), Failed> {
     let (change, retain) = match step {
         Step::AddLearner(node, peer) => (ChangeMembers::AddNodes(BTreeMap::from([(node, peer)])), true),

@@ -1,5 +1,5 @@
-//! Connects openraft to the log, the snapshots and the state of Ursa. Only this module uses its types. openraft does no file access, and no
-//! file contains anything in openraft's own encoding. The version is pinned exactly.
+//! Connects openraft to the log, the snapshots and the state of Ursa. Only this module uses openraft's types. openraft does no file access,
+//! and no file contains anything in openraft's own encoding. The dependency on openraft is pinned to an exact version.
 pub(crate) mod answers;
 mod config;
 mod confirmed;

@@ -27,7 +27,7 @@ use crate::net::wire::{AppendHead, Appended, Installed, SnapshotHead, Transfer, 
 use crate::net::{ConnectionClass, Peers, snapshot, wire};
 use crate::snapshot::{RaftSnapshot, Snapshots};
 
-/// Makes the connections, one per member and purpose.
+/// openraft's network factory. It creates a separate `Connection` for each member and each kind of traffic.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Factory {
     /// The other members, or `None` in a single-node group.
@@ -65,7 +65,7 @@ impl RaftNetworkFactory<TypeConfig> for Factory {
     }
 }
 
-/// Connection to one member for one purpose.
+/// A connection to one member, for one kind of Raft traffic, such as heartbeats or log entries.
 #[derive(Debug)]
 pub(crate) struct Connection {
     factory: Factory,
@@ -135,7 +135,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let shared = self.peers()?.shared.clone();
         if let (Some(reason), false) = (shared.disks.closed_of(self.target), request.entries.is_empty()) {
-            // The member would reject the entries because of its disk. Its responses to heartbeats will show when the disk works again.
+            // Do not send the entries, because the member's disk cannot store them and the member would reject them. Its responses to
+            // heartbeats will show when the disk works again.
             return Err(RPCError::Unreachable(Unreachable::from_string(format!(
                 "its disk refuses writes: {reason}"
             ))));
@@ -185,7 +186,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
                 let refusal = shared.found_short(self.target, had, prev);
                 return Err(RPCError::Unreachable(Unreachable::from_string(refusal)));
             }
-            // Reject a conflict if the request named no previous entry, because openraft assumes that this cannot happen.
+            // Treat a `Conflict` response as a network error if the request had no `prev_log_id`, because openraft assumes that such a
+            // response is impossible.
             Appended::Conflict if request.prev_log_id.is_none() => {
                 return Err(RPCError::Network(NetworkError::from_string("a conflict before the first entry")));
             }
@@ -198,7 +200,8 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         self.ask_vote(Method::Vote, request).await
     }
 
-    // The default implementation grants every pre-vote, which would disable pre-votes without notice.
+    // This method must be overridden: openraft's default implementation grants every pre-vote, which would silently disable the pre-vote
+    // check.
     async fn pre_vote(&mut self, request: VoteRequest<TypeConfig>, _: RPCOption) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.ask_vote(Method::PreVote, request).await
     }

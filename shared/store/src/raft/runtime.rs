@@ -4,8 +4,8 @@
 //! each write by one or two milliseconds, far longer than the write itself. So a sleep below the timer resolution first yields to other
 //! tasks instead of using a timer.
 //!
-//! The sleep before a tick must not end early. Otherwise openraft repeats the tick until the deadline has passed. That loop would never end
-//! in a simulation, where time stands still while a task runs.
+//! When openraft sleeps until its next timer tick, that sleep must not end early. Otherwise openraft repeats the tick in a loop until the
+//! deadline has passed. That loop would never end in a simulation, where time stands still while a task runs.
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -21,7 +21,8 @@ use super::scaled_clock::{ScaledClock, ScaledInstant as Instant, to_real};
 const RESOLUTION: Duration = Duration::from_millis(1);
 /// How long openraft sleeps to batch I/O completions (`BATCH_INTERVAL` in its `io_completion_forwarder`).
 const COLLECTING: Duration = Duration::from_micros(1);
-/// Maximum number of yields before a timer is used. This many yields take several microseconds, even if no other task runs.
+/// Maximum number of times that a very short sleep yields to other tasks before it falls back to a timer. This many yields take several
+/// microseconds, even if no other task runs.
 const YIELDS: u8 = 64;
 
 /// The async runtime that openraft uses: tokio with a scaled clock.
@@ -105,7 +106,8 @@ impl AsyncRuntime for Runtime {
     fn sleep_until(deadline: Self::Instant) -> SleepOrYield {
         let now = now();
         if deadline == now + COLLECTING {
-            // Yield only once. Simulated time stands still while tasks yield, and a write must not wait for a timer in a simulation either.
+            // This is openraft's short sleep for batching I/O completions. Yield once and finish. In a simulation, time stands still while
+            // tasks yield, so waiting for the deadline would need a timer, which would delay every write.
             SleepOrYield::Yield { deadline: now, done: 0 }
         } else if deadline < now + RESOLUTION {
             SleepOrYield::Yield { deadline, done: 0 }
@@ -115,9 +117,9 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + openraft::OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        // Raise the timeout above the leader's lease, so that a node can still measure a round trip that has just become longer. The Raft
-        // core uses this function only for heartbeats, votes and leadership transfers. On its own it would wait only one heartbeat period
-        // for a heartbeat's response. The module `network` limits the wait for these responses to one lease.
+        // openraft uses this function only for heartbeats, votes and leadership transfers. By default it waits only one heartbeat period
+        // for the response to a heartbeat. Raise the timeout above the leader's lease, so that a node can still measure a round-trip time
+        // that has just increased. The `network` module has its own timeout of one lease for these responses.
         let least = ScaledClock::current().map_or(Duration::ZERO, |clock| clock.timings().election_max * 3 / 2);
         Tokio::timeout(to_real(duration).max(least), future)
     }

@@ -1,9 +1,12 @@
-//! The clock of one Raft core. It runs slower when the members are far apart, which lengthens all of openraft's intervals by the same factor.
+//! The clock of one Raft core. It runs slower when the round-trip times between the members are long, which lengthens all of openraft's
+//! intervals by the same factor.
 //!
-//! openraft's `Config` is fixed at the start, but it reads the time only through [`super::Runtime`]. The core and all tasks that it spawns run
-//! inside [`ScaledClock::scope`]. Other tasks see real time.
+//! openraft's `Config` cannot change after the start. But openraft reads the time only through [`super::Runtime`], so a slower clock has
+//! the same effect as longer timeouts. The Raft core and all tasks that it spawns run inside [`ScaledClock::scope`]. Other tasks see real
+//! time.
 //!
-//! Invariant: the clock never goes back. Safety needs no more than that, because reads use a read index and not the leader's lease.
+//! Invariant: the clock never goes back. That is enough for Raft's safety, because reads use a read index and do not rely on the leader's
+//! lease.
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +30,9 @@ pub struct ScaledInstant {
 /// A clock that runs slower than real time by an integer factor. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct ScaledClock {
-    /// The configured timings, which apply at scale 1.
+    /// The configured Raft timings. They apply unchanged while the clock runs at the speed of real time (scale 1).
     base: Timings,
-    /// The scale, and the time at which it was set.
+    /// How many times slower than real time the clock runs, and the time at which that factor was set.
     scale: Arc<Mutex<(u32, ScaledInstant)>>,
 }
 

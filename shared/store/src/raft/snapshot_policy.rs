@@ -9,12 +9,13 @@ use std::sync::atomic::AtomicBool;
 
 use tokio::sync::Notify;
 
-/// A requested snapshot is never postponed if the last one was at most this many bytes. Such a snapshot takes a second to write.
+/// Size up to which a snapshot counts as small, in bytes. If the last snapshot was small, the next one is never postponed, because writing
+/// it takes only about a second.
 const SMALL_SNAPSHOT_BYTES: u64 = 16 << 20;
 /// A snapshot is requested after this many bytes of log, regardless of the number of entries.
 const LOG_BYTES_PER_REQUEST: u64 = 128 << 20;
-/// Maximum number of times that a snapshot is postponed. Each postponement lasts for the usual number of entries between snapshots, or for
-/// [`LOG_BYTES_PER_REQUEST`] bytes of log.
+/// Maximum number of times that a snapshot is postponed. After each postponement, the snapshot is requested again when the log has grown by
+/// `snapshot_every` entries, or by [`LOG_BYTES_PER_REQUEST`] bytes.
 const MAX_POSTPONEMENTS: u64 = 4;
 
 /// Shared state through which the state machine and the store request snapshots.
@@ -52,7 +53,7 @@ impl SnapshotPolicy {
         self.bytes / LOG_BYTES_PER_REQUEST > pieces
     }
 
-    /// Whether to make a requested snapshot now. `last` is the size of the last one in bytes.
+    /// Whether to take a requested snapshot now, instead of postponing it. `last` is the size of the previous snapshot, in bytes.
     pub(super) fn is_now(&self, last: u64) -> bool {
         let much = self.entries > self.every.saturating_mul(MAX_POSTPONEMENTS) || self.bytes >= MAX_POSTPONEMENTS * LOG_BYTES_PER_REQUEST;
         last <= SMALL_SNAPSHOT_BYTES || self.bytes >= last.saturating_mul(2) || much

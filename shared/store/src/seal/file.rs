@@ -1,4 +1,4 @@
-//! An encrypted file of blocks, which is used like any other file.
+//! A file that is encrypted in blocks. Callers read and write it like a plain file.
 //!
 //! ```text
 //! "URSASEAL"      8
@@ -51,7 +51,7 @@ impl From<io::Error> for Unopened {
     }
 }
 
-/// Start of the file.
+/// The header at the start of an encrypted file.
 #[derive(Clone, Copy, Debug)]
 struct Header {
     format: u32,
@@ -256,7 +256,8 @@ impl DiskFile for Reader {
     }
 }
 
-/// Writes an encrypted file into an empty file. The content so far can be read meanwhile. The file is complete after [`Writer::finish`].
+/// Encrypts content and writes it to a file that is initially empty. The content that was already written can be read at any time. The file
+/// is complete only after [`Writer::finish`].
 pub(crate) struct Writer {
     file: Arc<dyn DiskFile>,
     key: Arc<DataKey>,
@@ -270,13 +271,13 @@ struct Written {
     blocks: u64,
     /// Content after the last complete block.
     tail: Vec<u8>,
-    /// Number of bytes in the file, and their checksum.
+    /// Number of bytes that have been written to the encrypted file. The next field, `crc`, is their checksum.
     bytes: u64,
     crc: u32,
 }
 
 impl Writer {
-    /// Writes the header.
+    /// Creates a writer, and writes the encryption header to the empty `file`.
     ///
     /// # Errors
     /// The header cannot be written.

@@ -6,7 +6,8 @@ use crate::disk::RealDisk;
 use crate::seal;
 use crate::seal::tests::keys;
 
-/// A key rotation as the store does it: make a new key, re-encrypt everything, make removals durable, drop the old key.
+/// In one of eight calls, rotates the key in the same steps as the store: create a new key, re-encrypt all log files, sync the directory,
+/// and drop the old key.
 pub(super) fn rotate_at_times(disk: &SimDisk, keys: &Keys, life: &mut Life<'_>) {
     if keys.active().is_none() || life.rng.random_range(0..8) > 0 {
         return;
@@ -116,10 +117,10 @@ fn files_of_another_ring_are_refused_and_left_alone() {
         assert!(source.to_string().contains("restore a backup"), "{source}");
         assert_eq!(files(&disk), before, "nothing is cut");
     }
-    // An incomplete last write is truncated as usual. It does not affect the keys.
+    // An incomplete last write is truncated as in an unencrypted log, but only if the log is opened with the right keys.
     let newest = before.keys().next_back().unwrap();
     let mut torn = before[newest].clone();
-    // Behind the last record is preallocated space.
+    // Skip the zeros of the preallocated space to find the end of the last record.
     let end = torn.iter().rposition(|byte| *byte != 0).unwrap();
     torn.truncate(end - 9);
     let path = Path::new(DIR).join(newest);
@@ -127,7 +128,7 @@ fn files_of_another_ring_are_refused_and_left_alone() {
     assert!(matches!(open_with(&disk, &keys()).unwrap_err(), Error::Key { .. }));
     assert_eq!(files(&disk)[newest], torn, "a wrong key cuts nothing");
     assert_eq!(entries(&open_with(&disk, &mine).unwrap()).len(), 19);
-    // Files from before a rotation cannot be read with the keys after it.
+    // After a key rotation, the new keys cannot decrypt files that were saved before the rotation.
     mine.rotate().unwrap();
     mine.keep_only(mine.active_id().unwrap()).unwrap();
     assert!(matches!(open_with(&disk, &mine).unwrap_err(), Error::Key { .. }));

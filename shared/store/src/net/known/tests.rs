@@ -39,7 +39,7 @@ async fn a_folder_once_met_is_the_only_one_ever_after() {
     known.meet(2, shown(instance(20, 1, 1), &[1])).await.unwrap();
     let other = Err(Refusal::OtherFolder { node: 2 });
     assert_eq!(known.meet(2, shown(instance(21, 9, 5), &[1, 5])).await, other);
-    // A later process must be introduced before it is recorded.
+    // After the member restarts, its new instance id is first rejected with `Refusal::Introduce`.
     assert_eq!(known.meet(2, shown(instance(20, 3, 2), &[1])).await, introduce(Some(id(1))));
     known.meet(2, shown(instance(20, 3, 2), &[1, 2])).await.unwrap();
     let known = open(&disk.power_loss());
@@ -78,7 +78,7 @@ async fn a_copy_is_one_however_often_it_was_started() {
             .await
             .unwrap();
     }
-    // The folder was copied while the process with id 2 ran.
+    // Simulate a member that runs on an old copy of its data folder. The copy was made while the process with instance id 2 was running.
     let copy = Err(Refusal::OlderCopy { node: 2 });
     for start in 1..20 {
         assert_eq!(
@@ -99,14 +99,14 @@ async fn programs_that_keep_no_past_are_judged_by_their_number_until_they_do() {
     assert_eq!(known.meet(2, old(instance(20, 2, 9))).await, Err(Refusal::OlderCopy { node: 2 }));
     assert_eq!(known.meet(2, old(instance(20, 3, 9))).await, Err(Refusal::Doubled { node: 2 }));
     known.meet(2, old(instance(20, 4, 2))).await.unwrap();
-    // After an upgrade, the member's new version has not stored any instance ids yet.
+    // The member is upgraded to a version that tracks instance ids. Its list of ids is still empty.
     let introduce = Refusal::Introduce {
         node: 2,
         known: Some(id(2)),
     };
     assert_eq!(known.meet(2, shown(instance(20, 5, 3), &[])).await, Err(introduce));
     known.meet(2, shown(instance(20, 5, 3), &[2, 3])).await.unwrap();
-    // From then on, the member's instance ids are compared.
+    // After the upgrade, the member is recognised by its instance ids. A higher start count is no longer enough.
     for copy in [
         old(instance(20, 6, 4)),
         shown(instance(20, 6, 4), &[]),
@@ -137,9 +137,9 @@ async fn a_file_of_the_first_form_is_read_and_half_an_entry_is_not() {
     assert!(!disk.files("/node".as_ref()).unwrap().contains_key("peers.json"));
 }
 
-/// One of two nodes may crash at any step, and the other may be unreachable at any time. A node that runs on its original data folder is
-/// never rejected, and its list of instance ids stays short. A copy of the folder is rejected once a later process on the original folder
-/// has been recorded.
+/// Simulates two nodes: one may crash at any step, and the other may be unreachable at any time. A node that runs on its original data
+/// folder must never be rejected, and its list of instance ids must stay short. A node that runs on a copy of the folder must be rejected,
+/// once the peer has recorded a newer process on the original folder.
 #[tokio::test]
 async fn a_node_that_dies_over_and_over_is_never_taken_for_a_copy() {
     let mut rng = 7_u64;
