@@ -1,7 +1,7 @@
 //! The status that says whether a user's object is in effect, in the form that `kubectl wait` and kstatus read. Flux uses kstatus to wait for objects.
 //!
-//! Ursa's CRDs have no status subresource, because the status of some kinds is a part of the resource. So a write of the status raises the generation
-//! too, and the status names the generation after that write. Sources:
+//! Ursa's CRDs have no status subresource, because the status of some kinds is a part of the resource. So writing the status also increases
+//! `metadata.generation`, and `observedGeneration` is set to the generation that the object will have after the write. Sources:
 //! <https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>; Kubernetes, `PrepareForUpdate` in
 //! `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/strategy.go`.
 
@@ -39,7 +39,7 @@ pub(super) enum Progress {
     Stalled(&'static str, String),
 }
 
-/// The fields of the status in which the zone records what it has done with a global object.
+/// The status fields that record which content of a Kubernetes object the zone has sent to the global control plane, and its rollout.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Submission {
@@ -128,12 +128,12 @@ impl Progress {
     }
 }
 
-/// Whether the status is about the object as it is now.
+/// Whether the object's status was written for the object's current generation.
 pub(super) fn is_current(object: &DynamicObject) -> bool {
     object.data["status"]["observedGeneration"].as_i64() == object.metadata.generation
 }
 
-/// Whether the status is current, and says that the object is ready or has stalled.
+/// Whether the object's status was written for its current generation, and says that the object is ready or has stalled.
 pub(super) fn has_settled(object: &DynamicObject) -> bool {
     let mut conditions = object.data["status"]["conditions"].as_array().into_iter().flatten();
     is_current(object) && !conditions.any(|condition| condition["type"] == "Reconciling")

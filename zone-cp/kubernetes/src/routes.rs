@@ -74,13 +74,15 @@ pub(super) fn of_route(
     let mut parents = Parent::unreadable(&parent_refs);
     for reference in &parent_refs.0 {
         let Ok(named) = &reference.read else { continue };
-        // Accept the group `core` too, which Linkerd's examples use. Skip other parents, which are for gateways.
+        // Only a Service or a MeshService is handled here. Other parents are gateways. A Service may also have the API group `core`, as in
+        // Linkerd's examples.
         if !["", "core", GATEWAY_API].iter().any(|group| named.is(group, "Service")) && !named.is(KUMA, "MeshService") {
             continue;
         }
         let rules = rules.get_or_insert_with(|| {
             Rules::read(kind, &gateway_api::spec(route), ParentKind::Service, |backend| {
-                // A consumer route needs no ReferenceGrant for a backend that is also its parent Service (GEP-1294).
+                // A route in the caller's namespace (a consumer route, GEP-1294) needs no ReferenceGrant for a backend that is also its
+                // parent Service.
                 let is_backend = |parent: &Reference| parent.namespace == backend.namespace && parent.name == backend.name;
                 let home = backend.namespace.as_deref().filter(|_| parent_refs.readable().all(is_backend));
                 let route = Referrer {
@@ -135,8 +137,8 @@ fn attach(
     };
     let of_section = |section: String| {
         let mut rules = rules.to_vec();
-        // Add the rule that returns 404 for unmatched requests only if the port is declared as HTTP. A port that is not declared as HTTP is
-        // treated as HTTP only while at least one rule has a backend.
+        // Add the rule that returns 404 for unmatched requests only if the port is declared as HTTP. Any other port is proxied as HTTP only
+        // while a rule has a backend, so its protocol can change.
         if service.takes_http(&section) {
             rules.push(precedence::unmatched());
         }
@@ -154,7 +156,7 @@ fn attach(
     };
     let unusable = |why: String| ConditionFailure(UNSUPPORTED, why);
     let key = ResourceKey::new(Kind::MeshHTTPRoute, service.resource.key.mesh(), &name).map_err(|error| unusable(error.to_string()))?;
-    // The route may name several ports of one service.
+    // Extend the policy if it exists already, because the route may have several `parentRefs` for different ports of one service.
     let mut spec = found
         .get(&name)
         .map_or_else(|| json!({"targetRef": target, "to": []}), |(_, spec)| spec.clone());

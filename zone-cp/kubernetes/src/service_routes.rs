@@ -73,12 +73,14 @@ impl Gateway {
         }
     }
 
-    /// Whether all kinds were listed. Before that, objects would look as if they were deleted.
+    /// Whether the first lists of HTTPRoutes, GRPCRoutes and ReferenceGrants have all arrived. Until then, existing objects would appear to
+    /// be deleted.
     fn is_complete(&self) -> bool {
         self.http_routes.is_some() && self.grpc_routes.is_some() && self.grants.is_some()
     }
 
-    /// Returns the ops that make the mesh match the routes, and the translation of each route.
+    /// Translates all routes. Returns the store operations that bring the generated MeshHTTPRoutes up to date, and the translation of each
+    /// route.
     fn wanted(&self, view: &View, place: &Installation) -> (Vec<Op>, Vec<(&DynamicObject, TranslatedRoute)>) {
         let grants: Grants = self.grants.iter().flat_map(BTreeMap::values).collect();
         // Build the index of services lazily. Most clusters have no routes, and services change often.
@@ -100,7 +102,7 @@ impl Gateway {
     }
 }
 
-/// Starts to follow the routes of the cluster.
+/// Starts to watch the cluster's HTTPRoutes and GRPCRoutes, and to apply them to the mesh.
 pub(super) fn start(client: &Client, place: Installation, host: &Host) {
     let (to, heard) = mpsc::channel(256);
     let follow = |task: &'static str, resource: ApiResource, tell: fn(Update<DynamicObject>) -> WatchEvent| {
@@ -138,8 +140,8 @@ struct Reconciler {
     place: Installation,
 }
 
-/// Whether a change affects routes: the resource is generated from a route, or a route may refer to it. For a MeshService only its ports and labels
-/// count, because the rest changes often with its proxies.
+/// Whether a change in the store requires translating the Gateway API routes again. For a MeshService, only changes of its ports and labels
+/// count, because its other fields change whenever its proxies do.
 pub(super) fn concerns(change: &Change) -> bool {
     match change.key.kind() {
         Kind::MeshHTTPRoute | Kind::MeshMultiZoneService => true,
@@ -214,7 +216,7 @@ pub(super) async fn write_status(client: &Client, resource: &ApiResource, object
         Some(namespace) => Api::namespaced_with(client.clone(), &namespace, resource),
         None => Api::all_with(client.clone(), resource),
     };
-    // Send the version that was read, so that the entries of other controllers are not overwritten.
+    // Send the `resourceVersion` that was read, so that the patch fails if another controller has changed the status since then.
     let patch = json!({"metadata": {"resourceVersion": object.resource_version()}, "status": status});
     match api
         .patch_status(&object.name_any(), &PatchParams::default(), &Patch::Merge(&patch))

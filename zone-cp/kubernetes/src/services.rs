@@ -32,7 +32,7 @@ const IGNORE: &str = "kuma.io/ignore";
 pub(super) const NAME: &str = "k8s.kuma.io/service-name";
 const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
-/// Labels that tell the releases of one application apart. Argo Rollouts sets the first.
+/// Pod labels that identify the release (version) of an application. Argo Rollouts sets `rollouts-pod-template-hash`.
 const RELEASE: [&str; 3] = ["rollouts-pod-template-hash", "version", "app.kubernetes.io/version"];
 
 pub(super) fn is_of_mesh(service: &Service) -> bool {
@@ -54,9 +54,9 @@ pub(super) fn selects(service: &Service, pod: &Pod) -> bool {
     selector.is_some_and(|selector| selector.iter().all(|(key, value)| pod.labels().get(key) == Some(value)))
 }
 
-/// Whether a Service selects the Pod's application, but possibly another release of it. Such a Pod gets its inbounds in advance, so that no
-/// request fails when a rollout tool switches the selector to the Pod's release. Kuma ignores the first label of [`RELEASE`] in the same
-/// way (`ignoredServiceSelectorLabels`).
+/// Whether the Pod matches a Service's selector if the values of the release labels ([`RELEASE`]) are ignored. Such a Pod gets the
+/// Service's inbounds in advance, so that no request fails when a rollout tool switches the selector to the Pod's release. Kuma ignores
+/// `rollouts-pod-template-hash` in the same way (`ignoredServiceSelectorLabels`).
 pub(super) fn may_switch_to(service: &Service, pod: &Pod) -> bool {
     let selector = service.spec.iter().flat_map(|spec| spec.selector.iter().flatten());
     let (of_release, others): (Vec<_>, Vec<_>) = selector.partition(|(key, _)| RELEASE.contains(&key.as_str()));
@@ -123,7 +123,7 @@ fn joins_zones(service: &Service) -> bool {
     service.labels().get(MULTI_ZONE).is_some_and(|value| value == "true")
 }
 
-/// Returns the labels that a Service's MeshServices take from it.
+/// Returns the labels to copy from a Kubernetes Service to the MeshServices that are generated from it.
 fn copied_labels(service: &Service) -> Labels {
     let mut labels = service.labels().clone();
     labels.remove(MULTI_ZONE_NAMESPACE);
@@ -200,8 +200,8 @@ pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &
     of_pods.chain(whole.and_then(|whole| whole.put(view, place))).collect()
 }
 
-/// Builds the MeshService for one Pod of a headless Service, with the Pod's IP as its address. It has the Service's ports. It also has the
-/// containers' ports, because those are reachable without a mesh too.
+/// Builds the MeshService for one Pod of a headless Service, with the Pod's IP as its address. The MeshService has the Service's ports and
+/// also the containers' ports, because clients can reach both without a mesh.
 fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) -> Option<Put> {
     let (service_name, pod_name, namespace) = (service.name_any(), pod.name_any(), service.namespace()?);
     let address = pod.status.as_ref()?.pod_ip.clone()?;
@@ -227,9 +227,11 @@ fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) 
     }
     let more = [(POD_NAME, Some(&pod_name)), (POD_INDEX, pod.labels().get(POD_INDEX))];
     let more = more.into_iter().filter_map(|(key, value)| Some((key, value?.clone())));
-    // Several Services may select the Pod. Each needs its own name, which must be a DNS label.
+    // Add a hash of the Service to the name. Several Services may select the Pod, and each of their MeshServices needs a unique name that
+    // is a valid DNS label.
     let hash = hashed(&service_name, "", &[&namespace]);
-    // Remove the multi-zone labels. Only the MeshService of the whole Service joins other zones, not those of its Pods.
+    // Remove the multi-zone labels. Only the MeshService of the whole Service becomes part of a multi-zone service. The MeshServices of
+    // single Pods do not.
     let mut labels = copied_labels(service);
     labels.retain(|key, _| key != MULTI_ZONE && key != MULTI_ZONE_NAMESPACE && !export::is_label(key));
     let made = ServiceParts {
@@ -280,7 +282,7 @@ impl ServiceParts<'_> {
         let namespace = self.service.namespace()?;
         let key = ResourceKey::new(Kind::MeshService, self.mesh, &format!("{}.{namespace}", self.name)).ok()?;
         let before = view.get(&key);
-        // The fields that depend on the proxies are set in `derive/services.rs`.
+        // Keep the stored `state` and `identities`. They depend on the proxies, and `derive/services.rs` updates them.
         let known: MeshService = before.and_then(|r| r.spec().ok()).unwrap_or_default();
         let spec = json!({"state": known.state, "identities": known.identities, "ports": self.ports, "selector": self.selector});
         let mut status: MeshServiceStatus = before.and_then(|r| r.status().ok()).unwrap_or_default();

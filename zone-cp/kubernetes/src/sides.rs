@@ -1,7 +1,8 @@
-//! Compares the zone's store with the cluster, and decides which side follows the other. This module does no I/O.
+//! Compares the zone's store with the objects in the Kubernetes cluster, and decides which of the two must be updated. This module does no
+//! I/O.
 //!
-//! For resources from the global control plane, the cluster follows the store. For all others, the store follows the cluster: a user may have changed
-//! an object while this program was down, or restored it from a backup.
+//! Resources from the global control plane are copied from the store to the cluster. All other resources are copied from the cluster to the
+//! store, because a user may have changed an object while this program was down, or restored it from a backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +14,7 @@ use ursa_state::{Op, Revision, View};
 
 use super::objects::{Address, ClusterResource, content};
 
-/// The version, content hash and address of a resource's object in the cluster.
+/// The `resourceVersion`, content hash and location of the Kubernetes object that holds a resource.
 #[derive(Clone, Debug)]
 pub(super) struct ObjectState {
     pub(super) version: u64,
@@ -29,7 +30,8 @@ pub(super) enum News {
         key: ResourceKey,
         version: u64,
     },
-    /// A full list of one kind. It comes at the start, and whenever changes may have been missed.
+    /// The full list of the Kubernetes objects of one kind. It arrives when the watch starts, and whenever the watch may have missed
+    /// changes.
     All {
         kind: Kind,
         objects: Vec<ClusterResource>,
@@ -55,7 +57,7 @@ pub(super) struct Write {
 pub(super) enum Written {
     /// The object was written or deleted.
     Done(Option<ObjectState>),
-    /// A concurrent write won. Holds the current object, if there is one.
+    /// The write failed because another client changed the object first. Holds the current object, if there is one.
     Changed(Option<Box<ClusterResource>>),
     /// The API server rejects this object: it is too large, or a quota is used up.
     Refused(String),
@@ -63,7 +65,7 @@ pub(super) enum Written {
     Failed(Option<String>),
 }
 
-/// A write under way.
+/// A write to the Kubernetes API server that is in progress.
 #[derive(Default)]
 struct Writing {
     /// The content hash of the resource that is being written, or `None` for a deletion.
@@ -72,31 +74,32 @@ struct Writing {
     late: Vec<News>,
 }
 
-/// After this many failures in a row, a write counts as rejected instead of as a failure of the API server. The server also returns 500 if an object
-/// is too large for etcd, or if a third-party webhook does not respond.
+/// After this many consecutive failed writes of one object, the object counts as rejected. The status 500 does not always mean an outage:
+/// the API server also returns it if an object is too large for etcd, or if a third-party webhook does not respond.
 const FAILURES: u32 = 3;
 
-/// Tracks the differences between the store and the cluster, and yields the writes and ops that remove them.
+/// Tracks the differences between the zone's store and the Kubernetes cluster. It returns the cluster writes and store operations that
+/// bring the two in sync.
 #[derive(Default)]
 pub(super) struct Sides {
     held: BTreeMap<ResourceKey, ObjectState>,
     /// The last version of each object that this program deleted. Older watch events for it may still arrive.
     deleted: BTreeMap<ResourceKey, u64>,
-    /// Known objects that were missing from a list response. They may have been created after the list was read, so each is fetched once to
-    /// check whether it was really deleted.
+    /// Objects that existed earlier but were missing from a list response. Such an object may have been created after the list was read, so
+    /// it is fetched once to check whether it was really deleted.
     unconfirmed: BTreeSet<ResourceKey>,
     /// The resources whose latest change is not written to the cluster yet, each with the store revision at which the store and the cluster
     /// began to differ.
     behind: BTreeMap<ResourceKey, Revision>,
     by_revision: BTreeSet<(Revision, ResourceKey)>,
     writing: BTreeMap<ResourceKey, Writing>,
-    /// The resources that the cluster rejects, with the reason. They block no other write.
+    /// The resources that the Kubernetes API server has rejected, each with the reason. They do not block the writes of other resources.
     refused: BTreeMap<ResourceKey, String>,
     /// The keys in `refused` that are due for a retry.
     retried: BTreeSet<ResourceKey>,
     /// For each resource, the number of consecutive writes that got an error response from the API server.
     failures: BTreeMap<ResourceKey, u32>,
-    /// The newest store revision that was compared.
+    /// The newest store revision whose changes have been compared with the Kubernetes cluster.
     looked: Revision,
 }
 
@@ -121,9 +124,9 @@ fn is_globals(resource: &Resource) -> bool {
 }
 
 impl Sides {
-    /// Compares the store with the cluster at startup, and returns the ops for the store. The store either has its content from before the
-    /// restart, or is empty. If it is empty, the resources from the global control plane are also restored from the cluster. The stored
-    /// resources of `unusable` objects stay unchanged.
+    /// Compares the store with the Kubernetes cluster at startup, and returns the operations that update the store. Resources from the
+    /// global control plane are restored from the cluster only if the store is empty. `unusable` lists the invalid objects: their resources
+    /// in the store stay unchanged.
     pub(super) fn begin(&mut self, objects: Vec<ClusterResource>, unusable: &[ResourceKey], view: &View) -> Vec<Op> {
         let is_new = view.is_empty();
         let mut ops = Vec::new();
@@ -281,7 +284,7 @@ impl Sides {
         self.retried.extend(self.refused.keys().cloned());
     }
 
-    /// Returns the next write, oldest change first.
+    /// Returns the next write to send to the Kubernetes cluster. The oldest change comes first.
     pub(super) fn next_write(&mut self, view: &View) -> Option<Write> {
         let behind = self.by_revision.iter().map(|(_, key)| key);
         let key = behind.chain(&self.retried).find(|key| !self.writing.contains_key(key))?.clone();
@@ -327,7 +330,8 @@ impl Sides {
                 self.held.remove(key);
             }
             Written::Refused(why) => {
-                // Record the refusal only if the resource is unchanged, because the cluster may accept newer content.
+                // Record the rejection only if the resource has not changed in the store during the write. The cluster may accept the newer
+                // content.
                 if view.get(key).map(|r| content_of(r)) == content {
                     self.catch_up(key);
                     self.refused.insert(key.clone(), why);
@@ -349,7 +353,7 @@ impl Sides {
         }
     }
 
-    /// Returns where the cluster has a resource's object.
+    /// Returns the location of the Kubernetes object that holds this resource.
     pub(super) fn address(&self, key: &ResourceKey) -> Option<&Address> {
         self.held.get(key).map(|held| &held.address)
     }
@@ -359,7 +363,8 @@ impl Sides {
         &self.refused
     }
 
-    /// Whether the cluster has all resources from the global control plane. If not, a Pod that starts with an empty store needs them sent again.
+    /// Whether all resources from the global control plane have been written to the Kubernetes cluster. If not, the global control plane
+    /// must send them again to a Pod that starts with an empty store.
     pub(super) fn has_globals(&self, view: &View) -> bool {
         let is_own = |key: &ResourceKey| view.get(key).is_some_and(|r| !is_globals(r));
         self.through() == view.revision() && self.refused.keys().all(is_own)

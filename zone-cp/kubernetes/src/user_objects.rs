@@ -14,7 +14,8 @@ use super::{
 #[derive(Clone, Default)]
 pub(super) struct UserObjects {
     all: BTreeMap<(Kind, String, String), Arc<DynamicObject>>,
-    /// A counter that increases when a global object is created, deleted, or changed outside of its status.
+    /// A counter that increases when a user creates, deletes or edits an object that is meant for the global control plane. Status changes
+    /// do not count.
     pub(super) global_changes: u64,
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tracing::{Dispatch, info, instrument::WithSubscriber, warn};
 use ursa_runtime::{Backoff, CancellationToken, error::Chain, lease::Deadline};
 
-/// The watch's version has expired, which happens after some minutes. The list must be read again.
+/// HTTP status for a watch whose `resourceVersion` has expired, which happens after some minutes. The objects must then be listed again.
 const GONE: u16 = 410;
 /// The CRD is not installed.
 const MISSING: u16 = 404;
@@ -33,7 +33,7 @@ pub(super) enum Update<K> {
     Deleted(Box<K>),
 }
 
-/// Whether the cluster serves a kind to this program.
+/// Whether this program can read the objects of a kind from the Kubernetes API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Availability {
     Served,
@@ -46,9 +46,9 @@ pub(super) struct Watch<K> {
     /// Name of the objects in log lines.
     pub(super) what: String,
     pub(super) api: Api<K>,
-    /// Only objects with these labels.
+    /// Label selector. If set, only the matching objects are watched.
     pub(super) labels: Option<String>,
-    /// Only the object of this name.
+    /// If set, only the object with this name is watched.
     pub(super) name: Option<String>,
     /// Treat a missing CRD or a missing permission as an empty list.
     pub(super) may_be_missing: bool,
@@ -84,7 +84,7 @@ where
         let start = || watcher(self.api.clone(), config.clone()).boxed();
         let (mut events, mut listed, mut is_missing) = (start(), Vec::new(), false);
         let mut retries = Retries::new(&self.what);
-        // The watcher's own log would repeat a missing permission at every retry.
+        // Disable the logging of kube's watcher, which would log a missing permission again at every retry.
         while let Some(event) = events.next().with_subscriber(Dispatch::none()).await {
             let update = match event {
                 Ok(Event::Init) => {
@@ -175,7 +175,7 @@ impl<'a> Retries<'a> {
         if self.last.take_if(|(_, recovered)| recovered.has_passed()).is_some() {
             self.backoff.reset();
         }
-        // The watcher's error repeats the text of its source.
+        // Log only the error's source, because the watcher's error message repeats the text of the source.
         let why = Chain(std::error::Error::source(error).unwrap_or(error)).to_string();
         if self.last.as_ref().is_none_or(|(last, _)| *last != why) {
             warn!(
@@ -246,7 +246,7 @@ pub(super) mod tests {
         (200, format!("{}\n", json!({"type": kind, "object": object})))
     }
 
-    /// Checks the first updates that these answers of the API server cause.
+    /// Runs a watch against a mock API server that sends the responses in `answers`, and checks that the first updates equal `expected`.
     async fn check(may_be_missing: bool, answers: Vec<(u16, String)>, expected: &[&str]) {
         let watch = Watch::<ConfigMap> {
             what: "ConfigMap".into(),

@@ -1,5 +1,5 @@
-//! Keeps the webhooks of [`super::admission`] registered. The chart creates both webhook configurations empty, so `kubectl replace` empties them again,
-//! and the API server then creates Pods without sidecars.
+//! Keeps the webhooks of [`super::admission`] registered. The Helm chart defines both webhook configurations without any webhooks. So
+//! `kubectl replace` with the chart's manifests removes the webhooks, and the API server then creates Pods without sidecars.
 //!
 //! Invariants:
 //! - After the first write, the configuration is written again only if a webhook is missing or no longer points to this control plane.
@@ -41,11 +41,12 @@ use crate::Config;
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Maximum wait for one answer of the API server.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A problem is reported once it has lasted this long. `kubectl replace --force` deletes the object for a moment.
+/// A problem with a webhook configuration is reported only after it has lasted this long, because `kubectl replace --force` deletes the
+/// configuration for a moment.
 const GRACE: Duration = Duration::from_secs(3);
-/// First and longest delay after a failure, and between restorations in a row.
+/// Minimum and maximum backoff delay. The backoff applies after a failed check, and when the webhooks must be restored repeatedly.
 const DELAYS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(30));
-/// The backoff between restorations is reset after this long without one.
+/// If the webhooks did not have to be restored for this long, the backoff for restoring them is reset.
 const CALM: Duration = Duration::from_secs(120);
 
 /// Registers the webhooks, and keeps them registered. `lease` is the deadline until which this Pod may write, or `None` for no limit.
@@ -68,11 +69,11 @@ struct Reconciler {
     zone: Subject,
     lease: Option<watch::Receiver<Deadline>>,
     events: Recorder,
-    /// Whether this process has written the object.
+    /// Whether this process has written the webhook configuration at least once.
     is_registered: bool,
 }
 
-/// The result of one check.
+/// The result of checking a webhook configuration once.
 enum Outcome {
     Intact,
     Restored,
@@ -123,7 +124,8 @@ impl Reconciler {
         }
     }
 
-    /// Runs until cancelled. `starting` is dropped after the first attempt, also if that fails.
+    /// Keeps the webhooks registered until cancelled. The readiness guard `starting` is dropped after the first attempt to register them,
+    /// even if the attempt fails.
     fn run(self, starting: ReadinessGuard, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         let watch = Watch {
             what: self.kind.to_owned(),
@@ -132,7 +134,8 @@ impl Reconciler {
             name: Some(self.name.clone()),
             may_be_missing: true,
         };
-        // The watch only triggers a check, because it cannot tell a deleted object from one that this Pod may not list.
+        // Use watch events only to trigger a check. The watch cannot distinguish a deleted webhook configuration from one that this Pod has
+        // no permission to list.
         let (to, changes) = mpsc::channel(8);
         Box::pin(async move {
             tokio::select! {

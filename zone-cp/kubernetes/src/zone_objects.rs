@@ -17,7 +17,8 @@ use super::{
     user_objects::UserObjects,
 };
 
-/// Interval at which the status of all objects is recomputed. Their warnings depend on services, which change too often to follow each change.
+/// Interval at which the status of all users' objects is recomputed. The warnings in a status depend on services, and services change too
+/// often to recompute after each change.
 const RESYNC: Duration = Duration::from_secs(60);
 
 /// Returns the status that says whether the zone applies an object. Returns `None` if another task writes its status.
@@ -71,7 +72,8 @@ fn run(
             let catalog = plane.catalog(Freshness::Stale).await;
             let mut is_done = catalog.is_ok();
             for (kind, object) in all.iter().filter(|(_, object)| is_resync || !has_settled(object)) {
-                // Skip an object whose status is not a progress report. Either its CRD is outdated, or its status is part of the resource.
+                // Skip an object whose `status` does not have the format of `Progress`. Either the object's CRD is outdated, or its kind
+                // uses `status` for the resource's own data.
                 let judged = catalog.as_ref().ok().filter(|_| objects::is_progress(&object.data["status"]));
                 let Some(progress) = judged.and_then(|catalog| judge(kind, object, catalog, &place)) else {
                     continue;

@@ -58,7 +58,8 @@ impl Aging {
         {
             let Authority::Ready(ca) = mesh.authority(identity) else { continue };
             let (begin, end) = ca.validity();
-            // The zone itself renews a CA from Vault or cert-manager at half of its lifetime. Warn only if that fails.
+            // The zone automatically renews a CA from Vault or cert-manager at half of the CA's lifetime. For such a CA, warn only if the
+            // renewal fails.
             let unsigned = world.inputs.unsigned.get(&identity.resource.key);
             let is_renewed = unsigned.is_none() && identity.spec.signed_ca().is_some();
             if now - begin < end - now || is_renewed || self.authorities.contains_key(&ca.fingerprint()) {

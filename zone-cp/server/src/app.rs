@@ -55,13 +55,14 @@ use crate::{
     traffic::{Exporter, Settings, Traffic},
 };
 
-/// Keepalive interval of the connection to the global. Kuma's global closes a connection that sends PINGs more often.
+/// Keepalive interval of the connection to the global control plane. Kuma's global control plane closes a connection that sends PINGs more
+/// often.
 const KEEPALIVE: Duration = Duration::from_secs(20);
 
 /// Default port of the service discovery for Prometheus. Source: Kuma, `pkg/config/mads/config.go`.
 const MONITORING: u16 = 5676;
 
-/// Maximum size of a health report in bytes. The first one contains the Envoy node's metadata.
+/// Maximum size in bytes of a health report (HDS message) from Envoy. The first report on a stream also contains Envoy's node metadata.
 const MAX_HDS_MESSAGE: usize = 4 * 1024 * 1024;
 
 /// The components that `main` supplies. They are passed in so that changing them does not recompile this crate.
@@ -126,7 +127,7 @@ fn run_once(config: Config, parts: Parts) -> BoxFuture<'static, Result<ExitStatu
     })
 }
 
-/// Waits until this node is active, and starts everything that needs the open store.
+/// Waits until this node becomes the zone's active node, and then starts all components that need the store.
 async fn serve(
     host: &Host,
     config: &Config,
@@ -434,7 +435,8 @@ async fn serve_monitoring(host: &Host, config: &Config, worlds: watch::Receiver<
                 serve::http(listener, router, Limits::default(), serving, cancel)
             });
         }
-        // Only warn if the default port cannot be bound. The operator did not ask for it, and proxies do not need it.
+        // If the default monitoring port cannot be bound, log a warning instead of failing. The operator did not configure this port, and
+        // proxies do not need it.
         Err(error) if config.monitoring.is_none() => {
             warn!(%address, %error, "cannot listen for Prometheus service discovery; set monitoring.address to another address");
         }
@@ -459,7 +461,8 @@ fn client(host: &Host, zone: &ZoneName, config: &Config) -> Result<KdsClient> {
             addresses: config.global_nodes(),
             ca_pem,
             token: config.global.token_file.clone().map_or(Token::None, Token::File),
-            // Kuma's global reads the store type here to learn the zone's naming scheme, and kumactl shows it.
+            // Kuma's global control plane reads the store type from this field to learn how the zone names its resources. kumactl also
+            // displays the field.
             display_config: json!({"store": {"type": "raft"}, "environment": "universal", "mode": "zone"}).to_string(),
             keepalive: KEEPALIVE,
             compress: false,

@@ -2,7 +2,7 @@
 //!
 //! A proxy's new stream replaces its old one, so that a half-open connection cannot lock the proxy out. Two processes with the same proxy
 //! name would keep replacing each other's stream. So after [`MAX_SWAPS`] replacements within [`SWAP_WINDOW`], the connected process keeps
-//! the name.
+//! its stream and the other process is rejected.
 //!
 //! The registry also wakes the streams that a new `World` snapshot affects, tracks each proxy's hostnames, and lets callers wait until all
 //! proxies have applied a revision.
@@ -67,13 +67,15 @@ struct StreamState {
     ended: CancellationToken,
     /// Envoy has accepted its listeners.
     serving: AtomicBool,
-    /// Whether the proxy announced that it will stop, but was not drained because no other proxy can take its calls.
+    /// Whether the proxy has announced that it will shut down without being drained. A proxy is not drained if no other proxy can take over
+    /// its traffic.
     stops: AtomicBool,
     /// Notified when a new `World` snapshot affects the proxy.
     news: Notify,
     /// The part of the configuration that must be rebuilt.
     stale: Mutex<Stale>,
-    /// The last zone and global revisions at which the configuration was still up to date.
+    /// The last zone revision and global revision at which the proxy's configuration was still up to date. `None` if no change has made it
+    /// stale since.
     current_until: Mutex<Option<(u64, Option<GlobalRevision>)>>,
     /// The zone revisions that Envoy has not acknowledged or rejected yet.
     reached: watch::Sender<Reached>,
@@ -81,7 +83,7 @@ struct StreamState {
     names: watch::Sender<Option<Arc<Records>>>,
     /// The MeshMetric settings for the sidecar process. `None`: Envoy has not accepted a configuration yet.
     metrics: watch::Sender<Option<Arc<Settings>>>,
-    /// The settings for the tunnels of an ingress. `None`: Envoy has not accepted a configuration yet.
+    /// The tunnel settings for a zone ingress, or `None` until Envoy has accepted a configuration.
     tunnels: watch::Sender<Option<Arc<Settings>>>,
     /// The proxy's newest configuration, or `None` before the first is built.
     served: Mutex<Option<Arc<ProxySnapshot>>>,
@@ -98,7 +100,7 @@ impl StreamState {
         self.mark(stale);
     }
 
-    /// Marks part of the configuration for a rebuild, and wakes the stream.
+    /// Marks part of the proxy's configuration for a rebuild, and wakes the task that serves the proxy's xDS stream.
     fn mark(&self, stale: Stale) {
         let mut known = self.stale.lock();
         *known = stale.max(*known);
@@ -113,7 +115,7 @@ impl Connection {
         self.state.serving.load(Ordering::Acquire)
     }
 
-    /// Records that the proxy stops gracefully without a drain. The last proxy of a service does this.
+    /// Records that the proxy is shutting down gracefully without being drained. This happens when it is the last proxy of its service.
     pub fn announce_stop(&self) {
         self.state.stops.store(true, Ordering::Release);
     }
@@ -153,7 +155,8 @@ struct Inner {
     /// The zone revision and global revision of the last published `World` snapshot. All streams that the snapshot affects have been
     /// notified.
     published: watch::Sender<(u64, Option<GlobalRevision>)>,
-    /// The streams that were notified of a change since the global revision last changed.
+    /// The xDS streams that were notified of a change under the current global revision. They are woken again when the next global revision
+    /// is recorded.
     told: Mutex<Streams>,
     contests: Mutex<Contests>,
     /// The services that each workload has called, until the reconciler stores these records.
@@ -168,7 +171,7 @@ struct Inner {
 pub struct Applied {
     /// Number of proxies that have applied the revision.
     pub done: usize,
-    /// Proxies that rejected part of the revision, with the reason. They run the rest.
+    /// Proxies that rejected part of the revision, each with the reason. They have applied the other parts.
     pub refused: Vec<(ProxyId, Arc<str>)>,
     /// Proxies that are connected and have not answered yet.
     pub behind: Vec<ProxyId>,
@@ -220,8 +223,8 @@ impl Connections {
         let before = self.0.published.send_replace((revision, world.global)).1;
         let mut told = self.0.told.lock();
         if before != world.global {
-            // Wake these streams again, so that they report the new global revision. The change from that revision reached them slightly
-            // earlier, before the revision itself was recorded.
+            // Wake the recently notified streams again, so that they report the new global revision. They received that revision's changes
+            // slightly before its number was recorded.
             for state in mem::take(&mut *told).into_values() {
                 state.news.notify_one();
             }
@@ -231,7 +234,7 @@ impl Connections {
         }
     }
 
-    /// Whether the configuration of some connected proxy depends on this topic.
+    /// Whether the configuration of any connected proxy depends on this topic (a part of the mesh).
     pub(crate) fn is_read(&self, mesh: &str, topic: &Topic) -> bool {
         self.0.interests.lock().is_read(mesh, topic)
     }
@@ -242,8 +245,8 @@ impl Connections {
         *self.0.published.borrow()
     }
 
-    /// Whether a stream from `host` may act for the proxy. It may if the proxy is not connected, or
-    /// is connected from the same host.
+    /// Whether a stream from the IP address `host` may act for this proxy. That is allowed if the proxy is not connected, or is connected
+    /// from the same IP address.
     pub fn is_of_host(&self, proxy: &ProxyId, host: Option<IpAddr>) -> bool {
         let connected = self.0.connected.borrow();
         connected.get(proxy).is_none_or(|c| c.new.peer.address.map(|a| a.ip()) == host)
@@ -260,10 +263,10 @@ impl Connections {
         self.0.hint.notified().await;
     }
 
-    /// Checks whether this peer may use the proxy's name now, without registering it.
+    /// Checks whether the process `peer` may connect under this proxy's name now. It does not register a stream.
     ///
     /// # Errors
-    /// Returns [`Contested`] if another process keeps the name.
+    /// Returns [`Contested`] if another process is connected under this proxy name and may not be replaced now.
     pub fn check(&self, proxy: &ProxyId, peer: &ProxyProcess) -> Result<(), Box<Contested>> {
         match self.now().get(proxy) {
             Some(incumbent) => self.0.contests.lock().check(proxy, &incumbent.new.peer, peer),
@@ -274,7 +277,7 @@ impl Connections {
     /// Registers a stream, and ends any older stream of the same proxy.
     ///
     /// # Errors
-    /// Returns [`Contested`] if another process keeps the name.
+    /// Returns [`Contested`] if another process is connected under this proxy name and may not be replaced now.
     pub fn register(&self, proxy: ProxyId, new: NewStream) -> Result<Registration, Box<Contested>> {
         if let Some(incumbent) = self.now().get(&proxy) {
             self.0.contests.lock().swap(&proxy, &incumbent.new.peer, &new.peer)?;
@@ -327,7 +330,7 @@ impl Connections {
                 }
             }
         };
-        // A timeout is a valid result: the answer names the proxies that are behind.
+        // Ignore a timeout. The returned `Applied` then lists the proxies that have not responded yet.
         let _late = within(limit, all).await;
         let is_published = self.published().0 >= revision;
         let mut out = Applied::default();
@@ -372,8 +375,8 @@ impl Registration {
         *self.state.served.lock() = Some(snapshot);
     }
 
-    /// Records that Envoy is about to switch to the hostnames in `next`. Until the switch is complete, only the names that are in both the
-    /// old and the new set are served.
+    /// Records that Envoy is about to get listeners for the hostnames in `next`. Until Envoy has accepted them, the sidecar gets only the
+    /// hostnames that are in both the old and the new set.
     pub(crate) fn renames(&self, next: Option<&Records>) {
         self.state.names.send_if_modified(|names| {
             let (Some(now), Some(next)) = (names.as_ref(), next) else {
@@ -393,7 +396,7 @@ impl Registration {
         self.state.news.notified().await;
     }
 
-    /// Marks the configuration for a rebuild, because the proxy needs other services.
+    /// Marks the proxy's configuration for a rebuild, because the set of services that the proxy calls has changed.
     pub(crate) fn needs_services(&self) {
         self.state.mark(Stale::Destinations);
     }
@@ -403,14 +406,14 @@ impl Registration {
         mem::take(&mut self.state.stale.lock())
     }
 
-    /// Returns and clears the last zone and global revisions at which the configuration was up to
-    /// date. Returns `None` if no change has affected it since the last call.
+    /// Returns and clears the last zone revision and global revision at which the proxy's configuration was up to date. Returns `None` if
+    /// no change has affected the configuration since the last call.
     pub(crate) fn take_current_until(&self) -> Option<(u64, Option<GlobalRevision>)> {
         self.state.current_until.lock().take()
     }
 
-    /// Records the topics (parts of the mesh) that a configuration build read. `world` is the number of the `World` snapshot that the build
-    /// used. Wakes the stream again if one of these topics has changed since.
+    /// Records the topics (parts of the mesh) that the proxy's configuration was built from. `world` is the number of the `World` snapshot
+    /// that the build used. If one of these topics has changed since that snapshot, the stream is woken for another build.
     pub(crate) fn built(&self, reads: Reads, world: u64) {
         let stale = self
             .connections

@@ -136,7 +136,7 @@ impl Renewer {
         }
     }
 
-    /// Waits until Google answers a token request. Never completes if there is no such function. Cancel-safe.
+    /// Waits until Google responds to a request for an ID token. Never completes if no Cloud Run function needs a token. Cancel-safe.
     pub async fn changed(&mut self) {
         loop {
             for (key, service) in &mut self.services {

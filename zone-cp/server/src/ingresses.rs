@@ -1,8 +1,9 @@
 //! Probes the ingresses of other zones, so that a failed zone does not break calls from this zone. The global control plane cannot tell
 //! whether a zone has failed, because a zone keeps working without the global control plane. The inputs are the `World` snapshots, and the
 //! zones in which connected proxies have endpoints. The outputs are [`UnreachableIngresses`] and [`Distances`] for the next snapshot, an
-//! event and a metric. A probe opens a TCP connection to the address that proxies use, and sends nothing. A probe of a hidden zone also
-//! crosses its tunnel. `zone-cp/envoy/src/endpoints/remote.rs` uses the result.
+//! event and a metric. A probe opens a TCP connection to the address that proxies use, and sends nothing. If a zone is reachable only
+//! through a relay zone, the probe also goes through the tunnel from the relay to that zone. `zone-cp/envoy/src/endpoints/remote.rs` uses
+//! the result.
 
 use std::{collections::BTreeSet, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -65,7 +66,7 @@ impl Reachability {
         self.0.subscribe()
     }
 
-    /// Publishes new results, and returns whether they changed. An unchanged part keeps its `Arc`.
+    /// Publishes new probe results, and returns whether they changed. If `silent` or `distances` is unchanged, its existing `Arc` is kept.
     fn publish(&self, silent: UnreachableIngresses, distances: Distances) -> bool {
         fn update<T: PartialEq>(known: &mut Arc<T>, now: T) -> bool {
             let differs = **known != now;
@@ -181,7 +182,7 @@ impl Prober {
         })
     }
 
-    /// Returns one probe for each zone of unknown distance, so that the first call to that zone has
+    /// Starts one probe for each zone whose network distance (round-trip time) is not known yet, so that the first call to that zone has
     /// the right timeouts. `running` is the number of such probes in progress.
     fn measure_new_zones(&self, distances: &mut ZoneDistances, running: usize) -> Vec<Probe> {
         let world = self.worlds.borrow().clone();
@@ -234,7 +235,8 @@ fn wanted(world: &World, connections: &Connections) -> Ingresses {
     let mut wanted = Ingresses::new();
     for (name, mesh) in &world.meshes {
         for (socket, ingress) in ingresses_of(mesh) {
-            // A hidden zone also probes itself through its relay, so that a missing tunnel is detected before any call fails.
+            // A zone that is reachable only through a relay zone also probes its own ingress through that relay. This detects a missing
+            // tunnel before any call fails.
             if ingress.zone == mesh.zone || connections.is_read(name, &Topic::Ingresses(ingress.zone.clone())) {
                 wanted.entry(socket).or_insert(ingress);
             }
@@ -243,13 +245,15 @@ fn wanted(world: &World, connections: &Connections) -> Ingresses {
     wanted
 }
 
-/// Returns the meshes that have a MeshMultiZoneService. Only the timeouts of such services depend on the distance.
+/// Returns the meshes that have a MeshMultiZoneService. Only these services have timeouts that depend on the network distance to other
+/// zones.
 fn spanning(world: &World) -> impl Iterator<Item = &MeshWorld> {
     let meshes = world.meshes.values().map(|mesh| -> &MeshWorld { mesh });
     meshes.filter(|mesh| !mesh.multi_zone_services.is_empty())
 }
 
-/// The ingresses of a mesh that may be probed: those of other zones, and those of this zone if it is hidden.
+/// Returns the zone ingresses of a mesh that may be probed. These are the ingresses of other zones, and also this zone's own if this zone
+/// is reachable only through a relay zone.
 fn ingresses_of(mesh: &MeshWorld) -> Vec<(IngressKey, Ingress)> {
     let mut all = Vec::new();
     for address in mesh.addresses.iter() {
@@ -293,7 +297,8 @@ fn probe(key: IngressKey, ingress: Ingress) -> Probe {
     })
 }
 
-/// Measures the time after which one of an ingress' addresses accepts a connection, or a hidden zone answers through its relay.
+/// Measures how long a zone ingress takes to accept a connection at any of its addresses. For a zone behind a relay zone, it measures how
+/// long that zone takes to respond through the relay.
 async fn round_trip(key: &IngressKey, ingress: &Ingress) -> io::Result<Duration> {
     let began = Instant::now();
     // If the ingress is behind an HTTP proxy, connect through that proxy. `key.socket` is useless for the probe in this case: it belongs to

@@ -1,10 +1,9 @@
-//! Issues a certificate to every connected proxy that a MeshIdentity selects, and renews it at two
-//! thirds of its lifetime. A pass checks only the proxies that a change affects or whose
-//! certificate is due.
+//! Issues a certificate to every connected proxy that a MeshIdentity selects, and renews the certificate at two thirds of its lifetime.
+//! Each update checks only the proxies that a change affects or whose certificate is due for renewal.
 //!
-//! A proxy loses its certificate only when no identity issues one for it. It keeps the certificate
-//! while its identity cannot issue, and while a new CA is still being distributed. Keys exist only
-//! in memory, so a restart issues new certificates.
+//! A proxy loses its certificate only when no MeshIdentity provides one for it any more. The proxy keeps its certificate while its
+//! MeshIdentity is temporarily unable to issue, and while a new CA is still being distributed. Private keys exist only in memory, so new
+//! certificates are issued after this control plane restarts.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,7 +53,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// Whether the certificate is valid and not due for renewal. It may not be valid yet if the clock was set back.
+    /// Whether the certificate is valid now and not due for renewal. If the clock was set back, its validity period may not have begun yet.
     fn is_good(&self, now: OffsetDateTime) -> bool {
         self.renew_at > now && self.is_valid(now)
     }
@@ -107,7 +106,8 @@ impl Issuer {
         self.update_due(world, all, |proxy| connected.contains(proxy), now, problems);
     }
 
-    /// Updates the `touched` proxies and those whose certificate is due. Returns the proxies whose certificate changed or was removed.
+    /// Issues, renews or removes the certificates of the proxies in `touched`, which a change has affected, and of the proxies that are due
+    /// for renewal. Returns the proxies whose certificate changed or was removed.
     pub fn update_due(
         &mut self,
         world: &World,

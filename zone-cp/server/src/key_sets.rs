@@ -35,7 +35,8 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// How long fetches may fail before this is reported, if the issuer's keys were fetched before.
 const REPORT_FAILURE_AFTER: Duration = Duration::from_secs(5 * 60);
 const AT_ONCE: usize = 8;
-/// Maximum number of URLs to fetch. Further ones get no keys, and the affected proxies report that.
+/// Maximum number of key set and discovery URLs to fetch. URLs beyond this limit get no keys, and this is reported for the affected
+/// proxies.
 const MAX_ADDRESSES: usize = 1_000;
 const MAX_FILE: u64 = 64 << 20;
 

@@ -26,8 +26,8 @@ use crate::connections::Connected;
 
 /// How long a Dataplane is kept after its proxy disconnects, or after this process starts.
 pub const LEASE: Duration = Duration::from_secs(60);
-/// The lease that applies while many proxies are disconnected. It is longer because such an outage
-/// has a common cause, and proxies reconnect only as fast as the control plane admits them.
+/// How long a disconnected proxy's Dataplane is kept while many proxies are disconnected. This is longer than `LEASE`, because such an
+/// outage has a common cause, and proxies reconnect only as fast as the control plane admits them.
 pub const LEASE_OF_MANY: Duration = Duration::from_secs(600);
 /// [`LEASE_OF_MANY`] applies when more than this number of proxies, and more than a fifth of the
 /// zone's proxies, are disconnected.
@@ -40,9 +40,10 @@ pub(crate) struct Leases {
     in_order: BTreeSet<ProxyId>,
     /// The proxies that were connected at the last pass.
     before: Connected,
-    /// The last time at which many or all proxies were disconnected. A [`LEASE`] is counted from this time at the earliest.
+    /// The last time at which many or all proxies were disconnected. No [`LEASE`] starts before this time, so every proxy gets a full lease
+    /// after such an outage.
     anew: Instant,
-    /// A [`LEASE_OF_MANY`] is counted from this time at the earliest.
+    /// The earliest time from which a disconnected proxy's [`LEASE_OF_MANY`] is counted, even if the proxy disconnected before.
     longest_anew: Instant,
     /// Whether many proxies were disconnected at the last pass. When that ends, the proxies that
     /// are still disconnected get a full new lease.
@@ -90,8 +91,9 @@ impl Leases {
     ///
     /// A proxy gets a full lease when it is first seen disconnected, also after this process starts.
     ///
-    /// Leases are suspended while no proxy is connected: either this control plane is cut off from the network, or there is no proxy to
-    /// update. All leases start again when the first proxy reconnects, and again when the number of disconnected proxies is no longer high.
+    /// No lease expires while no proxy at all is connected. In that case either this control plane is cut off from the network, or no proxy
+    /// needs its endpoints updated. All leases restart when the first proxy reconnects, and again when a mass disconnection ends (see
+    /// `MANY`).
     pub(crate) fn expired<'a>(&mut self, view: &View, connected: &Connected, touched: impl IntoIterator<Item = &'a ProxyId>) -> Vec<Op> {
         let now = Instant::now();
         let mut ops = Vec::new();
@@ -144,7 +146,8 @@ impl Leases {
             let Ok(key) = ResourceKey::new(Kind::Dataplane, &proxy.mesh, &proxy.name) else {
                 continue;
             };
-            // A proxy that drained while this control plane was down is not lost.
+            // Record the event `ProxyLost` only if the proxy was not draining. A draining proxy has shut down on purpose, possibly while
+            // this control plane was down.
             if let Some(stored) = view.get(&key).filter(|stored| !in_order && Phase::of(stored) != Phase::Draining) {
                 self.events
                     .record(Report::new(Reason::ProxyLost, Subject::from(&key), lost(stored)));

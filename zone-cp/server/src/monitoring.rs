@@ -34,7 +34,7 @@ use ursa_zone_world::world::World;
 
 const PATH: &str = "/v3/discovery:monitoringassignments";
 const TYPE_URL: &str = "type.googleapis.com/kuma.observability.v1.MonitoringAssignment";
-/// Largest request, in bytes: a version and a name.
+/// Maximum size of the request body, in bytes. The body holds only a version and a client name.
 const MAX_BODY: usize = 64 * 1024;
 /// Default and maximum duration of a long poll. The default is Kuma's.
 const USUAL_WAIT: Duration = Duration::from_secs(30);

@@ -1,10 +1,9 @@
 //! Envoy's rate limit service for MeshGlobalRateLimit, served on the ADS port. A proxy calls it
 //! with the [`Terms`] for each limited request, and learns whether the request is allowed.
 //!
-//! The zone reserves its part of a shared quota from the global control plane in advance
-//! ([`stock`]), so a request rarely waits. While the global is unreachable, the zone keeps its last
-//! share. While this control plane is unreachable, Envoy allows all requests and rarely calls it
-//! ([`ursa_zone_xds::quotas::cluster`]).
+//! The zone reserves its part of a shared quota from the global control plane in advance ([`stock`]), so a request rarely waits. While the
+//! global control plane is unreachable, the zone keeps using its last share of the quota. While the zone control plane is unreachable,
+//! Envoy allows all requests and only rarely tries to reach this service ([`ursa_zone_xds::quotas::cluster`]).
 
 use std::{
     collections::{HashMap, HashSet},
@@ -40,7 +39,7 @@ pub mod stock;
 
 use stock::{Allowances, Verdict};
 
-/// How long the global may take to answer. Envoy waits for twice as long ([`RATE_LIMIT_TIMEOUT`]).
+/// Timeout of a quota request to the global control plane. Envoy waits twice as long for this service ([`RATE_LIMIT_TIMEOUT`]).
 const GLOBAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a verified token is cached.
 const TRUST: Duration = Duration::from_secs(60);
@@ -69,7 +68,7 @@ struct Inner {
     stocks: Mutex<Allowances>,
     /// Notified when the zone must reserve more of some quota from the global control plane.
     needed: Notify,
-    /// Notified when the global has answered or failed.
+    /// Notified when a quota request to the global control plane has completed or failed.
     answered: Notify,
     away: AtomicBool,
     trusted: Mutex<HashMap<[u8; 32], Instant>>,
@@ -86,7 +85,8 @@ struct Waiting<'a> {
 }
 
 impl Waiting<'_> {
-    /// Disarms the guard, because the answer has arrived.
+    /// Disables the guard's cleanup on drop. Call it when the request has stopped waiting, because the quota request to the global control
+    /// plane has completed.
     fn ends(mut self) {
         self.quota = None;
     }
@@ -173,7 +173,7 @@ impl Inner {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Records whether the global answered. `why` is the error if it did not.
+    /// Records whether the global control plane responded to a quota request. `why` is the error if it did not.
     fn reached(&self, why: Option<String>) {
         let was_away = self.away.swap(why.is_some(), Ordering::Relaxed);
         match why {

@@ -36,7 +36,8 @@ use crate::{
 
 /// Largest changeset of derived resources, in bytes of its log entry. The store's own limit is higher.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
-/// How often services in their deletion grace period are checked. No change waits for this.
+/// Interval of the check that deletes a service without proxies after its grace period. Other changes are processed immediately, and do not
+/// wait for this interval.
 const GRACE_CHECK: Duration = Duration::from_secs(60);
 
 /// The task that builds and publishes a [`World`] for each revision, and stores the derived resources.
@@ -211,7 +212,8 @@ impl Reconciler {
             let set = Changeset::each(RequestId(rand::random()), Timestamp::now(), part);
             match self.store.propose(set).await {
                 Ok(applied) => {
-                    // A refused op is derived again from the next view, if it is still needed.
+                    // An operation that the store rejected is not retried here. If it is still needed, the next run of the reconciler
+                    // derives it again.
                     for result in &applied.results {
                         if let OpResult::Refused(why) = result {
                             warn!(zone = %self.zone, %why, "a derived resource was refused");

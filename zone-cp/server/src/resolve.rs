@@ -32,7 +32,7 @@ const REFRESH: Duration = Duration::from_secs(10);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent lookups. Each occupies a thread.
 const AT_ONCE: usize = 16;
-/// Maximum number of names to look up. Further ones stay unresolved, and the affected proxies report that.
+/// Maximum number of DNS names to look up. Names beyond this limit stay unresolved, and this is reported for the affected proxies.
 const MAX_NAMES: usize = 10_000;
 
 /// Asks for the addresses of a name.
@@ -185,7 +185,7 @@ async fn resolve(lookup: Lookup, name: &str) -> Result<Addresses, String> {
 fn names_in(world: &World) -> BTreeSet<String> {
     let of_mesh = |mesh: &Arc<ursa_zone_world::world::MeshWorld>| {
         let proxies = mesh.hostnames.values().map(String::as_str);
-        // An HTTP proxy resolves the names of ingresses itself.
+        // If this zone reaches other zones through an HTTP proxy, skip the names of their ingresses. The HTTP proxy resolves them.
         let direct = mesh.addresses.iter().filter(|_| mesh.relays.forward_ports.is_empty());
         let ingresses = direct.map(|a| a.spec.address.as_str());
         let names = proxies.chain(ingresses).filter(|a| !a.is_empty() && a.parse::<IpAddr>().is_err());

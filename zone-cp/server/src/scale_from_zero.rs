@@ -1,6 +1,6 @@
-//! Scales a Kubernetes Service up from zero Pods when a request for it arrives. The proxy holds the
-//! request and sends an authorization call ([`Hold`]). The control plane sets the Deployment to one
-//! replica, records events, and answers when the proxies have the endpoint.
+//! Scales a Kubernetes Service up from zero Pods when a request for it arrives. The calling proxy pauses the request and sends an external
+//! authorization call ([`Hold`]) to the control plane. The control plane sets the Deployment to one replica, records events, and responds
+//! when the proxies have the new endpoint.
 //!
 //! Invariant: only one start runs per service, however many requests wait.
 //! `deploy/kubernetes/check-docs.sh` tests this in a cluster.
@@ -25,9 +25,10 @@ use ursa_zone_xds::holds::{self, Answer, Hold, HoldService, LONGEST, Question};
 
 use crate::{connections::Connections, dp::ads::Registrar};
 
-/// Maximum wait for proxies to accept the new endpoint, so that a slow proxy does not delay the requests of the others.
+/// After a service has scaled up from zero, the maximum wait for all proxies to accept its new endpoint. The limit keeps one slow proxy
+/// from delaying the requests that wait at other proxies.
 const APPLIED: Duration = Duration::from_secs(2);
-/// After a failed start, requests are not held for this long: callers of a broken service get their error at once.
+/// For this long after a service has failed to scale up from zero, requests to it do not wait for another attempt. They fail immediately.
 const PAUSE: Duration = Duration::from_secs(30);
 
 /// Scales the Deployment with this namespace and name to one replica if it has none. Returns whether it was scaled.
@@ -53,7 +54,7 @@ impl HoldService for Holds {
     }
 }
 
-/// Starts services that have no Pod. Clones share the starts in progress.
+/// Scales up services that have no Pod. Clones share the list of services that are currently starting.
 #[derive(Clone)]
 pub struct Starter {
     pub worlds: watch::Receiver<Arc<World>>,
@@ -90,7 +91,8 @@ impl Starter {
         join_all(starts).await;
     }
 
-    /// Joins the service's start in progress, or begins one. The start continues even if all callers give up.
+    /// Starts the service, unless it is already starting. Returns a token that is cancelled when waiting requests may continue. The start
+    /// continues even if all callers stop waiting.
     fn join(&self, service: Scaled) -> CancellationToken {
         let mut starts = self.starts.lock();
         if let Some(known) = starts.get(&service.key) {
@@ -125,7 +127,7 @@ impl Starter {
         }
     }
 
-    /// Starts the service, waits until it is available, and returns that zone revision.
+    /// Scales the service up from zero, and waits until it is available. Returns the zone revision at which it is available.
     async fn start(&self, service: &Scaled) -> Result<u64, String> {
         // The service may already be available, because the proxy's route can be slightly out of date.
         let is_needed = !is_available(&self.worlds.borrow(), &service.key);

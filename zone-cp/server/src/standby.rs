@@ -1,5 +1,6 @@
-//! Active and standby nodes of a zone that share one store. The leader of their group is active. Only it derives resources, serves proxies and users,
-//! and connects to the global control plane. The others keep a copy of the store.
+//! Runs the nodes of a zone that share one store as one active node and several standby nodes. The leader of their Raft group is the active
+//! node. Only the active node derives resources, serves proxies and users, and connects to the global control plane. The standby nodes keep
+//! a copy of the store.
 //!
 //! A standby node forwards its connections to the active node ([`relay`]).
 //!
@@ -26,7 +27,7 @@ use self::relay::Relay;
 /// Name of the task that stops this node's active phase when another node becomes active.
 const ACTIVE: &str = "active";
 /// How long the Raft group may have no leader before the active node becomes a standby. This is much longer than an election, and shorter
-/// than a proxy's timeout. The limit is raised to three election timeouts if that is longer, as it is for distant nodes.
+/// than a proxy's timeout. If three election timeouts are longer, as with distant nodes, that time is used instead.
 const LEADERLESS: Duration = Duration::from_secs(5);
 /// Timeout of one attempt to become a voter. The node copies all data first.
 const VOTE: Duration = Duration::from_secs(30);
@@ -34,8 +35,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from
 
 /// Waits until this node is active and has all acknowledged writes. A single node is active immediately.
 ///
-/// A standby node must report that it is ready, so the readiness guard `serving` is dropped during the wait. The function returns a new
-/// guard.
+/// `serving` is a guard that keeps the node from reporting ready. It is dropped during the wait, because a standby node must report ready.
+/// The function returns a new guard.
 ///
 /// # Errors
 /// Fails if the store has stopped, or the program was asked to stop.

@@ -1,6 +1,6 @@
-//! Collects this zone's call counts, detects traffic that got worse, and finds the change that caused it.
-//! In: the proxies' reports, and the configuration that they are sent. Out: answers for the REST API and the global control plane; events; metrics.
-//! An orderly shutdown loses no call; a crash loses those of the last minute.
+//! Collects this zone's call counts, raises alarms about degraded traffic, and finds the configuration change that caused it. The inputs
+//! are the proxies' traffic reports and the configuration that is sent to the proxies. The outputs are events, metrics, and responses for
+//! the REST API and the global control plane. A graceful shutdown loses no counts. A crash loses the counts of the last minute.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -52,12 +52,12 @@ pub use settings::Settings;
 
 /// Seconds of history from which alarms learn their baseline at startup.
 const RECALLED: u64 = 70 * 60;
-/// How often the saving task checks whether a minute has ended.
+/// Interval at which the task that saves call counts to disk checks whether another minute has ended.
 const SAVE: Duration = Duration::from_secs(5);
-/// Timeout for reading the history. The global control plane waits one second longer.
+/// Timeout for reading the traffic history for a query. The global control plane waits one second longer for the response.
 const READ: Duration = Duration::from_secs(9);
-/// Maximum number of listeners or routes in one response that are searched for their target services. A larger change usually touches those services
-/// directly.
+/// Maximum number of listeners or routes in one xDS response that are searched for the services they route to. The search finds the
+/// services that a configuration change affects. A larger change usually includes those services' own resources anyway.
 const MAX_FOLLOWED: usize = 64;
 
 /// Collects the call counts of one zone. Clones share the state.
@@ -68,7 +68,7 @@ pub struct Traffic {
     lookout: Arc<Mutex<Monitor>>,
     archive: Arc<Archive>,
     is_enabled: bool,
-    /// Set at shutdown while the last minutes are saved. Reports are then refused, because they would be lost.
+    /// Set at shutdown, before the remaining call counts are saved. Traffic reports are then rejected, because their counts would be lost.
     is_closed: Arc<AtomicBool>,
 }
 
@@ -138,7 +138,8 @@ fn unreachable_zones(world: &World) -> Vec<(String, String)> {
         for zone in zones {
             let addresses = mesh.zone_addresses(zone);
             let sockets: Vec<_> = addresses.flat_map(|(address, port)| mesh.ingress_sockets(address, port)).collect();
-            // A hidden zone that cannot resolve its relay's name has no tunnel either.
+            // If this zone is reachable only through a relay zone, it counts as unreachable even without a probed address. If it cannot
+            // resolve the relay's name, it has no tunnel.
             let is_own_hidden = *zone == *mesh.zone && mesh.relays.relay_of(zone).is_some();
             if (is_own_hidden || !sockets.is_empty()) && sockets.iter().all(|(socket, _)| mesh.is_silent(zone, socket)) {
                 unreachable.push((mesh.mesh.to_string(), zone.to_owned()));
@@ -195,7 +196,8 @@ impl Traffic {
         };
         let called = |name: &str| is_served(name).then(|| service(name, &report.mesh))?;
         let mut ledger = self.ledger.lock();
-        // Read the flag under the ledger's lock. The saving task sets it before it takes the last minutes.
+        // Check `is_closed` while holding the ledger's lock. At shutdown, the flag is set before the remaining counts are taken from the
+        // ledger, so no accepted report is lost.
         if self.is_closed.load(Ordering::Acquire) {
             return None;
         }
@@ -213,7 +215,7 @@ impl Traffic {
         (served, kind): (&ProxySnapshot, XdsType),
         sent: impl Iterator<Item = &'a str>,
     ) {
-        // Endpoints and certificates come and go without any change of configuration.
+        // Ignore endpoints and certificates, because they change even when the configuration does not.
         if !matches!(kind, XdsType::Cluster | XdsType::Listener | XdsType::Route) {
             return;
         }
@@ -223,14 +225,15 @@ impl Traffic {
             ..Touch::default()
         };
         for (number, name) in sent.enumerate() {
-            // The name of a destination's second listener ends in `@` and its address.
+            // If a destination has a second listener, that listener is named `<destination>@<address>`. Remove the suffix.
             let destination = name.split_once('@').map_or(name, |(destination, _)| destination);
             touch.inbound |= name.starts_with(names::INBOUND);
             touch.services.extend(service(destination, &proxy.mesh));
             touch
                 .services
                 .extend(name.starts_with(names::OUTBOUND_PASSTHROUGH).then(Callee::passthrough));
-            // A route may lead to other services: their calls get its timeouts and retries, too.
+            // A changed listener or route also affects the other services that it routes to, because its timeouts and retries apply to
+            // those calls.
             if kind != XdsType::Cluster && number < MAX_FOLLOWED {
                 let kris = served.of(kind).get(name).into_iter().flat_map(XdsResource::kris);
                 let clusters = kris.filter(|kri| *kri != destination && served.of(XdsType::Cluster).contains_key(kri));
@@ -327,7 +330,8 @@ impl Traffic {
         }
     }
 
-    /// Learns the alarms' baselines from the history, so that a problem from before this start does not become the baseline.
+    /// Computes the normal traffic levels (baselines) for alarms from the saved history. Otherwise a problem that began before this process
+    /// started would be taken as normal.
     async fn recall(&self) {
         let learn = |watches: &mut HashMap<Edge, Watch>, flow: Flow| {
             if watches.len() < MAX_EDGES || watches.contains_key(&flow.edge) {
@@ -335,7 +339,8 @@ impl Traffic {
             }
         };
         let now = seconds();
-        // Ignore a read error. Alarms then learn from the next two minutes, and the saving task reports the disk error.
+        // Ignore a read error. The alarms then take their baselines from the next two minutes of traffic, and the task that saves call
+        // counts reports the disk error.
         let watches = self.archive.minutes(now.saturating_sub(RECALLED), HashMap::new(), learn).await;
         for (edge, watch) in watches.unwrap_or_default() {
             let edge = Arc::new(edge);

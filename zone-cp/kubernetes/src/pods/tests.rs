@@ -93,7 +93,7 @@ fn a_pod_is_a_dataplane_and_the_service_before_it_a_service_of_the_mesh() {
     assert_eq!(cluster.wanted("shop", state.view(), &place).ops.len(), 1);
 }
 
-/// The Dataplane of a Pod, from an empty store.
+/// Returns the write of the Dataplane that is generated for the cluster's Pod when the store is empty.
 fn dataplane(cluster: &Cluster) -> Put {
     let wanted = cluster.wanted("shop", State::default().view(), &place());
     assert_eq!(wanted.wrong, BTreeMap::new());

@@ -8,7 +8,8 @@ use crate::gateway_api::{
     route::{ExternalAuth, Filter, HeaderModifier, Mirror, Redirect},
 };
 
-/// Translates a filter. `refer` resolves the backend of a mirror or of an authorization.
+/// Translates a Gateway API filter into a MeshHTTPRoute filter. `refer` resolves the backend of a request mirror or of an external
+/// authorization.
 ///
 /// # Errors
 /// Ursa has no filter of this type.

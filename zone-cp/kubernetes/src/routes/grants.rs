@@ -31,7 +31,8 @@ pub(crate) struct Referrer<'a> {
 }
 
 impl<'a> Referrer<'a> {
-    /// Returns the namespace of the referenced object. `usual_kind` is the default kind of the reference.
+    /// Checks that this object may use the reference `named`, and returns the namespace of the referenced object. `usual_kind` is used if
+    /// the reference names no kind.
     ///
     /// # Errors
     /// No grant allows the reference.

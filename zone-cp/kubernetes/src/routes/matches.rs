@@ -13,7 +13,8 @@ use crate::gateway_api::{
 const MAX_REGEX: usize = 1024;
 /// Maximum length of the literal prefix that is kept when an invalid path match is replaced.
 const MAX_LITERAL: usize = 256;
-/// The type of a condition that cannot be read. No MeshHTTPRoute accepts it, so [`widen`] replaces the condition.
+/// Placeholder `type` for a match condition that cannot be parsed. This type is invalid in a MeshHTTPRoute, so [`widen`] replaces the
+/// condition.
 const UNREADABLE: &str = "Unreadable";
 
 /// Translates the matches of a rule. An empty list, or a match that cannot be read, matches every request.
@@ -27,7 +28,7 @@ pub(super) fn translate_all(given: &List<Match>, is_grpc: bool) -> Vec<Value> {
     }
 }
 
-/// Returns the first part of a rule's matches that cannot be read, as a message.
+/// Returns an error message for the first part of a rule's matches that cannot be parsed.
 pub(super) fn unreadable(given: &List<Match>) -> Option<String> {
     let within = |one: &Match| {
         let unknown = one.unknown.keys().map(|field| format!("{field} is not supported"));
@@ -41,7 +42,8 @@ pub(super) fn unreadable(given: &List<Match>) -> Option<String> {
     })
 }
 
-/// Translates a match. A condition that cannot be read keeps its name or path, which [`widen`] needs.
+/// Translates one match of a route. A condition that cannot be parsed keeps its name or path, so that [`widen`] can build a valid
+/// replacement.
 fn translate(given: &Match, is_grpc: bool) -> Value {
     let unreadable_path = |_| json!({"type": UNREADABLE, "value": given.path.written["value"]});
     let mut out = json!({"path": given.path.read.as_ref().map_or_else(unreadable_path, path)});
@@ -60,7 +62,7 @@ fn translate(given: &Match, is_grpc: bool) -> Value {
 }
 
 fn path(given: &PathMatch) -> Value {
-    // The prefix `/abc/` stands for the same as `/abc`.
+    // Remove the trailing slash, because the path prefixes `/abc/` and `/abc` match the same requests.
     let short = given
         .value
         .strip_suffix('/')
@@ -140,10 +142,12 @@ fn widen_path(path: &Value) -> Vec<Value> {
     }
     let pattern = path["value"].as_str().unwrap_or_default();
     let start = literal_start(pattern);
-    // Pad the replacement to the original's length, because the longer of two expressions takes precedence. The padding is `?`, which a path never contains.
+    // Pad the new regular expression to the length of the invalid one, because the longer of two expressions takes precedence. The padding
+    // is `?`, which a path never contains.
     let padding = pattern.len().min(MAX_REGEX).saturating_sub(start.len() + "[^]*".len()).max(1);
     let mut paths = vec![json!({"type": "RegularExpression", "value": format!("{start}[^{}]*", "?".repeat(padding))})];
-    // Add a prefix match too. Any prefix takes precedence over any expression, so another route's `/` would otherwise take these requests.
+    // Also add a path prefix match. Every prefix match takes precedence over every regular expression, so another route with the prefix `/`
+    // would otherwise receive these requests.
     let prefix = start.trim_end_matches('/');
     if !prefix.is_empty() {
         paths.push(json!({"type": "PathPrefix", "value": prefix}));
@@ -151,7 +155,7 @@ fn widen_path(path: &Value) -> Vec<Value> {
     paths
 }
 
-/// Returns the text with which every path that matches a regular expression begins. It may be empty.
+/// Returns the literal prefix of a regular expression: the text that all matching paths start with. The prefix may be empty.
 fn literal_start(pattern: &str) -> &str {
     let pattern = pattern.strip_prefix('^').unwrap_or(pattern);
     if !pattern.starts_with('/') || has_alternatives(pattern) {

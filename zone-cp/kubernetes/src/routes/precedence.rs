@@ -1,6 +1,6 @@
-//! Combines several routes to one service. If routes have equal matches, the oldest route wins, and an unmatched request gets 404. Source: Gateway
-//! API, `HTTPRouteRule.matches` (`apis/v1/httproute_types.go`). A MeshHTTPRoute does neither: it merges equal matches, and forwards unmatched
-//! requests.
+//! Combines several routes to one service as the Gateway API requires: if routes have equal matches, the oldest route wins, and an
+//! unmatched request gets 404. MeshHTTPRoutes alone would merge equal matches and forward unmatched requests. Source: Gateway API,
+//! `HTTPRouteRule.matches` (`apis/v1/httproute_types.go`).
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -28,7 +28,8 @@ pub(crate) fn settle(made: &mut [(&DynamicObject, TranslatedRoute)]) {
         let age = route.metadata.creation_timestamp.as_ref().map(|time| time.0);
         (age, route.namespace(), route.name_any())
     });
-    // For each pair of callers and service: the index of the route that owns each match.
+    // Records which route uses each match first. The outer key is the callers and the service, the inner key is the match, and the value is
+    // the route's index.
     let mut taken: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
     // The rule for unmatched requests comes after all other rules.
     for is_last in [false, true] {

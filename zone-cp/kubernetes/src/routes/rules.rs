@@ -29,13 +29,13 @@ pub(crate) enum ParentKind {
 
 /// The translated rules of a route, and the data needed to write the route's status.
 pub(crate) struct Rules {
-    /// Valid rules for the mesh's route.
+    /// The translated rules. All of them are valid in a MeshHTTPRoute or MeshTCPRoute.
     pub(crate) rules: Vec<Value>,
     /// The first reference that does not resolve.
     pub(crate) resolved: Result<(), ConditionFailure>,
     /// One sentence for each invalid rule.
     problems: Vec<String>,
-    /// Names the fields that have no effect.
+    /// Text for the route's status that lists the fields that have no effect.
     notes: String,
     is_tls: bool,
     parent: ParentKind,
@@ -113,7 +113,7 @@ impl Rules {
         ))
     }
 
-    /// Translates the filters, backends and timeout of a rule into its `default`.
+    /// Translates the filters, backends and timeout of a Gateway API rule into the `default` field of a mesh route's rule.
     fn actions(
         &mut self,
         actions: &Actions,
@@ -123,8 +123,9 @@ impl Rules {
         let mut refer = |named: &Reference, gets_calls: bool| {
             backend(named).unwrap_or_else(|why| {
                 let to = nowhere(why.0, &named.name);
-                // On a route attached to a Service, a missing backend with weight 0 causes only a note, not an error. Flagger keeps a
-                // canary Service without Pods at weight 0, and such a Service is not in the mesh until it has had its first Pod.
+                // If the route is attached to a Service, a missing backend with weight 0 is only a note in the status, not an error.
+                // Flagger gives weight 0 to a canary Service that has no Pods, and a Service joins the mesh only when it gets its first
+                // Pod.
                 if gets_calls || self.parent == ParentKind::Gateway || why.0 != "BackendNotFound" {
                     missing.get_or_insert(why);
                 } else if !self.notes.contains(&why.1) {
@@ -163,7 +164,7 @@ impl Rules {
         Ok(conf)
     }
 
-    /// Validates one rule alone, so that its mistakes leave the other rules working.
+    /// Validates a single translated rule. Rules are validated separately, so that an invalid rule does not break the other rules.
     fn validate(&self, rule: &Value) -> Result<(), String> {
         let kind = if self.is_tls { Kind::MeshTCPRoute } else { Kind::MeshHTTPRoute };
         let target = match self.parent {
@@ -177,7 +178,7 @@ impl Rules {
     }
 }
 
-/// Makes a translated rule valid, and lets all of its requests fail.
+/// Rewrites an invalid rule into a valid rule that fails every request that it matches.
 fn fail(rule: &mut Value) {
     if let Some(Value::Array(all)) = rule.get_mut("matches") {
         *all = all.iter().flat_map(matches::widen).collect();
@@ -233,7 +234,7 @@ pub(crate) fn nowhere(reason: &str, name: &str) -> Value {
     json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: name, UNRESOLVED: reason}})
 }
 
-/// Names the fields of the rules that a MeshHTTPRoute cannot express.
+/// Returns a status message that lists the fields of a route's rules that are ignored, because a MeshHTTPRoute cannot express them.
 fn without_effect(spec: &RouteSpec) -> String {
     let any = |has: fn(&Actions) -> bool| spec.rules.readable().any(|rule| rule.actions.read.as_ref().is_ok_and(has));
     let fields = [

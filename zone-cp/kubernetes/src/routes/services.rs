@@ -15,7 +15,7 @@ use crate::{
 
 /// The services that a route can name.
 pub(crate) struct Services<'a> {
-    /// The MeshServices, by namespace and name of their objects.
+    /// The MeshServices, keyed by Kubernetes namespace and object name.
     by_object: BTreeMap<(String, String), Service<'a>>,
     view: &'a View,
 }
@@ -82,7 +82,7 @@ impl Service<'_> {
             .collect()
     }
 
-    /// Whether the named port speaks HTTP, independently of any route.
+    /// Whether the service declares an HTTP-based protocol for the port named `section`. Routes do not affect the result.
     pub(crate) fn takes_http(&self, section: &str) -> bool {
         self.spec.ports.iter().any(|port| port.section() == section && port.is_http_like())
     }

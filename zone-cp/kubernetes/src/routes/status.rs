@@ -50,10 +50,10 @@ pub(crate) fn now() -> String {
     now.format(&Rfc3339).unwrap_or_default()
 }
 
-/// Makes the conditions of one object, or of a part of it.
+/// Builds the status conditions of a Kubernetes object, or of one entry in its status.
 pub(crate) struct Conditions<'a> {
     pub(crate) object: &'a DynamicObject,
-    /// The existing conditions. A condition whose status is unchanged keeps its time.
+    /// The conditions that the status has now. If a condition's `status` does not change, its `lastTransitionTime` is copied from here.
     pub(crate) before: &'a Value,
     pub(crate) now: &'a str,
 }
@@ -92,7 +92,7 @@ pub(crate) fn parents(route: &DynamicObject, controller: &str, parents: &[Parent
             conditions.of("Accepted", parent.accepted.as_deref()),
             conditions.of("ResolvedRefs", parent.resolved.as_ref().map(|()| "")),
         ];
-        // The Gateway API allows this condition only when it is true.
+        // The Gateway API allows the condition `PartiallyInvalid` only with the status `True`, so omit it otherwise.
         if let (Ok(_), Some(message)) = (&parent.accepted, &parent.partially_invalid) {
             all.push(conditions.stated("PartiallyInvalid", true, UNSUPPORTED, message));
         }

@@ -262,7 +262,7 @@ fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() 
         settled(&[old.clone(), all]),
         [vec![leads("/v1", "web"), rest], vec![leads("/", "next")]]
     );
-    // If older routes win all matches of a route, the route's status reports that.
+    // If every match of a route is already used by an older route, the status of the newer route says so.
     let same = made_at("c", "2026-01-03T00:00:00Z", &["/v1"], "next");
     let services = Services::of(state.view(), &place());
     let mut made = [&same, &old].map(|route| (route, of_route("HTTPRoute", route, &services, &Grants::default(), &place())));

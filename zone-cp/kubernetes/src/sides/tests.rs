@@ -4,7 +4,7 @@ use ursa_state::{Changeset, Command, Expect, HistoryId, Put, RequestId, State};
 
 use super::*;
 
-/// A store and a cluster, as far as [`Sides`] sees them.
+/// Test fixture: a zone store, a simulated Kubernetes cluster, and the [`Sides`] that keeps them in sync.
 struct Both {
     state: State,
     index: u64,
@@ -139,7 +139,8 @@ fn each_side_follows_the_other() {
     own.into_iter().for_each(|news| both.hear(news));
     both.check(&["a=1", "b=1"]);
 
-    // A user changes both objects. Only the change of the zone's own resource stays.
+    // A user edits both objects in the cluster. The edit of the zone's own resource is kept, and the edit of the global resource is
+    // reverted.
     for name in ["a", "b"] {
         let origin = if name == "a" { Origin::Global } else { Origin::Zone };
         let news = both.kubectl(name, Some(put(name, origin, "2")));

@@ -17,7 +17,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Default)]
 struct Server {
-    /// The webhooks of the object; `None` if it is deleted.
+    /// The webhooks in the mock server's webhook configuration, or `None` if the configuration is deleted.
     webhooks: Option<Value>,
     version: u64,
     forbidden: Vec<&'static str>,
@@ -117,7 +117,7 @@ impl Zone {
         }
     }
 
-    /// Changes the object as somebody else would.
+    /// Replaces the webhooks on the mock API server, as another client would. `None` deletes the webhook configuration.
     fn set(&self, webhooks: Option<Value>) {
         self.server.send_modify(|server| {
             server.webhooks = webhooks;
@@ -125,7 +125,7 @@ impl Zone {
         });
     }
 
-    /// Returns whether the object has the wanted webhooks within an hour.
+    /// Waits up to an hour, and returns whether the mock server's webhook configuration got the expected webhooks.
     async fn gets_webhooks(&self) -> bool {
         let (mut server, wanted) = (self.server.subscribe(), Some(wanted()["webhooks"].clone()));
         within(HOUR, server.wait_for(|server| server.webhooks == wanted)).await.is_ok()

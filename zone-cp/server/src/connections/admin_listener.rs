@@ -1,6 +1,5 @@
-//! Reaches the Envoy admin interface of a proxy that does not forward admin requests itself, such
-//! as a stock `kuma-dp`. The first request adds a listener at the proxy's address. The listener
-//! stays until the proxy's stream ends.
+//! Gives access to the Envoy admin interface of a proxy whose sidecar does not forward admin requests, such as an unmodified `kuma-dp`. The
+//! first admin request adds an Envoy listener at the proxy's address. The listener stays until the proxy's xDS stream ends.
 //!
 //! Invariant: only this process can connect, by mutual TLS with a CA that exists only in its
 //! memory. Only [`PATHS`] are reachable.
@@ -38,9 +37,9 @@ const NAME: &str = "system_envoy_admin";
 const PATHS: [&str; 5] = ["/config_dump", "/stats", "/clusters", "/certs", "/logging"];
 /// First and longest delay between connection attempts. A new listener opens within milliseconds.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
-/// Node ID in the certificate of this process.
+/// Node ID in the client certificate with which this control plane connects to an admin listener.
 const ASKER: u64 = 1;
-/// Node ID in the certificate of the proxy.
+/// Node ID in the server certificate of a proxy's admin listener.
 const PROXY: u64 = 2;
 
 /// The in-memory CA for mutual TLS between this process and the admin listeners.
@@ -230,7 +229,8 @@ impl AdminListener {
             let body = Limited::new(response.into_body(), MAX_ANSWER).collect().await.map_err(text)?;
             Ok::<_, String>((status, body.to_bytes()))
         };
-        // This future never completes, even after the connection ends. The `answer` future then completes with the response or an error.
+        // Drives the HTTP connection. This future stays pending after the connection ends, so that the result always comes from the
+        // `answer` future.
         let driver = async {
             let _ended = connection.await;
             std::future::pending::<()>().await;

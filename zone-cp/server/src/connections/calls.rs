@@ -26,8 +26,8 @@ impl Connections {
         }
     }
 
-    /// Queues the services that appear in a proxy's traffic report as called today. A proxy requests an on-demand service only once, so
-    /// only its traffic reports show that the service is still in use.
+    /// Queues a record that a workload called certain services today. The services are taken from a proxy's traffic report. A proxy
+    /// requests an on-demand service only once, so only its traffic reports show that the service is still in use.
     pub(crate) fn note_report(&self, world: &World, dataplane: &Resource, chosen: &Chosen, report: &Report) {
         let used = report
             .clusters

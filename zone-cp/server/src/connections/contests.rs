@@ -1,5 +1,5 @@
-//! Handles two proxies that claim the same name. The newer proxy wins, but only a limited number of
-//! times per period. Otherwise both would keep losing their streams.
+//! Handles two proxies that connect under the same name. The newer proxy replaces the connected one, but only a limited number of times per
+//! period. Without the limit, the two would disconnect each other forever.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -12,9 +12,11 @@ use ursa_zone_world::proxy::{ProxyId, ProxyProcess};
 /// Maximum number of times within [`SWAP_WINDOW`] that a proxy may take the name of a connected
 /// proxy. After that, the connected proxy keeps the name.
 pub const MAX_SWAPS: usize = 3;
-/// The time window for [`MAX_SWAPS`]. The same limit applies when two zones claim the same zone name.
+/// The time window in which replacements of a proxy are counted towards [`MAX_SWAPS`]. The same limit applies when two zones connect under
+/// the same zone name.
 pub const SWAP_WINDOW: Duration = Duration::from_secs(60);
-/// Maximum number of names whose swaps are remembered. Names without recent swaps are forgotten first.
+/// Maximum number of proxy names for which replacements (swaps) of one process by another are remembered. Names without a recent
+/// replacement are forgotten first.
 const MAX_CONTESTED: usize = 4_096;
 
 /// Two proxies claim the same name.
@@ -55,7 +57,7 @@ impl Contests {
         self.contest(proxy, incumbent, newcomer).map(drop)
     }
 
-    /// Like [`Self::check`], and records the swap if the newcomer may take the name.
+    /// Like [`Self::check`]. If the new process may replace the connected one, the replacement is also recorded.
     pub(super) fn swap(&mut self, proxy: &ProxyId, incumbent: &ProxyProcess, newcomer: &ProxyProcess) -> Result<(), Box<Contested>> {
         if let Some(swaps) = self.contest(proxy, incumbent, newcomer)? {
             swaps.times.push_back(Instant::now());
@@ -63,8 +65,8 @@ impl Contests {
         Ok(())
     }
 
-    /// Checks whether the newcomer may take a proxy's name, and returns the recent swaps of that name. Returns `None` if the incumbent and
-    /// the newcomer are the same process.
+    /// Checks whether a new process (`newcomer`) may replace the process that is connected under a proxy's name (`incumbent`). Returns the
+    /// recent replacements under that name, or `None` if both are the same process.
     fn contest(
         &mut self,
         proxy: &ProxyId,

@@ -1,6 +1,6 @@
-//! Indexes streams by the topics (parts of the mesh) that their configurations depend on, so that a change wakes only the affected streams.
-//! Invariant: a stream is woken by every change of a topic that it read, even if the change happened while its configuration was being
-//! built.
+//! Indexes xDS streams by the topics (parts of the mesh) that their configurations depend on, so that a change wakes only the affected
+//! streams. Invariant: a stream is woken whenever a topic that its configuration depends on changes, even if the change happens while the
+//! configuration is being built.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -33,7 +33,7 @@ pub(super) struct Interests {
 struct OfMesh {
     by_topic: HashMap<Topic, BTreeSet<u64>>,
     read: HashMap<u64, (Arc<StreamState>, BTreeSet<Topic>)>,
-    /// The most recently changed topics, each set with the number of the `World` snapshot in which it changed.
+    /// The recent changes. Each entry has the number of a `World` snapshot and the topics (parts of the mesh) that changed in it.
     recent: VecDeque<(u64, Arc<BTreeSet<Topic>>)>,
     /// `recent` has all changes that came after the `World` snapshot with this number.
     complete_since: u64,
@@ -72,7 +72,7 @@ impl Interests {
         }
     }
 
-    /// Records the changes of a new world, and returns the streams that they affect.
+    /// Records the changes in a new `World` snapshot, and returns the xDS streams that they affect.
     pub(super) fn publish(&mut self, world: u64, changes: &BTreeMap<Arc<str>, Changes>) -> Concerned {
         let mut concerned = Concerned::new();
         for (mesh, changes) in changes.iter().filter(|(_, changes)| !changes.topics.is_empty()) {
@@ -96,14 +96,14 @@ impl Interests {
         concerned
     }
 
-    /// Whether some stream's configuration depends on this topic.
+    /// Whether the configuration of any xDS stream depends on this topic (a part of the mesh).
     pub(super) fn is_read(&self, mesh: &str, topic: &Topic) -> bool {
         self.meshes.get(mesh).is_some_and(|of_mesh| of_mesh.by_topic.contains_key(topic))
     }
 }
 
 impl OfMesh {
-    /// Removes a stream from the topics that it read, except for those in `but`.
+    /// Removes a stream from the index entries of all topics that its configuration depends on, except for the topics in `but`.
     fn forget(&mut self, stream: u64, but: &BTreeSet<Topic>) {
         let read = self.read.get(&stream).map(|(_, read)| read);
         for topic in read.into_iter().flatten().filter(|topic| !but.contains(*topic)) {

@@ -7,7 +7,7 @@ use ursa_zone_world::changes::Topic;
 pub(crate) enum Stale {
     #[default]
     Nothing,
-    /// Only the endpoints must be rebuilt. `world` is the number of the newest world that changed them.
+    /// Only the endpoints must be rebuilt. `world` is the number of the newest `World` snapshot that changed them.
     Endpoints {
         world: u64,
     },

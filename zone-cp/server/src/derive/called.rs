@@ -12,8 +12,8 @@ use ursa_zone_world::{
     world::World,
 };
 
-/// Returns the ops that store new `calls`. If `sweeps` is set, the ops also remove all expired
-/// calls and the calls of deleted meshes.
+/// Returns the store operations that record `calls`, the services that workloads have called. If `sweeps` is set, the operations also
+/// remove all expired records and the records of deleted meshes.
 pub fn ops(world: &World, calls: &[Called], today: Day, sweeps: bool) -> Vec<Op> {
     let is_due = |called: &&Called| called.has_expired_calls(today) || world.mesh(&called.workload.mesh).is_none();
     let due = sweeps.then(|| world.memory.iter().filter(is_due)).into_iter().flatten();

@@ -1,7 +1,7 @@
 //! Reads the certificates and keys that MeshIdentities take from this control plane's files and
 //! environment variables, and polls the files for changes.
 //!
-//! A read that hangs delays the caller only once, for at most [`READ_TIMEOUT`].
+//! If reading a file hangs, the caller is delayed only once, for at most [`READ_TIMEOUT`].
 //!
 //! A change applies only after two reads return the same content. Otherwise a half-written
 //! certificate, or a certificate without its new key, would stop the traffic of every proxy that
@@ -21,7 +21,7 @@ use ursa_zone_world::external_sources::{ExternalData, Source};
 
 /// How often files are read again. Secrets need no polling, because they are in the store.
 const REFRESH: Duration = Duration::from_secs(10);
-/// Delay before the read that confirms a change.
+/// Delay before a changed file is read a second time. The change is applied only if both reads return the same content.
 const SETTLE: Duration = Duration::from_secs(1);
 /// Timeout for reading a file. After it, the file system is assumed to be unreachable.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,5 +1,6 @@
-//! Derives resources from the zone's own, in the same step as the change that causes them: MeshServices, Workloads, MeshZoneAddresses, CAs and
-//! MeshTrusts. Everything here is pure, except that [`trust`] and [`rotation`] make keys and [`external_sources`] reads files.
+//! Derives MeshServices, Workloads, MeshZoneAddresses, CAs and MeshTrusts from the zone's other resources, in the same step as the change
+//! that causes them. The code here has no side effects, except that [`trust`] and [`rotation`] generate keys and [`external_sources`] reads
+//! files.
 
 pub mod addresses;
 pub mod called;
@@ -19,7 +20,8 @@ use ursa_zone_world::world::World;
 
 use crate::connections::Connected;
 
-/// Returns the ops that make all derived resources match the world; none if they already do.
+/// Returns the store operations that bring all derived resources up to date with the `World` snapshot. The list is empty if nothing must
+/// change.
 pub fn derive(world: &World, view: &View, connected: &Connected, now: Timestamp, problems: &mut Vec<String>) -> Vec<Op> {
     let advertised = serving::advertised(world, connected.iter());
     let mut ops = Vec::new();

@@ -32,7 +32,7 @@ pub(crate) struct Pending {
     services: BTreeSet<Service>,
     /// Workloads that may have changed since the last pass. A workload has the same name as its service.
     workloads: BTreeSet<Service>,
-    /// Meshes whose services are all pending already. It is cleared at the end of [`Pending::note`].
+    /// Meshes for which every service is already marked for an update. This set is cleared at the end of [`Pending::note`].
     whole: BTreeSet<Arc<str>>,
     /// Workloads that have had a connected proxy since this process started. Only these get a Workload resource.
     met: BTreeSet<Service>,
@@ -41,7 +41,7 @@ pub(crate) struct Pending {
     unsettled: BTreeSet<ProxyId>,
     /// Connected proxies that advertise an address of the zone.
     ingresses: BTreeSet<ProxyId>,
-    /// Meshes whose ingresses could route to single instances in the last pass.
+    /// Meshes whose zone ingresses could route to individual instances of a service when the reconciler last ran.
     routes_lanes: BTreeSet<Arc<str>>,
 }
 
@@ -59,7 +59,8 @@ impl Pending {
         for proxy in touched {
             let mesh = world.mesh(&proxy.mesh);
             let dataplane = mesh.and_then(|mesh| mesh.dataplanes.get(&proxy.name));
-            // Whether a proxy may have a certificate depends on the token of its stream too.
+            // Mark the proxy's workload for an update too. The token of the proxy's stream may have changed, and it decides whether the
+            // proxy may get a certificate.
             let workload = dataplane.and_then(|d| d.resource.label(ursa_model::labels::WORKLOAD));
             self.look_at(workload.map(|workload| (proxy.mesh.clone(), workload.into())));
             if let (Some(mesh), Some(dataplane), false) = (mesh, dataplane, self.whole.contains(&proxy.mesh)) {
@@ -79,7 +80,7 @@ impl Pending {
         self.whole.clear();
     }
 
-    /// Marks everything in a mesh as pending.
+    /// Marks all services and workloads of a mesh for an update of their derived resources.
     pub(crate) fn note_all(&mut self, mesh: &MeshWorld) {
         self.whole.insert(mesh.mesh.clone());
         self.look_at(services::names(mesh).into_iter().map(|name| (mesh.mesh.clone(), name)));
@@ -92,7 +93,7 @@ impl Pending {
         }
     }
 
-    /// Returns the updates and deletions of Workload resources for the pending workloads.
+    /// Returns the updates and deletions of Workload resources, for the workloads that may have changed since the last call.
     pub(crate) fn observations(&mut self, world: &World, connected: &Connected) -> Vec<Observation> {
         let mut observations = Vec::new();
         for workload in std::mem::take(&mut self.workloads) {
@@ -109,7 +110,7 @@ impl Pending {
         observations
     }
 
-    /// Returns the ops that make the pending resources match the world.
+    /// Returns the store operations that update the derived resources that may be out of date with the `World` snapshot.
     pub(crate) fn ops(&mut self, world: &World, view: &View, connected: &Connected, problems: &mut Vec<String>) -> Vec<Op> {
         let (now, mut ops) = (Timestamp::now(), Vec::new());
         let advertised = advertised(world, self.ingresses.iter().filter_map(|p| Some((p, connected.get(p)?))));

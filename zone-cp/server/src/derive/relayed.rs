@@ -15,7 +15,8 @@ use ursa_zone_world::world::MeshWorld;
 
 use super::addresses::{MANAGED_BY, own_labels};
 
-/// Returns the labels with the SPIFFE IDs of this zone's ingresses, if the zone is hidden or a relay.
+/// Returns labels that list the SPIFFE IDs of this zone's ingresses. The labels are empty unless this zone uses tunnels: it is reached
+/// through a relay zone, or is itself a relay.
 pub(super) fn id_labels(mesh: &MeshWorld) -> Labels {
     let has_tunnels = mesh.relays.own_relay().is_some() || mesh.relays.zones_behind(&mesh.zone).next().is_some();
     match has_tunnels {
@@ -24,7 +25,8 @@ pub(super) fn id_labels(mesh: &MeshWorld) -> Labels {
     }
 }
 
-/// Returns the ops that make the stored copies match the relay's addresses. Each copy also gets the labels in `derived`.
+/// Returns the store operations that update this zone's copies of its relay zone's MeshZoneAddresses. Each copy also gets the labels in
+/// `derived`.
 pub(super) fn wanted(mesh: &MeshWorld, view: &View, derived: &Labels) -> Vec<Op> {
     let mut copies: BTreeMap<ResourceKey, Put> = BTreeMap::new();
     let relay = mesh.relays.own_relay().filter(|relay| mesh.relay_problem(relay).is_none());

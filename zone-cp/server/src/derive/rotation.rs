@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - A new CA starts to issue certificates only after the global control plane has approved it by its fingerprint.
-//! - A root is removed only if a rotation created or replaced it.
+//! - A root certificate is removed from the MeshTrust only if a CA rotation created or replaced that root.
 //! - All state is in Secrets, so a restart loses nothing.
 
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(crate) fn fingerprint(ca: &CertificateAuthority) -> String {
     own.unwrap_or_else(|| ca.fingerprint()).to_string()
 }
 
-/// The key of one CA Secret, and the stored Secret if it exists.
+/// The resource key of one Secret that holds a part of a CA, and that Secret if it is in the store.
 struct Slot {
     key: Option<ResourceKey>,
     stored: Option<Arc<Resource>>,
@@ -98,7 +98,7 @@ impl Secrets {
         }
     }
 
-    /// Returns the rotation that created the issuing CA.
+    /// Returns the ID of the rotation that created the CA that currently issues certificates.
     pub(crate) fn made_by(&self) -> Option<&str> {
         self.cert.made_by().filter(|_| self.cert.made_by() == self.key.made_by())
     }
@@ -114,7 +114,8 @@ impl Secrets {
         self.old_roots.stored.is_some()
     }
 
-    /// Returns the ops that record the current root as old, and replace the current CA with the next CA.
+    /// Returns the store operations that add the current root certificate to the list of old roots, and replace the current CA with the
+    /// next CA.
     fn replace(&self, world: &World, rotation: &str) -> Vec<Op> {
         let mut ops = Vec::new();
         if self.cert.made_by() != Some(rotation) {
@@ -151,7 +152,7 @@ pub fn wanted(world: &World, mesh: &MeshWorld, identity: &Parsed<MeshIdentity>, 
     };
     match secrets.next() {
         Some(next) if secrets.made_by() == Some(next.rotation) => secrets.delete_next(),
-        // The certificate was replaced but the key was not. Finish the replacement.
+        // The switch to the next CA is half done: the certificate was replaced, but the private key was not. Finish the switch.
         Some(next) if secrets.cert.made_by() == Some(next.rotation) => secrets.replace(world, next.rotation),
         Some(next) if prepares && next.rotation == rotation.id => match rotation.issuing.get(zone) {
             Some(trusted) if *trusted == fingerprint(&next.ca) => {

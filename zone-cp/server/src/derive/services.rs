@@ -1,6 +1,6 @@
-//! MeshServices of this zone, derived from its Dataplanes: one per workload on machines. In a Kubernetes cluster they are made from Services, and
-//! this module adds the fields that depend on their Dataplanes. Pure. Source: Kuma,
-//! `pkg/core/resources/apis/meshservice/{generate/generator.go,status/updater.go}`.
+//! Derives this zone's MeshServices from its Dataplanes. Outside Kubernetes, each workload gets one MeshService. In Kubernetes,
+//! MeshServices are generated from Services, and this module adds only the fields that depend on their Dataplanes. This module does no I/O.
+//! Source: Kuma, `pkg/core/resources/apis/meshservice/{generate/generator.go,status/updater.go}`.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -58,7 +58,7 @@ pub fn wanted_of(
     problems: &mut Vec<String>,
 ) -> Option<Op> {
     let stored = mesh.services.get(name).filter(|service| is_local(&service.resource));
-    // Once the instance list is published, keep updating it, even while an ingress reconnects.
+    // If the stored service already has labels that list its instances, keep updating them, even while a zone ingress reconnects.
     let is_listed = stored.is_some_and(|service| service.resource.labels.keys().any(|key| instances::is_label(key)));
     let instances = match routes_lanes || is_listed {
         true => ursa_zone_world::instances::labels(mesh, name),
@@ -133,9 +133,9 @@ fn has_name(inbound: &Inbound, port: &Port) -> bool {
     !inbound.name.is_empty() && inbound.name == port.name && inbound.protocol() == port.app_protocol
 }
 
-/// Chooses the `targetPort` of a service port. It is the port's name if the proxies use different port numbers, as they must when they
-/// share a machine. It stays the port number if some inbound has that number but a different name, because selecting by name would miss
-/// that inbound.
+/// Chooses the `targetPort` of a service port. Returns the port's name if the proxies use different port numbers, as they must when they
+/// share a machine. Otherwise returns the port number. The number is also used if an inbound has this number under another name, because
+/// the name would not select that inbound.
 fn target(port: &Port, dataplanes: &[&Arc<Parsed<Dataplane>>]) -> TargetPort {
     let inbounds = || dataplanes.iter().flat_map(|d| &d.spec.networking.inbound);
     let is_elsewhere = inbounds().any(|i| i.port != port.port && has_name(i, port));
@@ -233,7 +233,8 @@ fn service(
     }))
 }
 
-/// Returns the labels that a service takes from its proxies. For each label, the first proxy that has it decides.
+/// Returns the labels that a MeshService copies from its Dataplanes. If several Dataplanes have the same label, the value of the first one
+/// is used.
 fn copied_labels(dataplanes: &[&Arc<Parsed<Dataplane>>], problems: &mut Vec<String>) -> Labels {
     let mut copied = Labels::new();
     for resource in dataplanes.iter().map(|dataplane| &dataplane.resource) {
@@ -268,9 +269,11 @@ fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Datapla
         let mut trusted = false;
         for i in &of_proxy {
             if let Ok(id) = identity::spiffe_id(i, world.zone.as_str(), dataplane) {
-                // A proxy never gets its certificate if its identity cannot issue or its token does not match.
+                // A proxy gets a certificate only if its MeshIdentity can issue certificates and the proxy's token meets that identity's
+                // requirements.
                 let issued = mesh.authority(i).can_issue() && world.is_bound(&i.spec, &dataplane.resource);
-                // SPIRE checks the workload itself, and has its own trust bundles.
+                // A SPIRE identity always counts as trusted, because SPIRE verifies the workload itself and distributes its own trust
+                // bundles.
                 trusted |= matches!(mesh.authority(i), Authority::Spire) || (issued && domains.contains_key(id.trust_domain().as_str()));
                 ids.insert(id.to_string());
             }
@@ -291,8 +294,8 @@ fn state<'a>(mut dataplanes: impl Iterator<Item = &'a Arc<Parsed<Dataplane>>>) -
 }
 
 fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<Dataplane>>], all_have_identity: bool) -> MeshServiceStatus {
-    // Once TLS is ready, it stays ready while the mesh has an identity. A new proxy without a
-    // certificate must not turn TLS off for the others.
+    // Once a service's TLS status is Ready, it stays Ready while the mesh has a MeshIdentity. A new proxy without a certificate must not
+    // turn off TLS for the service's other proxies.
     let latched = old.tls.status == Some(TlsReadiness::Ready) && !mesh.identities.is_empty();
     let mut status = old.clone();
     // Count Dataplanes, not connections. Connections change with every stream, and each change

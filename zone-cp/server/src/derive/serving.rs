@@ -1,4 +1,5 @@
-//! Acts when a proxy's Envoy has its listeners: the zone may then send it traffic, and publish an ingress to other zones.
+//! Marks a proxy as serving once its Envoy has accepted its listeners. The zone may then send traffic to the proxy. If the proxy is a zone
+//! ingress, its address may then be published to other zones.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use ursa_zone_world::{
 
 use crate::connections::{Connected, Connection};
 
-/// Returns the addresses of the connected ingresses that listen and do not drain.
+/// Returns the advertised addresses of the zone ingresses that are connected, have accepted their listeners, and are not draining.
 pub(crate) fn advertised<'a>(
     world: &World,
     connected: impl Iterator<Item = (&'a ProxyId, &'a Connection)>,
@@ -22,8 +23,9 @@ pub(crate) fn advertised<'a>(
     serving.map(|(proxy, _, advertised)| (proxy.clone(), advertised)).collect()
 }
 
-/// Whether all serving ingresses of a mesh are connected and listening. Individual instances of a service may be published to other zones
-/// only then, because only then do all ingresses get the per-instance filter chains (lanes) immediately.
+/// Whether all of a mesh's zone ingresses in the phase Serving are connected and have accepted their listeners. Only then may individual
+/// instances of a service be published to other zones, because every ingress must get a filter chain (a "lane") for each instance
+/// immediately.
 pub(crate) fn routes_lanes(mesh: &MeshWorld, connected: &Connected) -> bool {
     let mut in_use = ingresses(mesh, connected, Phase::Serving).peekable();
     in_use.peek().is_some() && in_use.all(|connection| connection.is_some_and(Connection::is_serving))
@@ -48,9 +50,9 @@ fn phase_of(world: &World, proxy: &ProxyId) -> Option<Phase> {
 
 /// Returns the ops that move Dataplanes into the phase Serving. A starting proxy moves there once its Envoy has accepted its listeners.
 ///
-/// A draining proxy moves there too if the drain was requested by an earlier sidecar process. That happens when the old process' drain
-/// request arrives late, while the restarted sidecar connects. A sidecar process that requested the drain itself stays draining. For a
-/// stock `kuma-dp`, Envoy's health check decides.
+/// A draining proxy also returns to the phase Serving if an earlier sidecar process requested the drain. That happens when the old process'
+/// drain request arrives while the restarted sidecar connects. If the connected process requested the drain, the proxy stays draining. For
+/// an unmodified `kuma-dp`, Envoy's health check decides when a drain ends.
 pub(crate) fn served<'a>(world: &World, connected: impl Iterator<Item = (&'a ProxyId, &'a Connection)>) -> Vec<Op> {
     let mut ops = Vec::new();
     for (proxy, connection) in connected.filter(|(_, c)| c.is_serving()) {

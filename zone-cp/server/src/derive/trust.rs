@@ -32,7 +32,7 @@ use ursa_zone_world::{
 /// The CA that issues an identity's certificates; `None` if the identity has no CA in the zone.
 type Outcome = Result<Option<Arc<CertificateAuthority>>, Failure>;
 
-/// Returns the ops that make an identity's CA, MeshTrust and status match the world; none if they already do.
+/// Returns the store operations that bring a MeshIdentity's CA, MeshTrust and status up to date. The list is empty if nothing must change.
 pub fn wanted(
     world: &World,
     mesh: &MeshWorld,
@@ -54,7 +54,7 @@ pub fn wanted(
                 .map_err(|why| Failure::provider(why.to_string()))
         }
         Authority::Failed(failure) if failure.reason == Failure::NOT_SIGNED => match unsigned {
-            // The first signing request is still in progress.
+            // The zone is still waiting for the first signature of this CA by the external certificate provider.
             None => return ops,
             Some(why) => Err(Failure {
                 message: format!("{failure}: {why}"),
@@ -75,16 +75,16 @@ pub fn wanted(
             identity.resource.key
         ));
     }
-    // Do not overwrite the status of a dormant identity, whose provider an earlier release did not support. That status keeps the identity
-    // inactive after a restart.
+    // Do not overwrite the status of a dormant MeshIdentity. An identity is dormant if an earlier Ursa release did not support its
+    // provider. The stored status is what keeps it inactive after a restart.
     if !mesh.authority(identity).is_dormant() {
         ops.extend(status(identity, &outcome, unsigned));
     }
     ops
 }
 
-/// Generates a CA, and adds the ops that store it. The CA is stored even if a global MeshTrust already uses the name that this zone's
-/// MeshTrust needs. The operator needs the CA's certificate to resolve that conflict.
+/// Generates a CA for a MeshIdentity, and appends the operations that store it to `ops`. The CA is stored even if its MeshTrust cannot be
+/// created because a global MeshTrust has the same name. The operator needs the CA's certificate to resolve that name conflict.
 fn generate(
     world: &World,
     mesh: &MeshWorld,

@@ -34,8 +34,8 @@ pub fn count(world: &World, mesh: &Arc<str>, name: &str, connected: &Connected) 
     Some(proxies)
 }
 
-/// Returns the observation that updates a Workload, or that deletes it if `proxies` is `None`.
-/// Returns `None` if the name is invalid.
+/// Returns the in-memory update (`Observation`) that writes a Workload, or deletes it if `proxies` is `None`. Returns `None` if the
+/// workload's name is invalid.
 pub fn seen(world: &World, mesh: &Arc<str>, name: &str, proxies: Option<DataplaneProxies>) -> Option<Observation> {
     let key = ResourceKey::new(Kind::Workload, mesh, name).ok()?;
     let Some(proxies) = proxies else {

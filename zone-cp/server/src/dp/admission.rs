@@ -1,5 +1,5 @@
-//! Decides whether a proxy may get its configuration. The check runs at `POST /bootstrap`, so that
-//! the operator sees a refusal. It runs again when Envoy opens its stream, where it is enforced.
+//! Decides whether a proxy may get its configuration. The check runs twice: at `POST /bootstrap`, so that the operator sees why a proxy is
+//! rejected, and when Envoy opens its xDS stream, where the result is enforced.
 
 use std::sync::Arc;
 
@@ -37,7 +37,7 @@ pub(super) fn authenticate(
         resource: Arc::new(resource),
         spec: registered.spec.clone(),
     };
-    // Build only the part of the mesh that decides which identity selects the proxy.
+    // Build a minimal `MeshWorld` with only the MeshIdentities. That is enough to find the identity that selects the proxy.
     let identities = view.list_in(Kind::MeshIdentity, &proxy.mesh);
     let mesh = MeshWorld {
         mesh: proxy.mesh.clone(),
@@ -52,8 +52,8 @@ pub(super) fn authenticate(
     Ok(claims)
 }
 
-/// Whether the refusal may be temporary. A signing key may still arrive from the global control
-/// plane, and an old Dataplane is deleted some time after its proxy disconnects.
+/// Whether a rejected proxy may be accepted on a retry. A missing signing key may still arrive from the global control plane, and a
+/// conflicting old Dataplane is deleted some time after its proxy disconnects.
 pub(super) fn is_temporary(denied: &Denied) -> bool {
     matches!(
         denied,

@@ -1,5 +1,6 @@
 //! Delta ADS server: authenticates a proxy, registers its Dataplane, and runs a [`stream`] for it. Its inputs are Envoy's requests and new
-//! `World` snapshots. It sends responses, and reports to insights, metrics and the stage ring. It has no timers.
+//! `World` snapshots. It sends xDS responses, and updates the DataplaneInsights, the metrics and the record of how far each change has
+//! propagated. It has no timers.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -127,8 +128,8 @@ impl AdsServer {
         let span = info_span!("ads", %proxy);
         let subscription = format!("{:032x}", rand::random::<u128>());
         self.insights.connected(&proxy, &subscription, meta.version, &meta.all.take());
-        // Only a stock kuma-dp reads hostnames and metrics settings from its Envoy. Ursa's sidecars
-        // ask the control plane.
+        // Only an unmodified kuma-dp, which sends no instance ID, reads hostnames and metrics settings from its Envoy. Ursa's sidecars
+        // request them from the control plane.
         let told_at = meta.files.filter(|_| meta.instance.is_none());
         let on_demand = meta.is_on_demand.then(OnDemand::default);
         let stream = StreamTask::new(self, &proxy, responses, &registration, told_at, on_demand);
@@ -148,7 +149,8 @@ impl AdsServer {
             Err(status) => status.message(),
         };
         let ended = report(&proxy, Reason::ProxyDisconnected, format!("its configuration stream ended: {why}"));
-        // Warn about a lost stream only for Ursa's sidecar, because other sidecars never announce a stop.
+        // Warn about an unexpected end of the stream only for Ursa's sidecar. Other sidecars never announce their shutdown, so every end
+        // would look unexpected.
         let is_lost = matches!(result, Ok(Left::Lost)) && is_ours;
         self.events.record(if is_lost { ended.warning() } else { ended });
         result.map(|_| ())
@@ -173,7 +175,7 @@ impl AdsServer {
         let message = format!("its configuration stream{} was refused: {reason}", from(address));
         self.events
             .record(events::Report::new(Reason::ProxyRefused, subject, message).times(before + 1));
-        // A name conflict between two proxies is logged where it is detected.
+        // Do not log a name conflict between two proxies here. The code that detects the conflict logs it.
         if status.code() != Code::AlreadyExists {
             warn!(node, address = address.map(tracing::field::display), code = ?status.code(), reason, repeated = before, "proxy refused");
         }
@@ -254,7 +256,7 @@ impl AdsServer {
         let before = stored.map(Phase::of);
         if new.given.is_some() {
             let phase = match before {
-                // An Envoy that reconnects without a restart keeps its phase.
+                // If Envoy reconnects without having restarted, keep its Dataplane's phase (Starting, Serving or Draining).
                 Some(before) if new.warm => before,
                 None if new.warm => Phase::Serving,
                 _ => Phase::Starting,

@@ -174,8 +174,8 @@ pub fn may_be_egress(claims: &DataplaneClaims) -> bool {
     has_tag(claims, labels::LISTENER_ZONE_EGRESS)
 }
 
-/// Whether a token lets its proxy open and accept tunnels. Only an ingress' token does. In Kubernetes, an ingress' token carries only the
-/// egress tag, so that tag is accepted there.
+/// Whether a token lets its proxy open and accept tunnels between zones. Only the token of a zone ingress does. In Kubernetes, the egress
+/// tag is accepted too, because an ingress' token has only that tag there.
 pub fn may_carry_tunnels(claims: &DataplaneClaims, in_pods: bool) -> bool {
     may_advertise(claims) || (in_pods && may_be_egress(claims))
 }
@@ -185,7 +185,7 @@ fn has_tag(claims: &DataplaneClaims, listener: &str) -> bool {
     allowed.is_some_and(|allowed| allowed.iter().any(|a| a == "enabled"))
 }
 
-/// Checks the name, mesh, labels and workload to which a token is bound.
+/// Checks that the proxy and its Dataplane match the name, mesh, labels and workload that the token is restricted to.
 fn check_bounds(claims: &DataplaneClaims, proxy: &ProxyId, resource: &Resource) -> Result<(), Denied> {
     for (claim, token, proxy) in [("name", &claims.name, &proxy.name), ("mesh", &claims.mesh, &proxy.mesh)] {
         if !token.is_empty() && token.as_str() != proxy.as_ref() {

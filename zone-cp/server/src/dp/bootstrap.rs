@@ -4,8 +4,8 @@
 //! The endpoint also runs the admission checks and reports why a proxy would be rejected. A rejection of the xDS stream would be visible
 //! only to Envoy, not to the operator.
 //!
-//! The response has two Ursa extensions, which kuma-dp ignores. `warnings` lists settings that will
-//! not work, and `isSidecar` says that two worker threads are enough.
+//! The response has two Ursa extensions, which kuma-dp ignores. `warnings` lists the proxy's settings that will not work. `isSidecar` marks
+//! a proxy that runs beside one application, so that its Envoy needs only two worker threads.
 
 use std::{collections::BTreeMap, iter, sync::Arc};
 
@@ -45,15 +45,15 @@ pub struct Bootstrap {
     pub registrar: Registrar,
     pub worlds: watch::Receiver<Arc<World>>,
     pub generator: Arc<dyn Generator>,
-    /// Whether proxies must report their calls.
+    /// Whether traffic counting is on, so that proxies must send traffic reports.
     pub counts_calls: bool,
-    /// Limits the log to one line per minute for each refusal.
+    /// Limits the log lines about rejected bootstrap requests to one per minute for each rejection.
     pub refusals: Throttle,
     /// Records refusals as events.
     pub events: Recorder,
     /// The CA that signed the data-plane server's certificate, PEM.
     pub ca_pem: Arc<str>,
-    /// Names and addresses in that certificate.
+    /// The DNS names and IP addresses (SANs) in the data-plane server's certificate.
     pub sans: Arc<[String]>,
     pub port: u16,
     /// Returns the hosts of all nodes that share the zone's store. The list is empty for a single node.
@@ -61,9 +61,9 @@ pub struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Returns the control plane hosts for a proxy that called `host`: that host first, then all
-    /// other nodes. Every node forwards to the active node (`standby.rs`), whose certificate
-    /// contains one of these hosts.
+    /// Returns the control plane hosts that a proxy's Envoy may connect to: first `host`, which the bootstrap request was sent to, and then
+    /// the zone's other nodes. Every node forwards connections to the active node (`standby.rs`), whose certificate contains one of these
+    /// hosts.
     fn hosts(&self, host: &str) -> Vec<String> {
         let others = (self.nodes)().into_iter().filter(|other| other != host);
         iter::once(host.to_owned()).chain(others).collect()
@@ -157,8 +157,8 @@ struct MetricsResources {
     key_path: String,
 }
 
-/// Feature flag of a sidecar that can show a refusal to its operator. Other sidecars get a
-/// bootstrap anyway, as with Kuma, and their Envoy is refused when it connects.
+/// Feature flag of a sidecar that can show its operator why the control plane rejected it. A sidecar without this flag gets a bootstrap
+/// even if it fails admission, as with Kuma. Its Envoy is then rejected when it opens the xDS stream.
 const TELLS_REFUSALS: &str = "feature-tells-refusals";
 
 /// Builds the router for `POST /bootstrap`.
@@ -174,7 +174,7 @@ pub fn router(bootstrap: Bootstrap) -> Router {
 struct Refused {
     status: StatusCode,
     body: String,
-    /// The reason for the log, if the body must be empty.
+    /// The reason to log for the rejection. It is set only if the response body must be empty and so cannot carry the reason.
     reason: Option<String>,
 }
 
@@ -234,7 +234,7 @@ async fn handle(
     }
 }
 
-/// Returns the proxy that a request names, for an event.
+/// Returns the Dataplane that a bootstrap request names, for use as the subject of an event.
 fn subject(body: &[u8]) -> Subject {
     let request: Request = serde_json::from_slice(body).unwrap_or_default();
     Subject::named(Kind::Dataplane, &request.mesh, &request.name)
@@ -297,8 +297,8 @@ fn build(bootstrap: &Bootstrap, uri: &Uri, headers: &HeaderMap, body: &[u8]) -> 
     }
     let mesh = &registered.proxy.mesh;
     if !bootstrap.registrar.mesh_exists(mesh) {
-        // Return 503, because the mesh may still arrive from the global control plane. The client would read an empty 404 as "unknown
-        // Dataplane".
+        // Return 503, because the mesh may still arrive from the global control plane. The sidecar would take a 404 with an empty body to
+        // mean that its Dataplane is unknown.
         let text = format!("mesh {mesh} does not exist in this zone, or not yet");
         return Err(Refused::new(StatusCode::SERVICE_UNAVAILABLE, text));
     }

@@ -3,8 +3,8 @@
 //! true:
 //!
 //! - The proxy's endpoints are withdrawn. If the proxy is an ingress, its zone address is withdrawn too.
-//! - Every proxy of this zone has applied that change, or has rejected it.
-//! - For an ingress, the other zones have the change.
+//! - Every proxy of this zone has applied or rejected the withdrawal of the draining proxy.
+//! - If the draining proxy is a zone ingress, the other zones have stored the withdrawal of its address.
 //!
 //! Invariant: the request is idempotent. A draining proxy still serves what it receives.
 //!
@@ -12,9 +12,9 @@
 //! POST /drain                                                    200 {"revision": 17, "applied": true, "proxies": 3, "behind": []}
 //! {"mesh": "default", "name": "backend-1", "dataplaneToken": "ey..", "instance": "6f.."}
 //! ```
-//! For an ingress, the answer has `"elsewhere": {"confirmed": true}` if the global control plane
-//! confirms that the other zones have the change. If the global is unreachable or a zone does not
-//! report, the answer comes at the timeout and gives the reason.
+//! If the draining proxy is a zone ingress, the response has `"elsewhere": {"confirmed": true}` once the global control plane confirms that
+//! the other zones have stored the withdrawal of its address. If the global control plane is unreachable or a zone does not report, the
+//! response comes at the timeout and gives the reason.
 //!
 //! With `POST /drain?keep_last=true`, a proxy is not withdrawn if no other proxy can take its
 //! calls. It then serves until it stops, and the answer has `"last": true`.
@@ -57,17 +57,17 @@ use super::{
 };
 use crate::connections::{Connection, Connections};
 
-/// Largest request, in bytes: two names and a token.
+/// Maximum size of the request body, in bytes. The body holds only a mesh name, a proxy name and a token.
 const MAX_BODY: usize = 64 * 1024;
 /// Maximum wait for the other proxies and zones to apply the drain. Anything slower is assumed to
 /// be stuck, and the draining proxy keeps serving for a while anyway.
 const MAX_WAIT: Duration = Duration::from_secs(5);
-/// How long the last proxy of a workload waits for a replacement that is starting. An Envoy accepts
-/// its listeners within tens of milliseconds.
+/// Maximum time that the drain of a workload's last proxy waits for a replacement proxy that is starting. A short wait is enough, because
+/// an Envoy accepts its listeners within tens of milliseconds.
 const MAX_SUCCESSION: Duration = Duration::from_secs(2);
 /// The query string that a proxy sends if it understands the field `last` in the response. Older proxies send no query string.
 const KEEP_LAST: &str = "keep_last=true";
-/// Maximum number of proxies named in an answer.
+/// Maximum number of proxies that a drain response lists by name.
 const MAX_NAMED: usize = 10;
 
 /// State of the handler for `POST /drain`.
@@ -94,7 +94,7 @@ struct Request {
 /// The response to a drain request.
 #[derive(Debug, Default, Serialize)]
 struct Answer {
-    /// The revision of the zone's store from which the proxy gets no new traffic.
+    /// The revision of the zone's store at which the draining proxy was withdrawn from new traffic.
     revision: u64,
     /// Whether every proxy of the zone has applied `revision`.
     applied: bool,
@@ -105,7 +105,7 @@ struct Answer {
     /// Some of the proxies that rejected part of the revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     refused: Vec<String>,
-    /// For an ingress: whether the other zones have the change.
+    /// Whether the other zones have stored the withdrawal of the proxy's address. It is set only for a zone ingress.
     #[serde(rename = "elsewhere", skip_serializing_if = "Option::is_none")]
     zone_acks: Option<Others>,
     /// Whether the proxy stays in service because no other proxy can take its calls.
@@ -173,7 +173,8 @@ impl Drain {
         };
         self.check_run(&proxy, &asking)?;
         self.let_a_successor_begin(&proxy, stored).await;
-        // Check again, because the sidecar may have restarted and reconnected during the wait.
+        // Check again that no other sidecar process is connected under this proxy's name. The sidecar may have restarted and reconnected
+        // during the wait.
         self.check_run(&proxy, &asking)?;
         let view = self.registrar.view();
         if keeps_last && !has_other(&view, &self.connections.now(), &proxy, stored) {
@@ -224,8 +225,8 @@ impl Drain {
         Ok(answer)
     }
 
-    /// Waits until the other zones have stored the removal of the ingress' address. If that is not confirmed, it waits for the full
-    /// timeout, because the change may still be on its way.
+    /// Waits until the other zones have stored the removal of a draining ingress' address. Without a confirmation, this function waits for
+    /// the full timeout, because the removal may still be on its way to those zones.
     async fn applied_in_other_zones(&self, others: &dyn OtherZones, revision: u64) -> Others {
         let time = Deadline::after(MAX_WAIT);
         let own = GlobalRevision {
@@ -250,9 +251,9 @@ impl Drain {
         }
     }
 
-    /// Waits until a starting replacement proxy is serving. A rolling restart stops the next proxy as soon as the replacement reports
-    /// ready, and the zone may not know yet that the replacement is serving. Draining at that moment would briefly leave the service
-    /// without an endpoint.
+    /// Before a proxy is drained, waits until another proxy of its workload that is still starting has begun to serve. A rolling restart
+    /// stops the old proxy as soon as the new one reports ready, which may be before the zone knows that the new one serves. Draining at
+    /// that moment would briefly leave the service without an endpoint.
     async fn let_a_successor_begin(&self, proxy: &ProxyId, stored: &Resource) {
         let connected = self.connections.now();
         let others = || connected.iter().filter(|(p, _)| p.mesh == proxy.mesh && p.name != proxy.name);

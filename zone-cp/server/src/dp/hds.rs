@@ -2,8 +2,8 @@
 //! makes Envoy's `/ready` fail, and Envoy reports that here. The Dataplane is then marked as
 //! draining until Envoy recovers. Ursa's sidecars call [`super::drain`] instead.
 //!
-//! Only a change from live to not live starts a drain. A starting proxy is not live either, and a
-//! check that times out is ignored. Source: Kuma, `pkg/hds`.
+//! A drain starts only when Envoy's health check passed before and now fails, because the check also fails while a proxy starts. A check
+//! that times out is ignored. Source: Kuma, `pkg/hds`.
 
 use std::net::IpAddr;
 
@@ -64,7 +64,8 @@ impl HdsServer {
             let Ok(Some(report)) = reports.message().await else { return Ok(()) };
             match (live, hds::is_live(&report)) {
                 (_, Some(_)) if !self.connections.is_of_host(&proxy, peer) => {
-                    // Another process with the same name must neither drain this proxy nor end its drain.
+                    // The report comes from another host than the proxy's xDS stream. Ignore it, so that another process with the same
+                    // proxy name cannot start or end this proxy's drain.
                     info!(%proxy, peer = peer.map(tracing::field::display), "health report ignored: it comes from another host than the proxy's stream");
                 }
                 (Some(true), Some(false)) => {

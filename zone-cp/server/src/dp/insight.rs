@@ -22,15 +22,17 @@ use ursa_state::{Observed, View, observed::Observation};
 use ursa_zone_world::proxy::{IssuedSvid, ProxyId};
 use ursa_zone_xds::snapshot::XdsType;
 
-/// How often changed counters are written. Nothing waits for them.
+/// Interval at which changed xDS counters are written to the DataplaneInsights. The delay is harmless, because nothing waits for these
+/// counters.
 const FLUSH: Duration = Duration::from_secs(1);
 /// Maximum number of proxies whose counters are written in one flush, oldest change first. Each
 /// write is also sent to the global control plane. The limit keeps these writes from delaying a
 /// policy change that affects 10,000 proxies.
 const FLUSHED: usize = 500;
-/// Number of insights written under one lock. Streams that update counters wait for that lock.
+/// Number of DataplaneInsights that are written before the lock is released. It is small because xDS streams need the same lock to update
+/// their counters.
 const TOGETHER: usize = 25;
-/// Subscriptions kept per proxy, as Kuma does.
+/// Maximum number of subscriptions (records of xDS streams) in one proxy's DataplaneInsight. Kuma has the same limit.
 const MAX_SUBSCRIPTIONS: usize = 2;
 
 /// Counters of one stream.
@@ -66,7 +68,8 @@ struct Spec<'a> {
 #[derive(Debug, Default)]
 struct Inner {
     entries: HashMap<ProxyId, Entry>,
-    /// The proxies whose counters changed, oldest first. Some may have been written since.
+    /// The queue of proxies whose xDS counters have changed, oldest change first. It may include proxies whose insights have been written
+    /// since.
     waiting: VecDeque<ProxyId>,
     /// The proxies whose stream ended.
     left: HashSet<ProxyId>,
@@ -83,7 +86,7 @@ pub struct Insights {
     views: watch::Receiver<View>,
 }
 
-/// One event of a stream.
+/// An event on an xDS stream that the proxy's DataplaneInsight counts.
 #[derive(Clone, Copy, Debug)]
 pub enum Count {
     Sent,
@@ -102,7 +105,7 @@ impl Insights {
         }
     }
 
-    /// Returns the ID of this process in insights.
+    /// Returns the ID by which DataplaneInsights name this control plane process.
     pub fn instance(&self) -> &str {
         &self.instance
     }
@@ -193,7 +196,7 @@ impl Insights {
         self.observed.apply(now, self.observation(entry, proxy));
     }
 
-    /// Writes the counters that have waited longest. Returns whether more are waiting.
+    /// Writes the DataplaneInsights of the proxies whose changed counters have waited longest. Returns whether more proxies are waiting.
     fn flush_some(&self) -> bool {
         let mut inner = self.inner.lock();
         let mut batch = Vec::new();

@@ -19,8 +19,8 @@ use super::{
 
 /// Maximum size of a load report, in bytes. Each report contains Envoy's node metadata and the names of all clusters.
 const MAX_MESSAGE: usize = 4 * 1024 * 1024;
-/// Envoy's report interval, as a multiple of the interval of Ursa's sidecars. Envoy reports less often because each of its messages has 60
-/// KB or more.
+/// Envoy's load report interval, as a multiple of the traffic report interval of Ursa's sidecars. Envoy reports less often because each of
+/// its reports is at least 60 KB.
 const SLOWER: u64 = 5;
 /// Minimum and maximum report interval, in seconds. The maximum must stay below 30 s: after 30 s without a report, a proxy's connections no
 /// longer count as open.
@@ -64,8 +64,8 @@ impl LoadServer {
         };
         let (mut next, mut asked) = (Some(first), None);
         while let Some(message) = next {
-            // If counting is off, keep the stream open and do not answer. Envoy then sends nothing
-            // more. A refused stream would make it log an error every 5 s.
+            // If traffic counting is off, keep the stream open and send no response. Envoy then sends no more reports. If the stream were
+            // rejected, Envoy would log an error every 5 s.
             if self.reports.traffic.is_enabled() {
                 report.number += 1;
                 report.clusters = self.clusters(&proxy, &message);

@@ -1,4 +1,5 @@
-//! `POST /names/lookup`: resolves one hostname for a sidecar that gets its destinations on demand, and so lacks most names. An Ursa extension.
+//! `POST /names/lookup`, an Ursa extension: resolves one hostname for a sidecar in on-demand mode. Such a sidecar does not get most
+//! hostnames in advance.
 //!
 //! ```text
 //! {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "hostname": "backend.svc.mesh.local", "missed": []}

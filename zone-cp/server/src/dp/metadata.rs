@@ -20,8 +20,8 @@ pub(super) const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
 /// Feature flag of a proxy without traffic redirection, whose Envoy binds the virtual IPs directly.
 /// Source: Kuma, `pkg/core/xds/types/features.go`.
 const BINDS_OUTBOUNDS: &str = "feature-bind-outbounds";
-/// Node metadata key that marks an Envoy whose listeners have had socket options since it started.
-/// The value is the version of the option set.
+/// Node metadata key that says that Envoy's listeners have had socket options ever since this Envoy started. The value is the version of
+/// that set of socket options.
 pub(super) const SOCKET_OPTIONS: &str = "ursa.socketOptions";
 /// Key in the node metadata of an Envoy whose bootstrap has the runtime flag `tcp_proxy_delay_route_selection`.
 pub(super) const DELAYS_TCP_ROUTES: &str = "ursa.delaysTcpRoutes";
@@ -53,7 +53,7 @@ pub struct NodeMetadata {
     pub binds_outbounds: bool,
     /// Whether the proxy's bootstrap has [`SOCKET_OPTIONS`].
     pub has_socket_options: bool,
-    /// Whether the sidecar reads Envoy's counters of call outcomes, and its Envoy version supports these counters.
+    /// Whether Envoy should count the outcomes of calls. The sidecar must read these counters, and its Envoy version must support them.
     pub counts_outcomes: bool,
     /// Whether the proxy's bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,
@@ -141,7 +141,8 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
     })
 }
 
-/// Whether an Envoy has version 1.40 or later. An older one would refuse all listeners with a stats logger or a delayed TCP route.
+/// Whether an Envoy has version 1.40 or later. An older Envoy would reject any listener that uses the stats access logger or delayed TCP
+/// route selection.
 fn is_envoy_1_40(version: &DpVersion) -> bool {
     let numbers = version.envoy.iter().flat_map(|envoy| envoy.version.split(['.', '-']));
     numbers.map_while(|number| number.parse().ok()).take(2).collect::<Vec<u32>>() >= vec![1, 40]
@@ -150,7 +151,8 @@ fn is_envoy_1_40(version: &DpVersion) -> bool {
 /// Maximum nesting depth of the metadata that is kept. It limits the recursion that a client can cause.
 const MAX_DEPTH: usize = 16;
 
-/// Converts to JSON. Omits what does not fit into `left` bytes, and marks the omission.
+/// Converts a protobuf `Struct` to JSON. Fields that do not fit into the remaining `left` bytes are omitted, and the key `CUT` is then
+/// added.
 fn struct_to_json(fields: &Struct, depth: usize, left: &mut usize) -> serde_json::Value {
     let mut out = serde_json::Map::new();
     for (key, value) in &fields.fields {

@@ -1,7 +1,8 @@
-//! `POST /names`: a long poll for the hostnames that an application may call, for its sidecar's DNS resolver. `POST /meshmetric` works the same way
-//! for the sidecar's metrics settings, and `POST /tunnels` for an ingress' tunnels. All are Ursa extensions; a stock control plane answers 404.
-//! In: the proxy's name, its dataplane token, and the version that it has. Out: the names, as soon as they differ from that version.
-//! Invariant: a name is served only while the proxy's Envoy has a listener for it, or can ask for one.
+//! `POST /names`: a long poll by which a sidecar's DNS resolver gets the hostnames that its application may call. `POST /meshmetric` works
+//! the same way for the sidecar's metrics settings, and `POST /tunnels` for a zone ingress' tunnels. All three are Ursa extensions, for
+//! which Kuma's control plane returns 404. The request has the proxy's name, its dataplane token, and the version of the hostnames that it
+//! has. The response comes as soon as the hostnames differ from that version. Invariant: a hostname is served only while the proxy's Envoy
+//! has a listener for it, or can request one on demand.
 //!
 //! ```text
 //! POST /names                                                                           200 {"version": "9f..", "ttl": 30, "records": [
@@ -32,7 +33,7 @@ use super::{
 };
 use crate::connections::Connections;
 
-/// Largest request, in bytes: two names, a version and a token.
+/// Maximum size of the request body, in bytes. The body holds only a mesh name, a proxy name, a version and a token.
 const MAX_BODY: usize = 64 * 1024;
 
 /// State of the handlers for `POST /names`, `POST /meshmetric` and `POST /tunnels`.

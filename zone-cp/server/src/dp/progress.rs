@@ -1,4 +1,5 @@
-//! Tracks the progress of a stream's Envoy, and when to retry what it rejected. Pure except for the timer.
+//! Tracks which xDS responses an Envoy has accepted or rejected, and when to resend a rejected listener. This module has no side effects
+//! except for its timer.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,15 +13,14 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsType},
 };
 
-/// Minimum and maximum delay before a listener whose socket was in use is sent again. A timer is
-/// needed, because nothing signals that another process has freed a port. Other updates of the
-/// proxy are not delayed.
+/// Minimum and maximum delay before a listener is sent again after Envoy rejected it because its port was in use. A timer is needed,
+/// because nothing signals that another process has freed a port. Other updates of the proxy are not delayed.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
 /// Maximum number of resource names in an event.
 const MAX_NAMES_SHOWN: usize = 5;
 
-/// Formats a rejection with Envoy's own message, unless that message could contain a key.
+/// Formats a message about resources that Envoy rejected. It includes Envoy's own error text, unless that text could contain a private key.
 pub(super) fn in_words(kind: XdsType, names: &[String], message: &str) -> String {
     let mut named = names
         .iter()

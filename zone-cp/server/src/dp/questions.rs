@@ -40,7 +40,7 @@ use super::{
 };
 use crate::connections::Connections;
 
-/// Maximum size of a `POST /questions` request, in bytes. It contains two names, an ID and a token.
+/// Maximum size of a `POST /questions` request, in bytes. It contains only a mesh name, a proxy name, an instance ID and a token.
 const MAX_BODY: usize = 64 * 1024;
 
 /// The status and body from Envoy, or from its sidecar on Envoy's behalf.
@@ -56,7 +56,7 @@ struct Waiting {
     /// The newest waiting long poll of each proxy.
     proxies: BTreeMap<ProxyId, oneshot::Sender<PendingRequest>>,
     questions: BTreeMap<ProxyId, VecDeque<PendingRequest>>,
-    /// The callers that wait for an answer, by question ID.
+    /// The callers that wait for the response to an Envoy admin request, by request ID.
     askers: BTreeMap<u128, oneshot::Sender<EnvoyReply>>,
 }
 
@@ -67,7 +67,7 @@ struct PendingRequest {
     request: EnvoyRequest,
 }
 
-/// A guard that removes a question when its caller stops waiting.
+/// A guard that removes a pending Envoy admin request when its caller stops waiting.
 struct RequestGuard<'a> {
     desk: &'a AdminRequestBroker,
     proxy: &'a ProxyId,
@@ -87,7 +87,7 @@ impl Drop for RequestGuard<'_> {
     }
 }
 
-/// A proxy's long poll that waits for a question.
+/// A sidecar's long poll that waits for an Envoy admin request to run.
 struct Turn<'a> {
     desk: &'a AdminRequestBroker,
     proxy: &'a ProxyId,
@@ -98,7 +98,7 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         self.question.close();
         let mut waiting = self.desk.0.lock();
-        // Remove the entry only if it is closed. An open entry belongs to a newer poll.
+        // Remove the proxy's sender only if its channel is closed. An open channel belongs to a newer long poll of the same proxy.
         if waiting.proxies.get(self.proxy).is_some_and(oneshot::Sender::is_closed) {
             waiting.proxies.remove(self.proxy);
         }
@@ -111,7 +111,8 @@ impl Drop for Turn<'_> {
 }
 
 impl Waiting {
-    /// Gives the question to the proxy if it is polling. Otherwise its next poll gets it.
+    /// Passes an Envoy admin request to the proxy's sidecar if a long poll is waiting. Otherwise the request is queued for the sidecar's
+    /// next long poll.
     fn hand_over(&mut self, proxy: &ProxyId, asked: PendingRequest) {
         let refused = match self.proxies.remove(proxy) {
             Some(waits) => waits.send(asked).err(),
@@ -150,7 +151,7 @@ impl AdminRequestBroker {
         }
     }
 
-    /// Waits for the next question to a proxy. Returns `None` if a newer poll of the same proxy replaces this one.
+    /// Waits for the next Envoy admin request for a proxy. Returns `None` if a newer long poll of the same proxy replaces this one.
     async fn next(&self, proxy: &ProxyId) -> Option<PendingRequest> {
         let mut turn = {
             let mut waiting = self.0.lock();
@@ -244,7 +245,8 @@ async fn question(
     }
 }
 
-/// Receives a sidecar's answer. It needs no token, because the ID is random and only the asked proxy knows it.
+/// Receives a sidecar's response to an Envoy admin request. No token is needed, because the request ID is random and only that sidecar
+/// knows it.
 async fn answer(State(questions): State<Questions>, Path(id): Path<String>, Query(outcome): Query<Outcome>, body: Body) -> StatusCode {
     let Some(asker) = questions.desk.asker(&id) else {
         return StatusCode::NOT_FOUND;
@@ -266,7 +268,7 @@ async fn answer(State(questions): State<Questions>, Path(id): Path<String>, Quer
 }
 
 impl Questions {
-    /// Waits until the proxy is connected, and returns the next question for it.
+    /// Waits until the proxy is connected, and returns the next Envoy admin request for it.
     async fn next(&self, request: &Request) -> Result<Option<PendingRequest>, auth::Denied> {
         let proxy = ProxyId::new(&request.mesh, &request.name);
         let token = request.dataplane_token.as_deref();
@@ -315,7 +317,7 @@ mod tests {
         };
         let (first, ()) = tokio::join!(desk.ask(&proxy, request("/1")), async { reply(desk.next(&proxy).await).await });
         assert_eq!(first.unwrap(), "/1");
-        // The proxy polls before there is a question.
+        // The sidecar's long poll starts before the admin request is sent.
         let ((), second) = tokio::join!(async { reply(desk.next(&proxy).await).await }, desk.ask(&proxy, request("/2")));
         assert_eq!(second.unwrap(), "/2");
         let waiting = desk.0.lock();

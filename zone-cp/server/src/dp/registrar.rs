@@ -30,7 +30,7 @@ use crate::{
     to_store::Propose,
 };
 
-/// Maximum attempts to mark a Dataplane that changes concurrently.
+/// Maximum number of attempts to mark a Dataplane as draining. An attempt fails if the Dataplane is changed concurrently.
 const MARK_TRIES: usize = 5;
 
 /// A validated Dataplane that a proxy sent.
@@ -63,8 +63,8 @@ impl Registered {
         }
     }
 
-    /// Labels the Dataplane with the name of the fleet machine from the proxy's token. The fleet then counts that machine as present.
-    /// `is_sent` says whether the proxy sent its own Dataplane, which a fleet machine must do.
+    /// If the proxy's token names a machine of a fleet, labels the Dataplane with that machine's name. The fleet then counts the machine as
+    /// present. `is_sent` says whether the proxy sent its own Dataplane. If a fleet machine did not, this returns an error.
     pub(super) fn name_machine(&mut self, machine: Option<String>, is_sent: bool) -> Result<(), Status> {
         match machine {
             Some(_) if !is_sent => return Err(Status::failed_precondition("a machine of a fleet must send its own Dataplane")),
@@ -191,7 +191,7 @@ impl Registrar {
         self.read(text, |value| (Kind::Dataplane.descriptor().canonical)(value.clone()))
     }
 
-    /// Parses and validates a Dataplane; `canonical` gives the spec as it is stored.
+    /// Parses and validates a Dataplane. The function `canonical` converts the spec into the form in which it is stored.
     fn read(
         &self,
         text: &str,
@@ -261,7 +261,8 @@ impl Registrar {
         if stored.is_some_and(|r| r.spec == spec && r.labels == labels) {
             return Ok(());
         }
-        // The token was checked against `stored`, so a concurrent change needs a new check.
+        // Write only if the stored Dataplane is still the version that the proxy's token was checked against. A concurrent change requires
+        // a new check.
         let expect = stored.map_or(Expect::Absent, |r| Expect::Version(r.version));
         let put = Put {
             owner: ResourceKey::mesh_itself(registered.key.mesh()).ok(),

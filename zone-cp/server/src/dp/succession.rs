@@ -1,6 +1,6 @@
-//! Decides whether another proxy can take the calls of one that is about to stop. The last proxy of
-//! a service is not drained. Otherwise calls would fail during the whole drain, not only during the
-//! restart. Pure; used by [`super::drain`].
+//! Decides whether another proxy can take over the traffic of a proxy that is about to shut down. The last proxy of a service is not
+//! drained, because calls would then fail during the whole drain, not only during the restart. This module does no I/O. [`super::drain`]
+//! uses it.
 
 use ursa_model::{
     Kind, Labels, Origin, Resource, ResourceKey,
@@ -11,8 +11,8 @@ use ursa_zone_world::{phase::Phase, proxy::ProxyId};
 
 use crate::connections::Connected;
 
-/// Whether another connected proxy serves the same service, or another zone can stand in for one of this proxy's services. Also true if nobody calls
-/// the proxy.
+/// Whether a proxy can be drained without failing calls. That is true if another connected proxy serves the same service, if one of the
+/// proxy's services can fail over to another zone, or if the proxy has no callers.
 pub(super) fn has_other(view: &View, connected: &Connected, proxy: &ProxyId, stored: &Resource) -> bool {
     let mesh = proxy.mesh.as_ref();
     let others = connected

@@ -1,4 +1,5 @@
-//! Finds out whether the other zones have this zone's changes. Only the global knows which revision each zone has stored.
+//! Finds out whether the other zones have stored this zone's changes. It asks the global control plane, which alone knows the revision that
+//! each zone has stored.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use serde::Serialize;
 use ursa_state::GlobalRevision;
 use ursa_sync::client::ZoneAcks;
 
-/// Maximum number of zones named in an answer.
+/// Maximum number of zones that a drain response lists by name.
 const MAX_NAMED: usize = 10;
 
 /// Whether the other zones have a change. It is part of the response to a drain.

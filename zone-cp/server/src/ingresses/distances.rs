@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use ursa_zone_world::addresses::{Distance, Distances};
 
-/// A zone moves to a nearer distance class only after all of its probes have been fast enough for this long. The delay matters because each
-/// change of class replaces Envoy's clusters.
+/// A zone is classified as nearer only after all of its probes have been fast enough for this long. The delay prevents frequent changes,
+/// because each change of a zone's `Distance` replaces Envoy's clusters.
 const HOLD: Duration = Duration::from_secs(300);
 
 /// The distance class of each known zone, and the time of the last probe that confirmed it.

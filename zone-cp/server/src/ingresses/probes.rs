@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use ursa_runtime::backoff;
 use ursa_zone_world::addresses::{IngressKey, UnreachableIngresses};
 
-/// Maximum interval between probes of an ingress. Half of it is random jitter, so that zones do not probe in step.
+/// Maximum interval between probes of a zone ingress. Half of the interval is random jitter, so that the zones do not all probe at the same
+/// moment.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 /// Probe interval after a failure, while the ingress does not yet count as unreachable.
 const AGAIN: Duration = Duration::from_secs(1);
@@ -39,7 +40,7 @@ pub(super) enum Event {
     /// A probe of this ingress succeeded.
     Answered(IngressKey),
     Missed(IngressKey),
-    /// The time of [`Probes::next`] has come.
+    /// The time that [`Probes::next`] returned has been reached, so a probe is due.
     Due,
 }
 
@@ -244,7 +245,7 @@ mod tests {
                 prop_assert!(under_way.len() <= AT_ONCE);
                 let silent: BTreeSet<IngressKey> = misses.iter().filter(|(_, n)| **n >= MISSES).map(|(socket, _)| socket.clone()).collect();
                 prop_assert_eq!(probes.silent(), silent);
-                // Unless the limit is reached, every ingress is being probed or a next probe is scheduled.
+                // Unless `AT_ONCE` probes are already running, every ingress is being probed or a next probe is scheduled.
                 prop_assert!(under_way.len() == AT_ONCE || misses.keys().all(|s| under_way.contains(s)) || probes.next().is_some());
             }
         }

@@ -23,7 +23,7 @@ use crate::{
     derive::rotation::{Secrets, fingerprint},
 };
 
-/// How long proxies get to accept what they were sent.
+/// How long the CA report waits for the proxies to accept their latest configuration.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers [`ursa_state::question::Question::Authorities`]. `view` must be at least as new as `world`.

@@ -76,7 +76,7 @@ pub fn without_keys(kind: XdsType, resource: &XdsResource) -> Result<Value, Stri
     Ok(json)
 }
 
-/// Redacts credentials. A route to an AWS function contains its key.
+/// Redacts every `inlineCredential` field. An Envoy route to an AWS Lambda function has the AWS access key in such a field.
 fn hide_credentials(value: &mut Value) {
     if let Some(credential) = value.get_mut("inlineCredential") {
         *credential = REDACTED.into();

@@ -47,7 +47,8 @@ pub struct Inspection {
     traffic: Traffic,
     generator: Arc<dyn Generator>,
     places: Arc<Semaphore>,
-    /// The CA for admin listeners, created at the first request to a stock proxy.
+    /// The CA for the listeners that expose Envoy's admin interface. It is created at the first admin request to a proxy that runs an
+    /// unmodified `kuma-dp`.
     authority: Arc<Mutex<Option<Authority>>>,
 }
 

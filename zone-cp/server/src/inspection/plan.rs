@@ -5,8 +5,8 @@
 //! change all the time anyway. Each proxy is built with every service that it may call, even in
 //! on-demand mode.
 //!
-//! The cost is two builds for each group of proxies that policies treat alike, and one comparison
-//! for each pair of resource versions.
+//! A plan builds two configurations (before and after) for each group of proxies that get the same policies. It compares each pair of
+//! resource versions only once.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -30,16 +30,17 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
-/// Time limit of a plan. The global control plane waits 11 s.
+/// Time limit for computing how planned changes affect this zone's proxies. The global control plane waits 11 s for the result.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// Maximum length of each list in an answer: the groups, a group's proxies and resources, and a resource's fields.
+/// Maximum length of each list in a `ZonePlan`: the proxy groups, the proxies and changed resources of one group, and the changed fields of
+/// one resource.
 const SHOWN: usize = 20;
-/// Maximum length of a value in an answer, in characters.
+/// Maximum length of a field's value in a `ZonePlan`, in characters.
 const VALUE: usize = 300;
 
 type Hash = [u8; 32];
 
-/// The difference of one resource, and a hash of the complete difference.
+/// The difference between two versions of one xDS resource, as shown to the user, and a hash of the untruncated difference.
 type Compared = Arc<(ResourceDifference, Hash)>;
 
 /// Answers [`ursa_state::question::Question::Plan`]. This function blocks, so call it on a blocking thread.
@@ -111,7 +112,7 @@ fn hash(value: &impl serde::Serialize) -> Hash {
     Sha256::digest(serde_json::to_vec(value).unwrap_or_default()).into()
 }
 
-/// Groups the Dataplanes of a mesh that policies treat alike. The Dataplanes of a group differ only in their addresses and names. A
+/// Groups the Dataplanes of a mesh to which the same policies apply. The Dataplanes of a group differ only in their addresses and names. A
 /// Dataplane that a policy selects by name is not grouped with others.
 fn classes(before: &World, after: &World, mesh: &str) -> Vec<Vec<Arc<Resource>>> {
     let policies = || {

@@ -2,9 +2,9 @@
 //! plane in advance, and each request spends one unit. The module does no I/O. Times are in
 //! milliseconds since the start.
 //!
-//! **The amount reserved in advance** lasts for a fifth of a second at the request rate of the last second. The amount for the next window
-//! is reserved shortly before that window begins. For a small quota with a long window, at most a twentieth of the quota is reserved,
-//! because other zones cannot use what this zone has reserved.
+//! **The zone reserves in advance** enough for 0.2 seconds of requests, at the request rate of the last second. It reserves the amount for
+//! the next window shortly before that window begins. For a small quota with a long window, it reserves at most 5 % of the quota, because
+//! other zones cannot use what this zone has reserved.
 //!
 //! **While the global control plane is unreachable**, a zone may use a fixed share of the quota, equal to its share of the recent usage of
 //! all zones. A zone that has never reached the global control plane may use the whole quota.
@@ -19,7 +19,7 @@ const AHEAD: u32 = 5;
 /// How early the allowance for the next window is requested. A quarter of the window is used
 /// instead if that is shorter.
 const PREPARE_MS: u64 = 500;
-/// Delay before the global is asked again after a failure.
+/// Delay in milliseconds before a failed quota request to the global control plane is retried.
 const RETRY_MS: u64 = 1000;
 /// Maximum number of quotas in use.
 const MAX_QUOTAS: usize = 100_000;
@@ -31,7 +31,7 @@ pub enum Verdict {
     Refused {
         again_ms: u64,
     },
-    /// The request must wait for the global's answer.
+    /// The request must wait until the global control plane has responded to a request for more quota.
     Wait,
 }
 
@@ -57,7 +57,8 @@ pub struct Allowances {
 struct Allowance {
     requests: u32,
     window_ms: u64,
-    /// The number of the current window, as the global's leader counts it. It is 0 until known.
+    /// The sequence number of the current rate limit window, as counted by the leader of the global control plane. It is 0 until the leader
+    /// has responded.
     window: u64,
     ends: u64,
     /// Number of requests that may still pass in this window. `got` is how many the global control plane granted, and `used` is how many
@@ -65,11 +66,11 @@ struct Allowance {
     left: u32,
     got: u32,
     used: u32,
-    /// The amount granted for the next window, once it was requested.
+    /// The number of requests that the global control plane has granted for the next window, or `None` if the zone has not asked yet.
     next: Option<u32>,
     /// The time before which asking the global control plane is pointless, because it has no quota left to grant.
     again: u64,
-    /// This zone's share while the global is unreachable, in thousandths of the quota.
+    /// The share of the quota that this zone may use while the global control plane is unreachable, in thousandths.
     share: u32,
     waiting: u32,
     demand: Demand,
@@ -138,7 +139,7 @@ impl Allowance {
         (self.demand.per_second() / AHEAD).min(most)
     }
 
-    /// Returns how many more requests the quota needs from the global for this window, and for the next one.
+    /// Returns how many more requests the zone must reserve from the global control plane: for the current window, and for the next window.
     fn needs(&self, now: u64) -> (u32, u32) {
         let ahead = self.ahead();
         let is_low = self.waiting > 0 || self.left < ahead.div_ceil(2);
@@ -241,7 +242,8 @@ impl Allowances {
         {
             let Some(stock) = self.all.get(&quota) else { continue };
             let (more, next) = stock.needs(now);
-            // Retry an unreachable global even if no request waits.
+            // While the global control plane is unreachable, ask for at least one unit even if no request is waiting, so that the zone
+            // notices when it is back.
             let more = if is_away { more.max(1) } else { more };
             for (want, ahead) in [(more, false), (next, true)] {
                 if want > 0 {
@@ -271,12 +273,13 @@ impl Allowances {
                 continue;
             }
             stock.share = grant.share;
-            // Follow the window number of the global's leader. It may even decrease, if a new leader's clock is behind.
+            // Adopt the window number that the leader of the global control plane sent. The number may even decrease, if a new leader's
+            // clock is behind.
             if grant.window != stock.window {
                 let next = stock.next.take().filter(|_| grant.window.checked_sub(stock.window) == Some(1));
                 stock.enter(grant.window, next.unwrap_or(0));
             }
-            // Limit the remaining time to one window, whatever the global says.
+            // Limit the remaining time to the length of one window, even if the global control plane sent a larger value.
             stock.ends = now + grant.remaining_ms.min(stock.window_ms);
             if ask.ahead {
                 stock.next = Some(grant.granted);
@@ -290,7 +293,7 @@ impl Allowances {
         }
     }
 
-    /// Records that the global did not answer.
+    /// Records that the global control plane did not respond to a quota request.
     pub fn unanswered(&mut self, now: u64) {
         self.away = Some(now + RETRY_MS);
     }

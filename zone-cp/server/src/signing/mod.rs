@@ -40,8 +40,8 @@ use crate::{
 
 pub mod vault;
 
-/// Label on the CA's Secret with a hash of the requested settings. [`RENEW_AT`] has the renewal
-/// time, in seconds since the Unix epoch.
+/// Label on a CA's Secret that holds a hash of the settings with which the CA was requested. A second label, [`RENEW_AT`], holds the CA's
+/// renewal time in seconds since the Unix epoch.
 const SIGNED_FOR: &str = "ursa.io/signed-for";
 const RENEW_AT: &str = "ursa.io/renew-at";
 /// Shortest and longest pause after a failed request.
@@ -49,7 +49,7 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 /// Minimum and maximum delay after the signer has issued an unusable certificate. The maximum is
 /// long, because each retry issues another certificate.
 const RETRY_UNUSABLE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
-/// Delay after a signed CA was sent to the store. It limits the request rate if the store fails, or
+/// Minimum delay between sending a signed CA to the store and the next signing request. It limits the request rate if the write fails, or
 /// if the signer grants only very short lifetimes.
 const PAUSE: Duration = Duration::from_secs(10);
 /// Maximum wait for a new CA to become valid. cert-manager starts the validity period by its own
@@ -58,7 +58,8 @@ const MAX_SKEW: Duration = Duration::from_secs(60);
 
 /// Timeout of one query that asks whether the other zones have the new root certificate.
 const ASK_ZONES: Duration = Duration::from_secs(10);
-/// The zone replaces the old CA when one eighth of its lifetime is left, even if other zones lack the new root.
+/// When `1 / LAST_PART` of the old CA's lifetime is left, the zone switches to the new CA, even if other zones do not trust the new root
+/// certificate yet.
 const LAST_PART: i32 = 8;
 
 /// Asks a signer to sign a CA with this lifetime. Returns the new certificate and its issuer chain, in PEM.
@@ -104,10 +105,11 @@ enum State {
     Signed(Box<Signed>),
 }
 
-/// How far a new root has spread to the other zones.
+/// Whether the other zones have received a new root certificate yet.
 enum RootSpread {
     Unknown,
-    /// A query to the global control plane is running. It takes the full [`ASK_ZONES`] unless all zones have the root.
+    /// The zone is asking the global control plane whether all zones have the new root certificate. The query returns as soon as they do,
+    /// or else after [`ASK_ZONES`].
     Asking(BoxFuture<'static, Others>),
     Everywhere,
 }
@@ -130,7 +132,7 @@ pub struct Signing {
     jobs: BTreeMap<ResourceKey, Job>,
     /// When the next request or renewal is due.
     wake: Option<Deadline>,
-    /// Whether the set of failures changed in the last pass, and no `World` snapshot includes that change yet.
+    /// Whether the set of failed signing requests has changed since the last `World` snapshot was built.
     has_news: bool,
 }
 
@@ -145,7 +147,8 @@ impl Signing {
         }
     }
 
-    /// Sets the zones that must have a new root before a CA under that root is used.
+    /// Sets the client that checks whether the other zones have a new root certificate. The zone waits for that before it uses a CA signed
+    /// by the new root.
     pub fn waiting_for(self, other_zones: Option<Arc<dyn OtherZones>>) -> Self {
         Self { other_zones, ..self }
     }
@@ -156,7 +159,7 @@ impl Signing {
         self.jobs.iter().filter_map(failure).collect()
     }
 
-    /// Starts the requests that are due. Returns the puts of the CAs that were signed since the last pass.
+    /// Starts the signing requests that are due. Returns the store operations that save the CAs that were signed since the last call.
     pub fn run_pass(&mut self, world: &World, view: &View, now: OffsetDateTime) -> Vec<Op> {
         let (mut before, mut ops, mut waits) = (std::mem::take(&mut self.jobs), Vec::new(), Vec::new());
         for mesh in world.meshes.values() {
@@ -183,7 +186,7 @@ impl Signing {
         ops
     }
 
-    /// Completes when another pass is needed. It never completes if no identity has a signer. Cancel-safe.
+    /// Completes when `run_pass` must be called again. It never completes if no MeshIdentity uses Vault or cert-manager. Cancel-safe.
     pub async fn changed(&mut self) {
         if std::mem::take(&mut self.has_news) {
             return;
@@ -212,7 +215,8 @@ impl Job {
         }
     }
 
-    /// Whether the signed CA has a new root that other zones may lack, while the old CA is still usable.
+    /// Whether the zone must delay the switch to a newly signed CA. That is the case if other zones may lack the new CA's root certificate,
+    /// and the old CA is still usable.
     fn waits_for_zones(&self, need: &Need<'_>, now: OffsetDateTime) -> bool {
         let (State::Signed(new), Authority::Ready(old)) = (&self.state, need.mesh.authority(need.identity)) else {
             return false;
@@ -224,7 +228,8 @@ impl Job {
         need.config.creates_trust && is_new && has_time && !matches!(self.root, RootSpread::Everywhere)
     }
 
-    /// Returns the op that publishes the new root. Once that is stored, asks whether the other zones have it.
+    /// Returns the store operation that adds a new root certificate to the zone's MeshTrust. Once the root is stored, this function starts
+    /// to ask whether the other zones have it.
     fn spread_root(&mut self, need: &Need<'_>, zones: &Arc<dyn OtherZones>, view: &View) -> Option<Op> {
         let State::Signed(signed) = &self.state else { return None };
         let publish = trust::publish(need.world, need.mesh, need.identity, &signed.ca);
@@ -266,7 +271,7 @@ impl Job {
         None
     }
 
-    /// Whether the job's signing request, or its question about the other zones, has just finished.
+    /// Whether the job's signing request has just finished, or its check that the other zones have the new root certificate.
     fn poll(&mut self, context: &mut std::task::Context<'_>) -> bool {
         if let RootSpread::Asking(asking) = &mut self.root
             && let Poll::Ready(others) = asking.as_mut().poll(context)

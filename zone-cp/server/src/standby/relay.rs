@@ -1,5 +1,6 @@
-//! Forwards a standby node's TCP connections to the active node, so that proxies and users may use any node's address. The bytes pass unchanged, so a
-//! client sees the active node's certificate. The installer makes that certificate valid for the addresses of earlier nodes too.
+//! Forwards a standby node's TCP connections to the active node, so that proxies and users may use any node's address. The bytes pass
+//! unchanged, so a client sees the active node's certificate. The installer makes each node's certificate valid for the addresses of the
+//! nodes that were installed before it, too.
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::Result;
@@ -23,7 +24,7 @@ const CONNECT: Duration = Duration::from_secs(5);
 /// Timeout for closing all connections.
 const END: Duration = Duration::from_secs(2);
 
-/// Forwards the connections to some ports for as long as it exists.
+/// Forwards a standby node's connections on the given ports to the active node, until it is dropped.
 pub(crate) struct Relay(Tasks);
 
 impl Relay {

@@ -1,4 +1,5 @@
-//! Turns alarms into events: one with the cause when an alarm begins, and one when it ends. Pure.
+//! Turns traffic alarms into events. One event names the cause when an alarm begins, and another is recorded when the alarm ends. This
+//! module does no I/O.
 use std::collections::BTreeMap;
 
 use ursa_model::Timestamp;
@@ -16,7 +17,7 @@ use ursa_traffic::{
 /// `zone` is this zone. `subject` returns the local resource that an alarm is about.
 pub(super) fn news(told: &mut BTreeMap<Key, Alarm>, alarms: Vec<Alarm>, zone: &str, subject: impl Fn(&Alarm) -> Subject) -> Vec<Report> {
     let mut now: BTreeMap<Key, Alarm> = alarms.into_iter().map(|alarm| (alarm.key(), alarm)).collect();
-    // A reported alarm ends only when it is gone completely. It does not end when it drops to a notice.
+    // A reported alarm ends only when it is no longer in `alarms`. It does not end when it merely becomes uncertain.
     let over: Vec<Key> = told.keys().filter(|key| !now.contains_key(*key)).cloned().collect();
     let mut reports: Vec<Report> = over
         .iter()

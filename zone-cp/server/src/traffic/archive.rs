@@ -1,8 +1,8 @@
-//! Stores the [`history`] of the zone's traffic in the node's local database, and answers queries
-//! on it. An answer sums the saved minutes and those still in the ledger.
+//! Stores the [`history`] of the zone's traffic in the node's local database, and answers queries on it. A query result sums the per-minute
+//! call counts on disk and those that are still in memory, in the `Ledger`.
 //!
-//! Invariant: each minute is counted once. One lock covers both queries and the move of a minute
-//! from the ledger to the disk.
+//! Invariant: the calls of each minute are counted exactly once. Queries take the same lock as the code that moves a minute's counts from
+//! memory to disk.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,10 +17,10 @@ use ursa_traffic::{
 /// Extra retention beyond the longest query window, in seconds. It is needed because windows are rounded up.
 const MARGIN: u64 = 3600;
 
-/// The history of one zone.
+/// The traffic history of one zone: its call counts per minute and per hour.
 pub(super) struct Archive {
     ledger: Arc<Mutex<Ledger>>,
-    /// The node's local database. If it is `None`, only the minutes in the ledger are available.
+    /// The node's local database. If it is `None`, only the call counts that are still in memory (in the `Ledger`) are available.
     local: Option<Local>,
     max_bytes: u64,
     /// When this process began to count calls.
@@ -28,7 +28,7 @@ pub(super) struct Archive {
     rows: tokio::sync::Mutex<Rows>,
 }
 
-/// The rows that are on the disk.
+/// An index of the traffic history rows on disk, with their sizes.
 #[derive(Default)]
 struct Rows {
     /// The value of [`Local::emptied`] when the sizes were read, or `None` if they must still be read.
@@ -48,16 +48,16 @@ impl Rows {
         self.sizes.range((tier, 0)..=(tier, u64::MAX)).next().map(|((_, begin), _)| *begin)
     }
 
-    /// Returns the time from which a tier (minutes or hours) has data. The oldest hour may be incomplete. So if its first minute with data
-    /// is still stored, that minute's time is returned.
+    /// Returns the time of the oldest data in a tier (the per-minute or the per-hour rows). The oldest hourly row may cover only part of
+    /// its hour. So if the oldest per-minute row is in that hour, the time of that row is returned.
     fn since(&self, tier: Tier) -> Option<u64> {
         let oldest = self.oldest(tier)?;
         let minute = self.oldest(Tier::Minutes).filter(|minute| tier.begin(*minute) == oldest);
         Some(minute.unwrap_or(oldest))
     }
 
-    /// Deletes the rows that are too old. If the rest is still too large, deletes the oldest rows of the larger tier, so that neither tier pushes out
-    /// the other. Returns the keys of the deleted rows.
+    /// Removes the history rows that are too old, and returns the keys of all removed rows. If the remaining rows exceed `max_bytes`, it
+    /// also removes the oldest rows of the tier (per-minute or per-hour) that uses more space, so that neither tier displaces the other.
     fn expire(&mut self, now: u64, max_bytes: u64) -> Vec<Key> {
         let mut gone = Vec::new();
         let mut take = |rows: &mut Self, tier: Tier, begin: u64| -> u64 {
@@ -101,7 +101,8 @@ fn range(tier: Tier, shard: u8, from: u64) -> (Vec<u8>, Vec<u8>) {
     (key(from), key(u64::MAX))
 }
 
-/// Calls `see` with each flow of a row and the row's start time. A row that a later version wrote is skipped.
+/// Decodes one row of the traffic history, and calls `see` with the row's start time and each `Flow` in it. A row that a newer version of
+/// Ursa wrote is skipped.
 fn flows_of(key: &[u8], value: &[u8], mut see: impl FnMut(u64, Flow)) {
     if let Some((key, flows)) = Key::parse(key).zip(history::decode(value)) {
         flows.into_iter().for_each(|flow| see(key.begin, flow));
@@ -135,8 +136,8 @@ impl Archive {
         Ok(rows)
     }
 
-    /// Moves the minutes that start before `before` from the ledger to the disk, and deletes rows
-    /// that exceed the age or size limit. After an error, the minutes are still in the ledger.
+    /// Moves the call counts of the minutes that start before the time `before` from memory (the `Ledger`) to disk. Also deletes rows that
+    /// exceed the age or size limit. After an error, the counts are still in memory.
     pub(super) async fn save(&self, now: u64, before: u64) -> Result<(), Error> {
         let Some(local) = &self.local else { return Ok(()) };
         let mut rows = self.lock(local).await?;
@@ -146,7 +147,7 @@ impl Archive {
             history::rows(minutes)
         });
         let mut batch = Batch::default();
-        // Until the batch is applied, the sizes may differ from those on the disk.
+        // Mark the cached row sizes as invalid until the batch is written. If the write fails, they are read from disk again.
         let read_at = rows.read_at.take();
         for (key, sums) in new.await.map_err(|_| Error::Closed)? {
             let add = |sums: &mut Sums, key: &[u8], value: &[u8]| flows_of(key, value, |_, flow| sums.add(flow));
@@ -187,7 +188,8 @@ impl Archive {
         };
         let oldest_unsaved = unsaved.iter().map(|(begin, _)| *begin).min();
         unsaved.into_iter().for_each(|(begin, flow)| reading.add(begin, flow));
-        // Deleted rows and dropped minutes must not look like a time without calls.
+        // Report from which time data exists, so that a period whose counts were deleted or dropped does not look like a period without
+        // calls.
         let since = match rows.and_then(|rows| rows.since(tier)) {
             Some(saved) => saved,
             None => oldest_unsaved.unwrap_or(0).max(self.started),
@@ -195,7 +197,8 @@ impl Archive {
         Ok(reading.finish(since, recent.flows))
     }
 
-    /// Calls `see` with each saved minute since `from`. The minutes of one edge arrive in time order.
+    /// Calls `see` with each per-minute call count that was saved since the time `from`. The counts of one edge (a caller and a called
+    /// service) arrive in time order.
     pub(super) async fn minutes<T: Send + 'static>(&self, from: u64, mut state: T, see: fn(&mut T, Flow)) -> Result<T, Error> {
         let Some(local) = &self.local else { return Ok(state) };
         for shard in 0..SHARDS {

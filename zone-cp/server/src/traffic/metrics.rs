@@ -17,12 +17,12 @@ use super::seconds;
 /// Upper bounds of the histogram buckets, in seconds, as the OpenTelemetry conventions recommend.
 pub(super) const BUCKETS: [f64; 14] = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0];
 
-/// Adds the calls to the metrics of a registry.
+/// The Prometheus collector that exports the zone's call counts.
 #[derive(Debug)]
 pub(super) struct Calls(pub(super) Arc<Mutex<Ledger>>);
 
-/// Returns the labels of an edge, plus the optional label `more` for the outcome. The caller's zone
-/// is left out, because every series of this program already has a zone label.
+/// Returns the metric labels of an edge (a calling workload and a called service), plus the optional label `more` for the outcome. The
+/// caller's zone is left out, because every series of this program already has a zone label.
 fn labels<'a>(edge: &'a Edge, more: Option<(&'static str, &'a str)>) -> Vec<(&'static str, &'a str)> {
     let own = [
         ("mesh", edge.mesh.as_str()),
@@ -44,7 +44,8 @@ pub(super) fn histogram(latency: &Latency) -> (f64, u64, Vec<(f64, u64)>) {
     let mut buckets: Vec<(f64, u64)> = BUCKETS.into_iter().chain([f64::INFINITY]).map(|end| (end, 0)).collect();
     let mut sum = 0.0;
     for (milliseconds, calls) in latency.iter() {
-        // No Envoy bucket spans a boundary of `BUCKETS`, so its midpoint assigns all of its calls to the right bucket.
+        // Use the midpoint of Envoy's latency bucket for all calls in it. This is exact for the bucket counts, because no Envoy bucket
+        // spans a boundary of `BUCKETS`.
         let seconds = milliseconds.start.midpoint(milliseconds.end) / 1000.0;
         #[expect(clippy::cast_precision_loss, reason = "for a graph")]
         let calls_there = calls as f64;
@@ -113,7 +114,7 @@ pub(super) const COUNTERS: [Counter; 3] = [
 
 impl Collector for Calls {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        // Copy the totals, so that reports do not wait while the text is written.
+        // Copy the totals and release the lock, so that incoming traffic reports do not wait while the metrics are encoded.
         let totals = self.0.lock().totals(seconds());
         let mut times = encoder.encode_descriptor(
             "http_client_request_duration",

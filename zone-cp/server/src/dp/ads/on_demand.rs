@@ -1,5 +1,6 @@
-//! Tracks the services that an Envoy requests on demand, and decides when the connections that wait for them may continue. The results are
-//! the [`Demand`] from which the Envoy's configuration is built, and the list of services that its workload has called.
+//! Tracks the services that an Envoy requests on demand, when its application first connects to them. It also decides when those waiting
+//! connections may continue. It produces the [`Demand`] from which the Envoy's configuration is built, and the list of services that the
+//! workload has called.
 //!
 //! Invariant: the connections to an address may continue (the address is "released") only after Envoy has acknowledged or rejected a
 //! configuration that includes that address.
@@ -15,14 +16,14 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{names::WANTED, snapshot::XdsType};
 
-/// Maximum number of on-demand requests that are served, per Envoy, for addresses that belong to no service. Each such address adds a
-/// cluster to that Envoy.
+/// Maximum number of addresses without a service for which one Envoy's on-demand requests are served. Each such address adds a cluster to
+/// that Envoy.
 pub(super) const MAX_VACANT: usize = 256;
 /// Maximum number of requested addresses that are remembered for one Envoy. It is larger than [`MAX_VACANT`] because a network scan can
 /// request more addresses before it is stopped, and a service may later get any of those addresses.
 const MAX_ASKED: usize = 50_000;
 
-/// The on-demand state of one stream.
+/// Tracks the service addresses that the Envoy on one xDS stream has requested on demand.
 #[derive(Debug, Default)]
 pub(super) struct OnDemand {
     demand: Demand,
@@ -36,7 +37,7 @@ pub(super) struct OnDemand {
     has_asked_for_clusters: bool,
 }
 
-/// The effects of one of Envoy's requests for addresses.
+/// The result of processing one xDS request in which Envoy may ask for service addresses on demand.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct News {
     /// The configuration must be built again before the request is answered.
@@ -45,7 +46,8 @@ pub(super) struct News {
     pub(super) called: Vec<Ipv4Addr>,
     /// Whether Envoy requested the addresses in `called` while it was disconnected.
     pub(super) was_unreachable: bool,
-    /// Whether this request is the first to exceed [`MAX_VACANT`].
+    /// Whether this request is the first that takes the number of requested addresses without a service above [`MAX_VACANT`]. That suggests
+    /// a network scan.
     pub(super) begins_scan: bool,
 }
 
@@ -118,13 +120,14 @@ impl OnDemand {
         released.retain(|address| asked.contains(address) || chosen.pods.contains(address));
     }
 
-    /// Whether [`Self::release`] has any address to release. `chosen` lists the services in the newest configuration.
+    /// Whether any connection still waits for on-demand configuration, so that [`Self::release`] has work to do. `chosen` lists the
+    /// services in the newest configuration.
     pub(super) fn is_waiting(&self, chosen: Option<&Chosen>) -> bool {
         let has_new_pods = chosen.is_some_and(|chosen| !chosen.pods.is_subset(&self.demand.released));
         !self.is_stale && (!self.waiting.is_empty() || has_new_pods)
     }
 
-    /// Releases all waiting addresses, and returns those whose connections have already timed out.
+    /// Lets all connections that wait for on-demand configuration continue. Returns the addresses whose connections have already timed out.
     /// Call it when Envoy has the listeners of the newest configuration.
     pub(super) fn release(&mut self, chosen: Option<&Chosen>) -> Vec<Ipv4Addr> {
         let waiting = mem::take(&mut self.waiting);

@@ -45,10 +45,11 @@ pub(super) struct StreamTask<'a> {
     proxy: &'a ProxyId,
     responses: &'a mpsc::Sender<Result<Box<Response>, Status>>,
     registration: &'a Registration,
-    /// The socket directory and files of a stock `kuma-dp`. Through a socket in that directory, `kuma-dp` polls its Envoy for hostnames and
-    /// metrics settings. Envoy's admin socket is in the same directory.
+    /// The working directory and files of an unmodified `kuma-dp`. The directory contains Envoy's admin socket, and the socket through
+    /// which `kuma-dp` polls Envoy for hostnames and metrics settings.
     told_at: Option<Arc<Files>>,
-    /// The on-demand state. If it is `None`, the proxy gets every service that it may call.
+    /// The services that Envoy has requested on demand. `None` if on-demand mode is off: the proxy then gets every service that it may
+    /// call.
     on_demand: Option<OnDemand>,
     machine: Machine,
     built: Option<Built>,
@@ -154,7 +155,7 @@ impl<'a> StreamTask<'a> {
 
     /// Updates the proxy's configuration to the newest `World` snapshot, if any change affects the proxy.
     async fn news(&mut self) -> Result<(), Status> {
-        // Read the revision before the stale flag. Every change up to that revision has then already set the flag.
+        // Read the published revision before `take_stale`. With this order, `stale` includes every change up to that revision.
         let (revision, global) = self.server.connections.published();
         let stale = self.registration.take_stale();
         if stale == Stale::Nothing
@@ -165,7 +166,8 @@ impl<'a> StreamTask<'a> {
                 self.publish_progress();
                 return Ok(());
             }
-            // A new global revision needs no rebuild, only a report.
+            // Only the global revision is new, and it does not affect this proxy. Update the revision numbers in the existing configuration
+            // without a rebuild.
             built.snapshot = Arc::new(ProxySnapshot {
                 zone_revision: revision,
                 global,
@@ -181,8 +183,8 @@ impl<'a> StreamTask<'a> {
         }
         // If the mesh is deleted, the proxy keeps its current configuration.
         let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
-        // The snapshot may be newer than the one that set the stale flag, so more than the endpoints may have changed. In that case, do a
-        // full build.
+        // `world` may be newer than the snapshot that marked the endpoints as stale, so other things may have changed too. In that case,
+        // rebuild the whole configuration.
         let is_marked = (world.zone_revision, world.global) == (revision, global);
         let only_endpoints = match stale {
             Stale::Endpoints { world: marked } => marked == world.number || is_marked,
@@ -217,7 +219,7 @@ impl<'a> StreamTask<'a> {
         self.handle(Event::Snapshot(snapshot)).await
     }
 
-    /// Builds the whole configuration, and reports what is new in it.
+    /// Builds the proxy's whole configuration, and reports any changes of its certificate, trusted CAs and warnings.
     fn build(&mut self, world: &World, mesh: &MeshWorld) -> Result<ProxySnapshot, Status> {
         let before = self.built.as_ref().map(|built| &*built.snapshot);
         let demand = self.on_demand.as_ref().map(OnDemand::demand);
@@ -286,7 +288,7 @@ impl<'a> StreamTask<'a> {
         );
     }
 
-    /// Publishes Envoy's progress.
+    /// Records in the connection registry which revision Envoy has accepted or rejected, and which listeners it has.
     fn publish_progress(&mut self) {
         let Some(built) = &self.built else { return };
         if !self.progress.unanswered.is_empty() {
@@ -298,8 +300,8 @@ impl<'a> StreamTask<'a> {
         } else if self.machine.refuses() {
             self.registration.answered(self.progress.revision, Some(self.progress.refusal()));
         }
-        // Publish the hostnames even if Envoy rejected something. A rejection affects only some listeners, and a call to a missing listener
-        // fails immediately.
+        // Give the hostnames to the sidecar even if Envoy rejected part of the configuration. A rejection affects only some listeners, and
+        // a call to a missing listener fails immediately.
         if self.machine.runs_all() || self.machine.refuses() {
             self.registration.has_names(built.snapshot.names.as_ref());
             self.registration.has_settings(&built.snapshot);

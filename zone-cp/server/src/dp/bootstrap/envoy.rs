@@ -38,8 +38,9 @@ fn about(registered: &Registered) -> Value {
 /// Name of the Envoy secret with the token.
 const TOKEN: &str = "dataplane_token";
 
-/// Builds the filters that add the token to each request to the control plane, including requests from other filters. `from` is the work
-/// directory in which the sidecar keeps the newest token. If `from` is `None`, Envoy keeps using the token that it started with.
+/// Builds the Envoy HTTP filters that add the dataplane token to every request to the control plane, including requests from other filters.
+/// `from` is the directory in which the sidecar stores the newest token. If `from` is `None`, Envoy keeps using the token that it started
+/// with.
 fn token_filters(from: Option<&str>) -> Value {
     let mut secret = json!({"name": TOKEN});
     if let Some(workdir) = from {
@@ -132,7 +133,8 @@ fn ads_cluster(hosts: &[String], port: u16, lookup: &str, filters: Value) -> Val
     let endpoint = |host: &String| json!({"endpoint": {"address": {"socket_address": {"address": host, "port_value": port}}}});
     let http2 = match hosts {
         [_] => json!({}),
-        // With several nodes, detect a lost machine quickly, so that another node takes over.
+        // If the control plane has several nodes, send frequent keepalives, so that Envoy soon detects a failed node and connects to
+        // another.
         _ => json!({"connection_keepalive": {"interval": "1s", "timeout": "2s"}}),
     };
     let mut protocol = json!({
@@ -272,7 +274,8 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
     let is_on_demand = is_on_demand(&view, request, registered);
     if is_on_demand {
         config["node"]["metadata"][metadata::ON_DEMAND] = "1".into();
-        // The sidecar sets `on_demand::ZONE_UNREACHABLE` in this layer.
+        // Add a runtime layer that can be changed through Envoy's admin interface. The sidecar uses it to set the flag
+        // `on_demand::ZONE_UNREACHABLE`.
         if let Some(layers) = config["layered_runtime"]["layers"].as_array_mut() {
             layers.push(json!({"name": "admin", "admin_layer": {}}));
         }
@@ -290,7 +293,8 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
     config
 }
 
-/// Whether a sidecar with redirected traffic can get its destinations on demand, and its mesh asks for that.
+/// Whether a proxy gets its destinations on demand. The mesh must enable this mode, the sidecar must support it, and the proxy must have
+/// outbound redirection and no `reachableBackends`.
 fn is_on_demand(view: &View, request: &Request, registered: &Registered) -> bool {
     let mesh = ResourceKey::mesh_itself(&registered.proxy.mesh).ok().and_then(|key| view.get(&key));
     let proxying = registered.spec.networking.transparent_proxying.as_ref();
@@ -299,9 +303,9 @@ fn is_on_demand(view: &View, request: &Request, registered: &Registered) -> bool
         && mesh.is_some_and(|mesh| Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand))
 }
 
-/// Whether a proxy has so few destinations that its Envoy can merge histograms every second instead
-/// of every five. Latency is then reported sooner. With 1,000 destinations this would cost 4 % of a
-/// core. Only the services that exist when the proxy starts are counted.
+/// Whether a proxy may call only a few services. Its Envoy then merges histograms every second instead of every five seconds, so that
+/// latency is reported sooner. With 1,000 services, merging every second would cost 4 % of a core. Only the services that exist when the
+/// proxy starts are counted.
 fn calls_few(view: &View, registered: &Registered) -> bool {
     const FEW: usize = 100;
     let networking = &registered.spec.networking;

@@ -2,20 +2,20 @@
 //! default ones. The resulting names and labels are Kuma's, and dashboards rely on them
 //! (`pkg/xds/bootstrap/template_v3.go`).
 //!
-//! Every pattern must be fast. Before Envoy is ready, it tries each pattern on every metric name,
-//! and each service has 250 names. Envoy uses `std::regex`, which restarts at every character, even
-//! after `^`. So a pattern must do one of these:
+//! Every pattern must be fast. During startup, Envoy tries each pattern on every metric name, and each service adds 250 metric names. Envoy
+//! uses `std::regex`, which tries to match at every position of a name, even if the pattern begins with `^`. So a pattern must do one of
+//! these:
 //!
 //! - Begin with `^word\.`. Envoy then tries it only on names whose first part is `word`.
-//! - Fail within the first part of a name.
+//! - Stop matching before the first dot of a metric name that it does not apply to.
 //!
 //! Source: Envoy, `source/common/stats/tag_extractor_impl.cc` (`extractRegexPrefix`) and
 //! `tag_producer_impl.cc` (`forEachExtractorMatching`).
 
 use serde_json::{Value, json};
 
-/// Pairs of label and pattern. Envoy removes the first group from the metric's name, and uses the second as the label's value. If a label has several
-/// patterns, a name matches at most one of them.
+/// Pairs of a metric label and the regular expression that extracts it. Envoy removes the first capture group from the metric's name, and
+/// uses the second capture group as the label's value. If a label has several patterns, a metric name matches at most one of them.
 const TAGS: [(&str, &str); 7] = [
     ("name", r"^grpc\.((.+)\.)"),
     ("status", r"^grpc\..*streams_closed(_([0-9]+))"),

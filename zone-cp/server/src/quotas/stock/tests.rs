@@ -1,4 +1,4 @@
-//! Tests zones against a leader that counts their quota, on a simulated clock.
+//! Tests how zones share a rate limit quota that the leader of the global control plane counts. The clock is simulated.
 
 use ursa_proto::peer::QuotaRequest;
 use ursa_sync::quotas::Ledger;
@@ -20,7 +20,7 @@ fn terms(requests: u32, window_ms: u64) -> Terms {
 struct Zone {
     name: &'static str,
     stocks: Allowances,
-    /// How often the global was asked.
+    /// Number of times that the zone has requested quota from the global control plane.
     asked: u32,
 }
 
@@ -33,7 +33,7 @@ impl Zone {
         }
     }
 
-    /// Requests the quota that the zone lacks from the leader. `leader` is `None` if it is unreachable.
+    /// Sends the zone's pending quota requests to the leader of the global control plane. `leader` is `None` if the leader is unreachable.
     fn ask(&mut self, now: u64, leader: Option<&mut Ledger>) {
         let (names, asks) = self.stocks.asks(now, 100);
         if asks.is_empty() {

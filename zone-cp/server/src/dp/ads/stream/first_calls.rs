@@ -1,4 +1,5 @@
-//! Connects a stream's [`OnDemand`](super::OnDemand) with the rest of the zone: it stores the workload's calls, and records events.
+//! Connects a stream's [`OnDemand`](super::OnDemand) state with the rest of the zone. It stores which services the workload has called, and
+//! records events.
 
 use std::net::Ipv4Addr;
 
@@ -59,7 +60,7 @@ impl StreamTask<'_> {
         self.server.connections.note_calls(world, calls);
     }
 
-    /// Releases the waiting connections once Envoy has the listeners for them.
+    /// Lets the connections that wait for on-demand configuration continue, once Envoy has the listeners for them.
     pub(super) fn release(&mut self) {
         let (Some(on_demand), Some(built)) = (&mut self.on_demand, &self.built) else {
             return;
