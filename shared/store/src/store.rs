@@ -52,7 +52,7 @@ pub(crate) use stored::{Opening, Stored, open_stored};
 /// What a node without data does on its first start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FirstStart {
-    /// Create a new group, either with the configured members or with this node alone.
+    /// Create (found) a new Raft group, either with the configured members or with this node alone.
     #[default]
     Found,
     /// Wait until an existing group adds this node.
@@ -71,9 +71,9 @@ pub struct StoreConfig {
     pub cluster: Option<ClusterConfig>,
     /// What the node does on its first start. The default is [`FirstStart::Found`].
     pub first_start: FirstStart,
-    /// Time intervals of the group, and the interval of snapshots.
+    /// The Raft timeouts and intervals, and how often snapshots are made.
     pub timings: Timings,
-    /// Sizes of the log.
+    /// Size settings of the Raft log.
     pub log: log::Options,
     /// Maximum size of an encoded changeset, in bytes. The default is 3 MiB, which fits into one gRPC message of 4 MiB together with its
     /// overhead.
@@ -82,20 +82,20 @@ pub struct StoreConfig {
     /// make the store smaller are always accepted. The default is 2 GiB. The data is kept in memory, where it takes several times as much.
     pub max_bytes: u64,
     /// Timeout after which the outcome of a proposal counts as unknown. The default is 10 s. It is extended for large proposals, and when
-    /// the members are far apart.
+    /// the latency between the members is high.
     pub propose_timeout: Duration,
     /// Timeout of a read barrier. The default is 5 s.
     pub read_timeout: Duration,
-    /// In a single-node group: the timeout for applying all stored entries when the store is opened. The default is 60 s. With other
-    /// members, the store opens at once with the view that it has, see [`Store::wait_recovered`].
+    /// Timeout for applying all stored log entries when a single-node store is opened. The default is 60 s. A store with other members does
+    /// not wait when it is opened, see [`Store::wait_recovered`].
     pub recovery_timeout: Duration,
     /// Encryption at rest. By default, keys are generated at the first start and kept in the data folder. `None` turns encryption off, and
     /// a folder that is already encrypted is then refused.
     pub encryption: Option<Encryption>,
-    /// Replaces the network connections to the other members.
+    /// For tests: a transport to use instead of the real network connections to the other members.
     #[cfg(any(test, feature = "testing"))]
     pub transport: Option<Arc<dyn crate::testing::Transport>>,
-    /// Replaces the feature levels of this build.
+    /// For tests: the range of feature levels that the node supports, instead of the range of this build.
     #[cfg(any(test, feature = "testing"))]
     pub levels: Levels,
 }
@@ -153,7 +153,8 @@ pub struct StoreStatus {
     pub leader: Option<u64>,
     /// All members with their addresses.
     pub members: BTreeMap<u64, String>,
-    /// The voters, as far as this node knows. There are two sets while they change, and a decision then needs a majority of each.
+    /// The ids of the voters, as far as this node knows. During a membership change there are two sets, the old and the new voters, and a
+    /// decision needs a majority of each set.
     pub voters: Vec<BTreeSet<u64>>,
     pub history: HistoryId,
     pub revision: Revision,
@@ -169,7 +170,7 @@ pub struct StoreStatus {
     pub levels: Levels,
     /// Whether this node has applied everything that it had stored before its start.
     pub recovered: bool,
-    /// The node has been admitted to the group. Before that it neither votes nor counts towards a majority.
+    /// Whether this node has been admitted to the Raft group. Until then, it neither votes nor counts towards a majority.
     pub admitted: bool,
     /// Whether this node was in contact with a majority within the duration of the leader's lease.
     pub quorum: bool,
@@ -177,7 +178,7 @@ pub struct StoreStatus {
     pub quorum_age: Duration,
     /// How long this leader has had uncommitted entries without committing any. It is zero on other nodes.
     pub commit_wait: Duration,
-    /// The timings that apply now, see [`Store::timings`].
+    /// The Raft timeouts and intervals that apply now, see [`Store::timings`].
     pub timings: Timings,
     /// The longest round trip between any two members.
     pub longest_round_trip: Duration,
@@ -230,13 +231,13 @@ pub(crate) struct Inner {
     pub(crate) closing: CancellationToken,
     /// Notified when a call finds that the Raft core has stopped.
     pub(crate) fatal: Arc<Notify>,
-    /// Whether the Raft core has stopped, see `background`.
+    /// Whether the task of the Raft core has stopped. A task in the `background` module sets this flag.
     pub(crate) core_ended: AtomicBool,
     closed: tokio::sync::Mutex<bool>,
     /// Held during a membership change, so that only one change runs at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) snapshot_requests: Arc<raft::SnapshotRequests>,
-    /// The read barrier requests in flight. The key is the leader's id, and the id of the member that the request is sent to (the leader
+    /// The read barrier requests in flight. The key is a pair of node ids: the leader, and the member that receives the request (the leader
     /// itself or a relay).
     barriers: Mutex<Barriers>,
 }
@@ -392,7 +393,7 @@ impl Store {
         *self.inner.recovered.borrow() && self.inner.raft.is_leader()
     }
 
-    /// Gives the history an id, unless it has one already.
+    /// Assigns a random id to the store's revision history, unless the history already has an id.
     pub(crate) async fn begin_history(&self) -> Result<(), Error> {
         let history = HistoryId(uuid::Uuid::new_v4().as_u128());
         self.submit(&Command::Init { history }).await?;
@@ -400,7 +401,8 @@ impl Store {
         Ok(())
     }
 
-    /// Stores the id of the history in the data folder, where the next start checks it first.
+    /// Records the id of the store's revision history in `node.json` in the data folder, so that the next start can check the stored data
+    /// against it.
     pub(crate) async fn note_history(&self) -> Result<(), OpenError> {
         let history = self.view().history_id();
         if history == HistoryId::default() {
@@ -504,8 +506,8 @@ impl Store {
         }
     }
 
-    /// Returns the members with their addresses. An address comes from the configuration, unless the member is not configured or has moved.
-    /// In those cases it comes from the log.
+    /// Returns the members with their addresses. The address in the Raft log is used for a member that has moved or is not in the
+    /// configuration. For all other members, the configured address is used.
     fn members_of<'a>(&self, nodes: impl Iterator<Item = (&'a u64, &'a MemberAddress)>) -> BTreeMap<u64, String> {
         let configured = self.inner.config.cluster.as_ref().map(|cluster| &cluster.members);
         nodes
@@ -556,7 +558,7 @@ impl Store {
         let running = metrics.borrow_watched().running_state.clone();
         match running {
             Err(fatal) => Some(Chain(&fatal).to_string()),
-            // After a panic, the core has no error to report.
+            // The Raft core has stopped without reporting an error, which means that it panicked.
             Ok(()) if self.inner.core_ended.load(Ordering::Acquire) => Some("its Raft core has stopped because of a bug".to_owned()),
             Ok(()) => None,
         }

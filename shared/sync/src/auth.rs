@@ -38,8 +38,8 @@ impl TokenAuth {
         }
     }
 
-    /// Creates an authenticator that also accepts zones without a token, for stock Kuma zones that cannot send one. The network must then protect the
-    /// port. A token that is sent is still checked.
+    /// Creates an authenticator that also accepts zones without a token, for unmodified Kuma zones that cannot send one. Access to the port
+    /// must then be restricted by the network. A token that is sent is still checked.
     pub fn optional(views: watch::Receiver<View>) -> Self {
         Self {
             views,
@@ -48,7 +48,7 @@ impl TokenAuth {
         }
     }
 
-    /// Keys and revocations of zone tokens, as they are in this view.
+    /// Returns the verifier for zone tokens, with the signing keys and revocations that `view` contains.
     fn keys(&self, view: &View) -> Arc<Verifier<ZoneClaims>> {
         let family = Family::zone();
         let secrets = || view.list(Kind::GlobalSecret).filter(|s| family.purpose(s.name()).is_some());

@@ -1,20 +1,21 @@
-//! Decides which stream represents a zone, across all nodes of a global. The newest connection wins, unless two processes compete for one zone name.
+//! Decides which KDS stream represents a zone, across all nodes of the global control plane. Each stream registers a *claim* for its zone.
+//! The newest claim wins, unless two zone processes keep competing for one zone name.
 //!
-//! A stream uses this module to learn that it has lost its claim, and to wait until the zone's earlier streams have ended.
+//! A stream uses this module to learn that a newer stream has replaced it, and to wait until the zone's earlier streams have ended.
 //!
 //! Invariants:
-//! - On one node, at most one stream of each kind holds the claim for a zone.
-//! - Nodes that have received each other's claims agree that the newest claim is the holder ([`Claim::fence`]).
-//! - A stream that lost its claim reads and stores nothing new.
+//! - On one node, at most one stream per zone and sync direction has the winning claim.
+//! - Nodes that have received each other's claims agree on which claim is the newest and wins ([`Claim::fence`]).
+//! - A stream that was replaced by a newer one reads and stores nothing new.
 //!
 //! Each node sends all its claims ([`Claims::own`]) to every other node whenever they change, and receives theirs with [`Claims::learn`].
-//! [`Claims::node_gone`] reports a node that is dead or unreachable. The observed state of a zone belongs to the node that [`Claims::owner`]
-//! names.
+//! [`Claims::node_gone`] reports a node that is dead or unreachable. [`Claims::owner`] names the node that is responsible for the resources
+//! that a zone reports.
 //!
 //! Claims do not go through Raft. While two nodes are partitioned, a zone may have a stream to each, with different fencing tokens. When the
 //! partition heals, the older stream ends. The tests are `claims/tests.rs`, and `tests/it/grpc/nodes.rs` for partitions.
 //!
-//! How claims are transported between nodes is up to the host (`ursa-plane`, `group`).
+//! This module does not send claims between nodes. The `group` module of `ursa-plane` does that.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -28,38 +29,40 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 use ursa_model::{Timestamp, ZoneName};
 
-/// Maximum number of times that a zone's stream may pass from one live process to another within [`SWAP_WINDOW`]. After that, the current
-/// process keeps it.
+/// Maximum number of takeovers within [`SWAP_WINDOW`]. In a takeover, a zone process replaces the stream of another running process with
+/// the same zone name. Further takeovers are rejected, so the current process stays connected.
 const MAX_SWAPS: usize = 3;
 const SWAP_WINDOW: Duration = Duration::from_secs(60);
-/// Maximum number of claims that are accepted from one node. Further claims are ignored. It is ten times what 1,000 zones with two streams
-/// each need.
+/// Maximum number of claims (one per zone stream) that are accepted from another node. Further claims are ignored. The limit is ten times
+/// what 1,000 zones with two streams each need.
 const MAX_CLAIMS: usize = 20_000;
 
-/// A kind of stream. Each kind has its own holder.
+/// The direction of a sync stream. A zone has one current stream for each direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StreamKind {
     GlobalToZone,
     ZoneToGlobal,
 }
 
-/// A zone and a kind of stream.
+/// A zone and a sync direction. Only one stream at a time may represent the zone in that direction.
 pub type Slot = (ZoneName, StreamKind);
 
-/// One stream's claim, as all nodes know it.
+/// The record that a stream wants to represent a zone in one sync direction. It is sent to all nodes of the global, and the newest claim
+/// wins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub zone: ZoneName,
     pub kind: StreamKind,
     /// The node that serves the stream.
     pub node: Arc<str>,
-    /// The instance id of the zone's process. It is empty for stock Kuma zones.
+    /// The instance id of the zone's process. It is empty for unmodified Kuma zones.
     pub instance: Arc<str>,
-    /// The session number of the zone's process, or 0 for stock Kuma zones. A claim with a lower number from the same process is an old one
-    /// that arrived late.
+    /// The number of the zone process's connection, which grows with every reconnect. It is 0 for unmodified Kuma zones. A claim with a
+    /// lower number from the same process is outdated.
     pub session: u64,
-    /// A number that grows with every claim for the same zone and kind of stream. A node picks a value above every epoch that it knows. The
-    /// value is also above the current time in milliseconds since 1970, so that it exceeds the epochs that the node has not received yet.
+    /// Orders the claims for the same zone and sync direction: a newer claim has a higher epoch. A node picks a value above every epoch
+    /// that it knows. The value is also above the current time in milliseconds since 1970, so that it exceeds the epochs that the node has
+    /// not received yet.
     pub epoch: u64,
 }
 
@@ -69,7 +72,7 @@ impl Claim {
         (self.zone.clone(), self.kind)
     }
 
-    /// Returns the fencing token that orders the claims of one slot. The claim with the largest token holds the slot.
+    /// Returns the fencing token that orders the claims for one zone and sync direction. The claim with the largest token wins.
     pub fn fence(&self) -> (u64, u64, &str) {
         (self.epoch, self.session, &self.node)
     }
@@ -106,7 +109,7 @@ struct Table {
     swaps: BTreeMap<Slot, VecDeque<Instant>>,
 }
 
-/// The claim of a stream on this node. It is kept until the stream has ended.
+/// The claim with which a stream on this node represents its zone. The record is kept until the stream has ended.
 struct Own {
     claim: Claim,
     lost: CancellationToken,
@@ -115,7 +118,7 @@ struct Own {
 
 struct Remote {
     claim: Claim,
-    /// Cancelled when the other node no longer reports the claim.
+    /// Cancelled when the node that serves this stream no longer lists the stream's claim.
     gone: CancellationToken,
 }
 
@@ -126,9 +129,11 @@ pub struct ClaimGuard {
     /// Cancelled when a newer stream took over, here or at another node.
     pub lost: CancellationToken,
     gone: CancellationToken,
-    /// One token for each earlier stream on this node. A token is cancelled when its stream has finished storing and has ended.
+    /// One cancellation token for each earlier stream of the same zone and direction on this node. A token is cancelled when its stream has
+    /// stored its last data and has ended.
     pub predecessors: Vec<CancellationToken>,
-    /// One token for each earlier stream on another node. Such a token may never be cancelled, because that node may have died unnoticed.
+    /// One cancellation token for each earlier stream of the same zone and direction on another node. Such a token may never be cancelled,
+    /// because that node may have died unnoticed.
     pub remote_predecessors: Vec<CancellationToken>,
 }
 
@@ -145,7 +150,8 @@ impl fmt::Debug for ClaimGuard {
 }
 
 impl Table {
-    /// The newest claim of a slot whose stream is known to be alive.
+    /// Returns the claim of the stream that currently represents this zone and sync direction. It is the newest claim among the streams
+    /// that are known to be alive.
     fn holder(&self, slot: &Slot) -> Option<&Claim> {
         let own = self
             .own
@@ -158,7 +164,8 @@ impl Table {
         own.chain(remote).max_by(|a, b| a.fence().cmp(&b.fence()))
     }
 
-    /// Records that one process takes a slot from another. Returns `false` if that has happened too often.
+    /// Records a takeover: one zone process replaces the stream of another process with the same zone name. Returns `false` if there were
+    /// already `MAX_SWAPS` takeovers within `SWAP_WINDOW`.
     fn swap(&mut self, slot: &Slot, now: Instant) -> bool {
         let swaps = self.swaps.entry(slot.clone()).or_default();
         swaps.retain(|at| now.duration_since(*at) < SWAP_WINDOW);
@@ -169,7 +176,7 @@ impl Table {
         true
     }
 
-    /// Ends this node's streams for the slot whose claims are older than the newest claim.
+    /// Cancels this node's streams for this zone and sync direction, except the stream with the newest claim.
     fn end_older(&mut self, slot: &Slot) {
         let Some(newest) = self.holder(slot).cloned() else { return };
         for own in self.own.get(slot).into_iter().flatten() {
@@ -206,22 +213,23 @@ impl Claims {
         &self.0.node
     }
 
-    /// All claims of this node, to be sent to the other nodes whenever they change. A stream that lost its claim stays in the set until it has
-    /// finished storing.
+    /// Returns a watch of the claims of this node's zone streams. Send them to the other nodes whenever they change. The claim of a
+    /// replaced stream stays in the list until that stream has stored its last data.
     pub fn own(&self) -> watch::Receiver<Arc<[Claim]>> {
         self.0.own.subscribe()
     }
 
-    /// Returns the claim that holds the zone's ZoneToGlobal stream, across all known nodes. Its node owns the zone's observed state.
+    /// Returns the claim of the zone's current ZoneToGlobal stream, across all known nodes. The node that serves this stream is responsible
+    /// for the resources that the zone reports.
     pub fn owner(&self, zone: &ZoneName) -> Option<Claim> {
         self.0.table.lock().holder(&(zone.clone(), StreamKind::ZoneToGlobal)).cloned()
     }
 
-    /// Claims a slot for a stream that begins on this node. Pass the `instance` and `session` that the zone sent. Stock Kuma zones send neither, so
-    /// each of their streams counts as coming from a new process.
+    /// Registers a stream that begins on this node as the zone's current stream in the direction `kind`. Pass the `instance` and `session`
+    /// that the zone sent. Unmodified Kuma zones send neither, so each of their streams counts as coming from a new process.
     ///
     /// # Errors
-    /// [`Refused`] if the current holder keeps the slot. Its stream is not disturbed.
+    /// [`Refused`] if the new stream may not replace the zone's current stream. The current stream then continues.
     pub fn claim(&self, zone: &ZoneName, kind: StreamKind, instance: &str, session: u64) -> Result<ClaimGuard, Refused> {
         let mut table = self.0.table.lock();
         let slot = (zone.clone(), kind);
@@ -288,7 +296,7 @@ impl Claims {
         let mut new: BTreeMap<Slot, Remote> = BTreeMap::new();
         for claim in claims.into_iter().take(MAX_CLAIMS).filter(|c| c.node == node) {
             let slot = claim.slot();
-            // If a slot has several claims, keep the newest. The streams of the others are about to end.
+            // If the node lists several claims for one zone and direction, keep the newest. The streams with older claims are about to end.
             if new.get(&slot).is_some_and(|known| known.claim.epoch >= claim.epoch) {
                 continue;
             }
@@ -321,8 +329,8 @@ impl Claims {
         table.forget_old_swaps(now);
     }
 
-    /// Records that another node is dead or unreachable. New streams no longer wait for its streams, and taking over its zones does not
-    /// count towards the limit of takeovers.
+    /// Records that another node is dead or unreachable. New streams no longer wait for that node's streams to end, and replacing those
+    /// streams does not count towards `MAX_SWAPS`.
     pub fn node_gone(&self, node: &str) {
         self.learn(node, []);
     }

@@ -1,5 +1,6 @@
-//! Tracks pending deletions across streams. A deletion is pending when a resource is missing from a peer's first set, the complete set that a
-//! new stream begins with. This module records since when it is missing, when it will be deleted, and what the operator decided.
+//! Tracks pending deletions across streams. A new stream begins with the complete set of the peer's resources (the *first set*). If a
+//! stored resource is missing from that set, its deletion is pending for a grace period. This module records since when the resource is
+//! missing, when it will be deleted, and what the operator decided.
 //!
 //! Receivers report the missing resources, and the operator calls `confirm` or `keep`. This module then tells the receiver when to delete, and lists
 //! the pending deletions for the API. It deletes nothing itself. [`crate::receiver::batch`] decides which deletions have to wait.
@@ -23,7 +24,8 @@ use crate::receiver::{Event, PendingDeletions, Wait};
 /// The peer name under which a zone tracks the global, which is its only peer.
 pub const GLOBAL: &str = "global";
 
-/// A label of a Zone. While its value is [`KEEP`], no node carries out the zone's pending deletions when their grace period ends.
+/// A label on a Zone resource. While its value is [`KEEP`], the global keeps the resources that the zone no longer reports, even after the
+/// grace period for their deletion has ended.
 pub const KEEP_LABEL: &str = "ursa.io/held-removals";
 pub const KEEP: &str = "keep";
 
@@ -38,13 +40,13 @@ pub struct Deletions(Arc<Mutex<BTreeMap<Arc<str>, PeerState>>>);
 
 #[derive(Debug, Default)]
 struct PeerState {
-    /// The instance id of the peer process whose first set lacked the resources. Empty if unknown.
+    /// The instance id of the peer process whose initial sync did not contain the stored resources. Empty if unknown.
     process: String,
-    /// The sequence number of the peer's current stream. An older stream that is still open has a lower number, and cannot change this
-    /// state.
+    /// The number of the peer's current stream. Streams are numbered in order, and only the stream with this number may change the peer's
+    /// pending deletions.
     streams: u64,
     open: bool,
-    /// Whether the current stream has reported its missing resources for at least one kind.
+    /// Whether the current stream has reported, for at least one kind, which stored resources the peer no longer has.
     noted: bool,
     kept: bool,
     kinds: BTreeMap<Kind, KindDeletions>,
@@ -61,9 +63,9 @@ struct KindDeletions {
 #[derive(Clone, Copy, Debug)]
 struct Deletion {
     since: Timestamp,
-    /// What is left of the grace period while it is paused.
+    /// The remaining grace period before the resource is deleted. It is used while the grace period is paused.
     left: Duration,
-    /// End of the grace period while it runs.
+    /// The time at which the grace period ends and the resource is deleted. It is `None` while the grace period is paused.
     ends: Option<Deadline>,
 }
 
@@ -75,17 +77,17 @@ pub struct PendingDeletionInfo {
     pub kind: Kind,
     pub keys: Vec<ResourceKey>,
     pub wait: Wait,
-    /// When the first of these resources was found missing.
+    /// When the earliest of these pending deletions began, which is when the resource was found missing from the peer's initial sync.
     pub since: Timestamp,
-    /// When the first of these resources will be deleted. It is set only while their grace period runs.
+    /// When the earliest of these pending deletions will be carried out. It is set only while the grace period runs.
     pub ends: Option<Timestamp>,
-    /// Whether the peer has a stream. The grace period runs, and deletions can be confirmed, only while it has one.
+    /// Whether the peer has an open sync stream. Without one, the grace period is paused and the operator cannot confirm deletions.
     pub connected: bool,
     /// Whether the operator has chosen to keep these resources ([`Deletions::keep`]).
     pub kept: bool,
 }
 
-/// Why nothing can be confirmed.
+/// Why the operator's request to confirm pending deletions failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotConfirmed {
     #[error("no removals of {0} are held here")]
@@ -140,8 +142,8 @@ impl Deletions {
         Ok(count)
     }
 
-    /// Sets whether the peer's resources are kept when their grace period ends, at the operator's request. The setting is lost when this
-    /// process restarts.
+    /// Records the operator's decision to keep, or no longer keep, the resources that the peer has stopped reporting. Kept resources are
+    /// not deleted when their grace period ends. The setting is lost when this process restarts.
     pub fn keep(&self, peer: &str, keep: bool) {
         self.0.lock().entry(peer.into()).or_default().kept = keep;
     }
@@ -177,7 +179,7 @@ fn after(time: Duration) -> Timestamp {
 }
 
 impl PeerState {
-    /// Pauses the grace periods, because no stream currently reports these resources as missing.
+    /// Pauses the grace periods of the peer's pending deletions. Call it when no open stream reports the resources as missing.
     fn pause(&mut self) {
         self.open = false;
         for deletion in self.kinds.values_mut().flat_map(|of| of.keys.values_mut()) {
@@ -258,7 +260,8 @@ impl Stream {
         });
     }
 
-    /// Waits until a grace period ends or the operator decides. While `kept` is true, grace periods do not end. Cancel-safe.
+    /// Waits until the grace period of a pending deletion ends, or until the operator decides on the deletions. While `kept` returns
+    /// `true`, grace periods do not end. Cancel-safe.
     pub(crate) async fn next(&self, kept: &(dyn Fn() -> bool + Sync)) -> Event {
         loop {
             let look = |peer: &mut PeerState| {
@@ -274,7 +277,7 @@ impl Stream {
             let (wake, earliest) = match self.with(look) {
                 Some(Ok(event)) => return event,
                 Some(Err(wait)) => wait,
-                // A newer stream has taken over.
+                // A newer stream of the same peer has replaced this one, so this stream gets no more events.
                 None => return std::future::pending().await,
             };
             let over = async {
@@ -382,7 +385,7 @@ mod tests {
         assert!(matches!(stream.next(NEVER).await, Event::Confirmed(Some(Kind::MeshService))));
         assert!(stream.next(NEVER).now_or_never().is_none(), "once");
 
-        // While the resources are kept, the end of the grace period deletes nothing.
+        // While the operator has chosen to keep the resources, nothing is deleted when the grace period ends.
         deletions.keep("east", true);
         assert!(within(GRACE * 3, stream.next(NEVER)).await.is_err());
         deletions.keep("east", false);
@@ -394,7 +397,8 @@ mod tests {
 
         drop(stream);
         assert_eq!(deletions.confirm("east", None), Err(NotConfirmed::NotConnected("east".to_owned())));
-        // A confirmation that comes after its stream has ended does not apply to the next one.
+        // The operator confirms the deletions, but a new stream replaces the old one before they are carried out. The confirmation must not
+        // apply to either stream.
         let stream = deletions.open("east", GRACE);
         note(&stream, "one", &["a"]);
         assert_eq!(deletions.confirm("east", None), Ok(1));

@@ -1,12 +1,12 @@
 //! Digests: an additive hash over a set of resources, so that both ends of a stream can check with a few bytes whether they have the same content.
 //!
-//! Equal sets have equal digests in any order, and one change costs one addition. The hash covers kind, mesh, name, labels and spec. It leaves out
-//! the status, because a zone keeps its own. Kinds that are in the observed tier at either end have no digest ([`is_covered`]), because that tier has
-//! no log of changes to update a digest from.
+//! Equal sets have equal digests in any order, and one change costs one addition. The hash covers kind, mesh, name, labels and spec. It
+//! leaves out the status, because a zone keeps its own status. Kinds that either end keeps only in memory (the observed tier) have no
+//! digest ([`is_covered`]), because that tier has no log of changes to update a digest from.
 //!
-//! Digests are sent with every marker and heartbeat, and compared by the receiver ([`crate::sender`], [`crate::receiver`]). A kind that differs is
-//! counted and sent again as a complete set. Resources that a receiver refuses are left out of the comparison, and do not prevent a stream from
-//! resuming.
+//! The sender includes its digests in every progress marker and heartbeat, and the receiver compares them with its own ([`crate::sender`],
+//! [`crate::receiver`]). If the digests of a kind differ, a metric is incremented and all resources of that kind are sent again. Resources
+//! that a receiver refuses are left out of the comparison, and do not prevent a stream from resuming.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ use crate::scope::Site;
 /// Hash of one resource.
 pub type Hash = u128;
 
-/// Whether both ends can keep a digest of the kind.
+/// Whether both ends of a sync stream keep a digest for this resource kind. Kinds that one end holds only in memory have none.
 pub fn is_covered(kind: Kind) -> bool {
     [Role::Global, Role::Zone].iter().all(|role| role.tier(kind) == Tier::Durable)
 }
@@ -77,12 +77,12 @@ fn feed(hasher: &mut Sha256, value: &Value) {
     }
 }
 
-/// Digest of a set.
+/// The digest of a set of resources: the sum of their hashes. Resources that the receiver rejects are summed separately.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sum {
     total: Hash,
-    /// The number of resources in the set that an Ursa receiver rejects. `refused_sum` is the sum of their hashes. It is needed because the
-    /// receiver may still have these resources from a time when it accepted them.
+    /// The number of resources in the set that an Ursa receiver rejects. `refused_sum` is the sum of their hashes. That sum is needed
+    /// because the receiver may have stored these resources earlier, when it still accepted them.
     refused: usize,
     refused_sum: Hash,
 }
@@ -128,8 +128,8 @@ impl Sum {
         }
     }
 
-    /// Returns the digest that the receiver should have. Returns `None` if the receiver refuses part of the set, because its content is
-    /// then unknown.
+    /// Returns the digest that the receiver should have. Returns `None` if the receiver rejects some resources of the set, because the
+    /// sender then cannot know what the receiver has stored.
     pub(crate) fn known(self) -> Option<Hash> {
         (self.refused == 0).then_some(self.total)
     }
@@ -183,7 +183,8 @@ impl StoredDigests {
         }
     }
 
-    /// Updates to a newer catalog. The cost depends on what changed, as long as the store still knows the changes.
+    /// Updates the digests to the state in `catalog`. If the store's history still has all changes since the last update, only those
+    /// changes are processed. Otherwise the digests are computed from scratch.
     pub fn update(&mut self, catalog: &Catalog) {
         let view = &catalog.durable;
         let now = (view.history_id(), view.revision());
@@ -213,7 +214,8 @@ impl StoredDigests {
         }
     }
 
-    /// Hash of a resource, if it belongs to the peer.
+    /// Returns the hash that `resource` contributes to the digests. Returns `None` if the resource did not come from the peer, or if its
+    /// kind has no digest.
     fn count(&self, resource: &Resource) -> Option<Hash> {
         (is_covered(resource.kind()) && self.site.owns(resource)).then(|| hash(&resource.key, &resource.labels, &resource.spec.value()))
     }

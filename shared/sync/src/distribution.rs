@@ -1,11 +1,11 @@
-//! An immutable snapshot of everything that one class of peers may see, with a log of the changes since earlier snapshots. All streams of the class
-//! share it.
+//! An immutable snapshot of the resources to send to one class of peers, with a log of the changes since earlier snapshots. A class is a
+//! group of peers that get the same encoded resources. All streams of the class share the snapshot.
 //!
 //! Each catalog gives one [`Distribution`]. The code does no I/O and reads no clock. A changed resource is mapped and encoded once per class,
 //! regardless of the number of connected zones. A stream keeps only a clone of the snapshot that it sent last.
 //!
-//! While rollouts run, zones of one class see different content, see [`Distribution::seen_by`]. A step of a rollout counts as a change of its
-//! resources, so the sequence numbers and the log are valid for every zone.
+//! While a rollout applies a change to some zones only, zones of one class see different content, see [`Distribution::seen_by`]. Each step
+//! of a rollout is logged as a change of the affected resources, so the sequence numbers and the log are valid for every zone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,16 +35,17 @@ use crate::{
 /// result.
 const MAX_LOG: usize = 4096;
 
-/// The digests of one kind, by the features that a peer must have to see the entries.
+/// The digests of the resources of one kind, grouped by the features that a peer must support to receive those resources.
 type Sums = BTreeMap<Features, Sum>;
 
-/// The last change and the digests of all entries of one kind.
+/// A summary of one resource kind in a snapshot: the sequence number of its last change, and the digests of its resources.
 #[derive(Clone, Debug, Default)]
 struct OfKind {
     /// Sequence number of the last change of this kind.
     changed: u64,
     all: Sums,
-    /// Digests of each zone's own entries, which are not sent back to it.
+    /// Digests of the resources that came from each zone, by zone name. They are kept separately because a zone is not sent its own
+    /// resources.
     by_zone: RedBlackTreeMapSync<Arc<str>, Sums>,
 }
 
@@ -69,10 +70,10 @@ impl OfKind {
     }
 }
 
-/// An immutable snapshot of what one class of peers may see. Cheap to clone.
+/// An immutable snapshot of the encoded resources to send to one `Class` of peers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Distribution {
-    /// Identifies the distributor: sequence numbers of different distributors cannot be compared.
+    /// The id of the `Distributor` that made this snapshot. Sequence numbers can be compared only between snapshots with the same id.
     lineage: u64,
     at: GlobalRevision,
     sequence: u64,
@@ -82,8 +83,8 @@ pub struct Distribution {
     /// The log no longer contains the changes up to and including this sequence number.
     floor: u64,
     overlays: Arc<[Overlay]>,
-    /// A cache of this snapshot with rollouts applied, keyed by the percentage of each rollout. An entry is built when a zone needs it, and
-    /// kept until the next change.
+    /// Cached variants of this snapshot with the changes of running rollouts applied. The key has one byte per rollout: the percentage of a
+    /// zone's proxies that get its changes. A variant is built when a zone needs it, and kept until the next change.
     overlaid: Arc<Mutex<BTreeMap<Vec<u8>, Self>>>,
 }
 
@@ -147,8 +148,8 @@ impl Distribution {
         self.kinds.get(&kind).map(|of_kind| of_kind.sum(recipient)).unwrap_or_default()
     }
 
-    /// Returns the content that a peer has, if its digest `sum` for these kinds matches this snapshot. Resources that the peer refuses are left out,
-    /// so that they are sent again. `None` if the digest does not match.
+    /// Returns a snapshot of the resources that a peer already has, if the peer's digest `sum` for these kinds matches this snapshot.
+    /// Resources that the peer rejects are left out, so that they are sent again. Returns `None` if the digest does not match.
     pub fn held_by(&self, kinds: &[Kind], recipient: &Recipient, sum: digest::Hash) -> Option<Self> {
         let whole = kinds.iter().map(|kind| self.whole_sum(*kind, recipient));
         let whole = whole.fold(Sum::default(), Sum::plus);
@@ -162,7 +163,8 @@ impl Distribution {
                 .iter()
                 .filter(|((kind, _), entry)| kinds.contains(kind) && matches!(entry.hash, digest::Stored::Refused(_)));
             let refused: Vec<WireKey> = refused.map(|(wire, _)| wire.clone()).collect();
-            // Use a new lineage, because the log of changes does not apply to this modified snapshot.
+            // Give the modified snapshot a new `lineage` id, so that `changed_since` does not use the log of changes, which does not apply
+            // to it.
             held.lineage = lineage();
             refused.iter().for_each(|wire| held.set(wire, None));
         }
@@ -212,21 +214,21 @@ fn lineage() -> u64 {
     LINEAGES.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Removes each Zone from `keys`, unless it was enabled or disabled. A Zone resource changes whenever the zone connects to another node,
-/// but such a change does not affect what other zones see.
+/// Removes from `keys` every Zone resource whose enabled state is the same in `old` and `new`. A Zone resource also changes whenever the
+/// zone connects to another node, but such a change does not affect what other zones see.
 fn keep_switched_zones(keys: &mut BTreeSet<ResourceKey>, old: &Catalog, new: &Catalog) {
     keys.retain(|key| key.kind() != Kind::Zone || is_enabled(old, key.name()) != is_enabled(new, key.name()));
 }
 
-/// Keeps the snapshot of one class up to date.
+/// Keeps the `Distribution` for one `Class` of peers up to date as the store changes.
 #[derive(Clone, Debug)]
 pub struct Distributor {
     class: Class,
     catalog: Option<Catalog>,
     trust: Bindings,
     by_source: BTreeMap<ResourceKey, Arc<Entry>>,
-    /// Resources whose wire name is already taken by another resource. The resource with the smallest source key gets the name, and the
-    /// others wait here.
+    /// Resources that are not sent because another resource maps to the same name on the wire. The resource with the smallest key in the
+    /// store is sent. The others are kept here, in case that resource is removed.
     waiting: BTreeMap<WireKey, BTreeMap<ResourceKey, Arc<Entry>>>,
     problems: BTreeMap<ResourceKey, Problem>,
     current: Distribution,
@@ -265,8 +267,9 @@ impl Distributor {
         self.take(catalog, suspects)
     }
 
-    /// Rebuilds the snapshot at an earlier revision of the same history, with the current observed tier. Returns `None` if the changes since then
-    /// are no longer known, or are so many that sending everything is cheaper. It costs one step per change, plus a copy of the index.
+    /// Rebuilds the snapshot as it was at the earlier revision `at`. Resources that are kept only in memory have no history, so their
+    /// current state is used. Returns `None` if `at` is from another history, if the changes since then are no longer known, or if there
+    /// are more than `max_changes`, so that sending everything is cheaper. It costs one step per change, plus a copy of the index.
     pub fn at(&self, at: GlobalRevision, max_changes: usize) -> Option<Distribution> {
         let catalog = self.catalog.as_ref()?;
         let newest = catalog.durable.at_global();
@@ -277,7 +280,8 @@ impl Distributor {
             return Some(self.current.clone());
         }
         let mut suspects = self.changed_keys(catalog, at.revision)?;
-        // Count only kinds that are sent, because every zone that reconnects changes its Zone resource.
+        // Count only changes to kinds that are sent to the peers. Otherwise the many changes to Zone resources, one for each reconnect of a
+        // zone, could exceed the limit.
         if suspects.iter().filter(|key| self.class.sends(key.kind())).count() > max_changes {
             return None;
         }
@@ -361,8 +365,8 @@ impl Distributor {
         self.current.clone()
     }
 
-    /// Rebuilds the overlays of the running rollouts. If an overlay was added, removed or extended to more zones, its resources are marked
-    /// as changed.
+    /// Rebuilds the overlays, which hold the resources that running rollouts send instead of the stored ones. If an overlay was added,
+    /// removed or extended to more zones, its resources are marked as changed.
     fn follow_rollouts(&mut self, catalog: &Catalog, touched: &mut BTreeSet<WireKey>) {
         let trust = &self.trust;
         let new: Arc<[Overlay]> = Overlay::all(&Context { catalog, trust }, &self.class).into();
@@ -420,8 +424,8 @@ impl Distributor {
             .cloned()
     }
 
-    /// Adds the resources that depend on a changed one. Enabling or disabling a Zone changes which of its resources other zones see. A MeshTrust
-    /// can decide whether another MeshTrust is sent.
+    /// Adds to `out` the resources that depend on a changed resource in `out`. Enabling or disabling a Zone changes which of its resources
+    /// other zones see. A MeshTrust can decide whether another MeshTrust is sent.
     fn add_dependants(&self, out: &mut BTreeSet<ResourceKey>, catalog: &Catalog) {
         let zones: BTreeSet<String> = out.iter().filter(|k| k.kind() == Kind::Zone).map(|k| k.name().to_owned()).collect();
         if !zones.is_empty() {

@@ -27,7 +27,7 @@ pub(crate) const OUTBOUND_QUEUE: usize = 64;
 pub(crate) const QUEUE_TO_ZONE: usize = 3;
 /// Initial and maximum backoff before a refused resource is sent again.
 const RETRY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
-/// How often the digests are repeated when there is nothing else to send.
+/// Interval at which an idle sender sends its digests again, so that the receiver can check that both ends have the same resources.
 const HEARTBEAT: Duration = Duration::from_secs(10);
 
 /// Why a loop ended.
@@ -70,7 +70,7 @@ pub(crate) struct Wire<M, T> {
 
 enum Item {
     Message(DeltaDiscoveryResponse),
-    /// A report that is delivered once all messages before it were sent.
+    /// A report for the sender's `observe` callback. It is delivered once all messages before it in the queue have been sent.
     Report(sender::Report),
 }
 

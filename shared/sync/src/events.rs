@@ -10,8 +10,8 @@ use ursa_state::events::{Event, Reason, Report, Severity, Subject};
 /// Maximum number of reports in one request.
 pub const MAX_REPORTS: usize = 100;
 
-/// The reasons of the events that zones report. Only warnings are reported, except for `CallsWell`, which ends an alarm. The global detects by itself when
-/// a proxy connects or rejects its configuration.
+/// The event reasons that zones report to the global. All are warnings, except `CallsWell`, which clears an earlier warning. Events for a
+/// proxy that connects or rejects its configuration are not listed, because the global detects those itself.
 pub const REPORTED_REASONS: [Reason; 21] = [
     Reason::CaAging,
     Reason::CertificateExpiring,
@@ -71,7 +71,7 @@ pub fn of_zone(told: &EventReports) -> impl Iterator<Item = Report> {
         let reason = REPORTED_REASONS.into_iter().find(|reason| reason.name() == report.reason)?;
         let subject = Subject::named(report.kind.parse::<Kind>().ok()?, &report.mesh, &report.name);
         let kept = Report::new(reason, subject, &report.message).in_zone(&told.zone);
-        // Clamp the time, because the zone's clock may be ahead.
+        // Limit the event's time to the global's current time, because the zone's clock may be ahead.
         let at = Timestamp(report.at).min(kept.at);
         Some(Report {
             at,

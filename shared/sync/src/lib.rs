@@ -4,24 +4,25 @@
 //! The path of a change: store -> [`Source`] -> [`distribution::Distributor`] (maps, filters and encodes once per class of peers) ->
 //! [`sender::Sender`] (one per stream) -> the wire -> [`receiver::Receiver`] -> [`Sink`] -> the other store. No step waits for a timer.
 //!
-//! - [`mapping`]: the form in which a resource is sent to a peer, and whether it is sent at all. Pure.
-//! - [`distribution`]: everything that one class of peers may see, and what changed since when. Pure.
-//! - [`sender`], [`receiver`]: the two ends of a stream, `handle(event) -> actions`. Pure.
-//! - [`scope`]: which resources belong to a peer. Pure.
+//! - [`mapping`]: the form in which a resource is sent to a peer, and whether it is sent at all. It does no I/O.
+//! - [`distribution`]: a snapshot of the encoded resources for a group of peers, with a log of recent changes. It does no I/O.
+//! - [`sender`], [`receiver`]: the two ends of a stream, as state machines of the form `handle(event) -> actions`. They do no I/O.
+//! - [`scope`]: which stored resources a peer may create, change and delete. It does no I/O.
 //! - [`server`]: the global's gRPC services. [`client`]: a zone's connection to the global.
 //! - [`claims`]: which of several connections represents a zone, across all nodes of a global.
 //! - [`digest`]: whether both ends have the same content. [`deletions`]: deletions that wait for a grace period or for the operator.
 //! - [`events`]: the problems that zones report to the global.
 //! - [`quotas`]: rate limits that all zones share.
-//! - [`peer`]: features and classes of peers. [`ports`]: what the host provides: content, storage, authentication.
+//! - [`peer`]: the features and the version that a peer announces. [`ports`]: the interfaces through which a control plane provides the
+//!   resources to send, the storage and the authentication.
 //!
 //! A *stock* peer is an unmodified Kuma control plane. A *first set* is the complete set of one kind that a stream begins with.
 //!
 //! Invariants:
 //! - The end of a stream deletes nothing, neither at the global nor in a zone.
-//! - A first response is complete, or it is not sent.
-//! - A progress marker never names a revision whose changes were not all sent before it.
-//! - A stock peer never receives anything that Kuma would not send.
+//! - The first response for a kind contains all resources of that kind. A partial first response is never sent.
+//! - A progress marker (the message that announces a revision) is sent only after all changes up to that revision.
+//! - An unmodified Kuma peer never receives anything that Kuma would not send.
 //!
 //! Tests: `tests/it/convergence` runs both ends through random scripts; `tests/it/grpc` runs them over gRPC and TLS.
 //!

@@ -19,7 +19,7 @@ pub struct KindLabel {
     pub resource_type: &'static str,
 }
 
-/// Counters of both ends; clones share them. A zone uses its own name as the label.
+/// The metrics of zone sync, used both at the global and in zones. Clones share them. A zone uses its own name as the `zone_name` label.
 #[derive(Clone, Debug, Default)]
 pub struct Metrics {
     /// Open streams that carry resources.
@@ -32,13 +32,14 @@ pub struct Metrics {
     pub resources_received: Family<KindLabel, Counter>,
     /// Deletions that wait for an operator, because the resources were missing from a peer's first response.
     pub deletions: Family<KindLabel, Gauge>,
-    /// Kinds whose digests differed between the two ends.
+    /// Number of times that the digests of a kind differed between the two ends of a stream.
     pub differences: Family<KindLabel, Counter>,
     /// Streams that resumed instead of sending complete sets.
     pub resumed: Counter,
-    /// First sets that were not sent because a stock peer does not accept messages of that size.
+    /// Number of initial responses that were not sent because they exceed the message size that a Kuma peer accepts.
     pub too_large: Family<KindLabel, Counter>,
-    /// Resources that a zone sent under another zone's name, and that were corrected.
+    /// Number of received resources that named another zone than the one that sent them. The global corrects the zone name in such
+    /// resources.
     pub rewrites: Counter,
     /// MeshTrusts that are not passed on because their trust domain belongs to another zone.
     pub quarantined: Gauge,

@@ -1,4 +1,5 @@
-//! The resources that a running rollout sends instead of the stored ones, to the zones that its waves have reached.
+//! The resources that a running rollout sends instead of the stored ones. A rollout applies a change in stages (waves), and only the zones
+//! that a wave has reached get these resources.
 //!
 //! The entries are computed from a catalog without I/O, and encoded once for all zones of a class. Zones get ordinary resources and need not
 //! know about rollouts. Only a wave for a percentage of the proxies needs [`Features::ROLLOUT_SHARES`]. Zones without that feature are skipped
@@ -20,10 +21,10 @@ use crate::{
 /// The entries that replace the stored ones, by wire name. `None` means that the zone gets no resource of that name.
 pub(crate) type Replacements = BTreeMap<WireKey, Option<Arc<Entry>>>;
 
-/// One running rollout.
+/// The resources that one running rollout sends instead of the stored ones, and the zones that get them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Overlay {
-    /// The waves that have begun.
+    /// The stages (waves) of the rollout that have begun. They determine which zones get the changes.
     waves: Vec<Wave>,
     by_percent: BTreeMap<u8, Replacements>,
     /// The stored resources that the rollout replaces.
@@ -64,7 +65,8 @@ impl Overlay {
         }
     }
 
-    /// Returns the replacements at this percentage, or `None` if nothing is replaced.
+    /// Returns the resources to send instead of the stored ones, for a zone in which `percent` per cent of the proxies get the rollout's
+    /// changes. Returns `None` if nothing is replaced.
     pub(crate) fn at(&self, percent: u8) -> Option<&Replacements> {
         self.by_percent.get(&percent)
     }
@@ -79,8 +81,8 @@ impl Overlay {
     }
 }
 
-/// Returns the entries that replace the stored resource with the new one. In a wave for a percentage of the proxies, the stored resource is still
-/// sent under another name, for the remaining proxies.
+/// Returns the entries to send instead of the stored resource that `change` modifies. If only a percentage of the proxies gets the change,
+/// the stored resource is still sent under another name, for the remaining proxies.
 fn replace(context: &Context<'_>, class: &Class, mesh: &str, change: &Change, percent: u8) -> Replacements {
     let entry = |resource: &Resource, share: Option<Share>| {
         let mut resource = resource.clone();

@@ -29,7 +29,8 @@ pub const RESUME_HEADER: &str = "ursa-resume";
 pub const HEARTBEAT_HEADER: &str = "ursa-heartbeat";
 /// gRPC request metadata of HealthCheck: the shortest duration of the zone's last checks, in milliseconds.
 pub const ROUND_TRIP_HEADER: &str = "ursa-round-trip";
-/// gRPC request metadata (zone to global): decimal number of the process's session. It grows with each session and is the same on all its calls.
+/// gRPC request metadata (zone to global): a decimal number that counts the connections of the zone's process. All calls on one connection
+/// carry the same number.
 pub const SESSION_HEADER: &str = "ursa-session";
 /// gRPC request metadata of HealthCheck (zone to global): a timeout in milliseconds. The global responds once the other zones have caught up with
 /// its current revision, or after the timeout. The response has [`BEHIND_HEADER`] and [`SILENT_HEADER`]. Globals without this feature ignore the
@@ -44,8 +45,9 @@ pub const SILENT_HEADER: &str = "ursa-silent";
 const MAX_ZONES: usize = 32;
 /// Maximum number of features that are read from a peer.
 const MAX_FEATURES: usize = 64;
-/// Minimum interval between health checks to an Ursa global. The checks detect a dead connection. HTTP/2 PINGs cannot do that, because Kuma
-/// allows only one every 15 s, and the zone learns only from the first response whether the global is Kuma.
+/// Minimum interval between a zone's health checks to an Ursa global. The checks detect a dead connection. HTTP/2 PINGs cannot be sent this
+/// often, because a Kuma global allows only one every 15 s, and the zone must set the PING interval before it knows whether the global is
+/// Kuma.
 pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 
 /// Returns the interval between health checks that an Ursa global requests in its response. It is at least two seconds.
@@ -115,7 +117,8 @@ impl Features {
     pub const REQUEST_RULES: Self = Self(1 << 9);
     /// The peer can move calls away from drained zones, see [`ursa_model::drain`].
     pub const ZONE_DRAINS: Self = Self(1 << 10);
-    /// The peer can tell a relay which hidden zone a call is for, see [`ursa_model::relay`].
+    /// The peer supports hidden zones, which open no port and are reached through the ingress of another zone (their relay). The peer can
+    /// tell the relay which hidden zone a request is for, see [`ursa_model::relay`].
     pub const HIDDEN_ZONES: Self = Self(1 << 11);
 
     const NAMES: [(Self, &'static str); 12] = [
@@ -197,9 +200,10 @@ pub struct Peer {
     pub instance: String,
 }
 
-/// Maximum size of a peer's `config`. It is limited because each of up to ten subscriptions stores a copy.
+/// Maximum size in bytes of the configuration JSON that a peer sends for display. It is limited because a ZoneInsight stores one copy for
+/// each of up to ten subscriptions.
 const MAX_CONFIG: usize = 64 * 1024;
-/// Maximum length of any other text from a peer's node metadata.
+/// Maximum length in bytes of a text field in a peer's node metadata, except `config`. Longer texts are truncated.
 const MAX_TEXT: usize = 256;
 
 fn cut(text: &str, max: usize) -> String {
@@ -272,7 +276,7 @@ fn as_struct(value: &Value) -> Option<&Struct> {
     }
 }
 
-/// What this end announces about itself.
+/// The information about itself that this control plane sends to its peer in the node metadata.
 #[derive(Clone, Debug, Default)]
 pub struct Identity {
     /// The zone of this stream; both ends send the same name.

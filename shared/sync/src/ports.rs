@@ -8,7 +8,8 @@ use tokio::sync::watch;
 use ursa_model::ZoneName;
 use ursa_state::{Applied, Catalog, Changeset, Observed, Role, View};
 
-/// Provides both tiers of the control plane's state, and a notification for every change. Each clone tracks changes independently.
+/// Provides the control plane's durable and in-memory (observed) resources, and a notification for every change. Each clone tracks changes
+/// independently.
 #[derive(Clone, Debug)]
 pub struct Source {
     role: Role,
@@ -47,12 +48,13 @@ impl Source {
         }
     }
 
-    /// The observed tier, to write to.
+    /// Returns the handle for writing to the observed tier, which holds the resources that are kept only in memory.
     pub fn observed(&self) -> &Observed {
         &self.observed
     }
 
-    /// Waits until either tier differs from the last [`Source::catalog`]. `false` once the store is closed, after which nothing changes. Cancel-safe.
+    /// Waits until the durable or the in-memory state has changed since the last call of [`Source::catalog`]. Returns `false` once the
+    /// store is closed, after which nothing changes. Cancel-safe.
     pub async fn changed(&mut self) -> bool {
         tokio::select! {
             durable = self.durable.changed() => durable.is_ok(),
@@ -123,7 +125,7 @@ pub trait Quorum: Send + Sync + 'static {
     fn since_contact(&self) -> Duration;
 }
 
-/// A group with a single node.
+/// The `Quorum` implementation for a single-node group, which always has a quorum.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Alone;
 

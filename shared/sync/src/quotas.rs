@@ -6,8 +6,9 @@
 //! Invariant: the grants in one window never exceed the quota, as long as the leader stays the same. A new leader starts from the grants that zones
 //! report.
 //!
-//! **Fairness.** Quota is granted in the order of the requests, except that each busy zone has a reserve. The reserve is the zone's demand for
-//! the rest of the window, but at most what is left of its equal share. So a zone that floods a service cannot starve the others.
+//! **Fairness.** Quota is granted in the order of the requests, but a part is reserved for each zone that has asked recently. A zone's
+//! reserve is what it expects to need for the rest of the window. The reserve is limited to the unused part of the zone's equal share of
+//! the quota. So a zone that floods a service cannot starve the others.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -19,18 +20,18 @@ use ursa_proto::peer::{QuotaAnswer, QuotaAsk, QuotaGrant, QuotaRequest};
 pub const MAX_ASKS: usize = 1024;
 /// Maximum number of quotas that are in use at the same time.
 const MAX_QUOTAS: usize = 100_000;
-/// A zone counts as idle after this long without a request. A busy one asks several times a second.
+/// A zone counts as idle after this many milliseconds without a quota request. A busy zone asks several times a second.
 const SILENT_MS: u64 = 1000;
-/// Minimum and maximum delay, in milliseconds, after which a zone that got too little may ask again. Other zones may release part of their
-/// reserve by then.
+/// Minimum and maximum delay, in milliseconds, before a zone may ask again after it was granted less quota than it requested. By then, less
+/// quota may be reserved for the other zones.
 const AGAIN_MS: (u64, u64) = (10, 1000);
 
 /// Grants quota to a zone, or to a node of the global.
 pub trait Quotas: Send + Sync + 'static {
-    /// Requests quota from the ledger.
+    /// Requests quota from the leader of the global, which keeps the `Ledger`.
     ///
     /// # Errors
-    /// The ledger is unreachable. The caller then keeps to its previous share.
+    /// The leader is unreachable. The caller then keeps using the share of the quota that it had before.
     fn take(&self, request: QuotaRequest) -> BoxFuture<'static, Result<QuotaAnswer, Status>>;
 }
 
@@ -38,7 +39,7 @@ pub trait Quotas: Send + Sync + 'static {
 #[derive(Debug, Default)]
 pub struct Ledger {
     quotas: HashMap<String, Quota>,
-    /// Number of quotas at which unused ones are removed.
+    /// When the map has this many quotas, the unused quotas are removed.
     sweep_at: usize,
 }
 
@@ -116,7 +117,8 @@ impl Ledger {
         (used.asked, used.demand) = (now, ask.demand);
         used.turn(window);
         if ask.window == window {
-            // Trust the zone's own count if it is higher, because an earlier leader may have granted part of it.
+            // Use the zone's own count of granted quota if it is higher than the ledger's count, because an earlier leader may have granted
+            // quota that this ledger does not know about.
             used.taken = used.taken.max(ask.taken);
         }
         quota.zones.values_mut().for_each(|used| used.turn(window));

@@ -13,7 +13,7 @@ use ursa_model::{
 /// verify tokens that were issued before the zone joined a global.
 pub const KEPT_PREFIX: &str = "made-in-zone-";
 
-/// The receiving end.
+/// Which kind of control plane receives the stream: the global or a zone.
 #[derive(Clone, Debug)]
 pub enum Site {
     /// The global, receiving from this zone.
@@ -27,8 +27,8 @@ pub enum Site {
 }
 
 impl Site {
-    /// The grace period of pending deletions. It is longer in a zone, whose workloads depend on the resources. The global mostly just
-    /// displays the resources of zones.
+    /// Returns the grace period of pending deletions. It is longer in a zone, because workloads there depend on the received resources. The
+    /// global mostly just displays the resources that it receives.
     pub(crate) fn grace(&self) -> Duration {
         match self {
             Self::Global { .. } => Duration::from_secs(60),

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - The first response of a type is the complete set, and is never sent before there is content.
-//! - A stock peer has at most one unanswered response per type.
+//! - An unmodified Kuma peer has at most one unacknowledged response per type.
 //! - A progress marker for revision N is sent after everything up to N.
 //!
 //! **Rounds.** A peer that subscribed to progress markers gets the changes of all types at once, followed by a marker. This is one *round*, and it
@@ -17,9 +17,9 @@
 //! after a heartbeat, carry the digests of all kinds. If a kind differs, the peer subscribes to it again and gets the complete set. A peer whose
 //! digest matches the content at its revision resumes from there ([`Sender::resume`]).
 //!
-//! **Refusals.** As in Kuma, a resource counts as delivered once it is sent. Refused resources are remembered. The sender identifies them from the
-//! text of the NACK, or from the response if it held only one resource. Otherwise it resends the response in halves until the refused resource is
-//! isolated.
+//! **Rejected resources.** As in Kuma, a resource counts as delivered once it is sent. The sender remembers the resources that the peer
+//! rejects. It identifies them from the text of the NACK, or from the response if that contained only one resource. Otherwise it splits the
+//! response into halves and resends them, until it has found the rejected resource.
 //!
 //! Source: Kuma, `pkg/kds/server` and `pkg/kds/client/stream.go`.
 
@@ -45,13 +45,14 @@ mod content;
 pub use content::Refused;
 use content::{InFlight, Limit, Next, TypeState};
 
-/// Maximum number of unacknowledged rounds to a peer that reports progress. With a higher limit, changes would queue up instead of being
-/// coalesced.
+/// Maximum number of unacknowledged rounds per stream. A round is a group of responses that ends with a progress marker. With a higher
+/// limit, changes would queue up instead of being coalesced.
 pub const MAX_ROUNDS: usize = 8;
-/// Maximum bytes of resources in one response to a peer that accepts a set in several responses. This sets the memory cost of a connected zone,
-/// because the transport keeps a buffer of twice the largest response until the stream ends.
+/// Maximum bytes of resources in one response, for a peer that accepts a set of resources split over several responses. This limit
+/// determines the memory cost of a connected zone, because the transport keeps a buffer of twice the largest response until the stream
+/// ends.
 pub const CHUNK_BYTES: usize = 64 * 1024;
-/// Bytes of resources in one response to a stock peer, which accepts messages of up to [`MAX_MESSAGE_BYTES`].
+/// Maximum bytes of resources in one response to an unmodified Kuma peer, which accepts messages of up to [`MAX_MESSAGE_BYTES`].
 pub const STOCK_BYTES: usize = MAX_MESSAGE_BYTES - 64 * 1024;
 /// Maximum length of a stored NACK text.
 const MAX_TEXT: usize = 4096;
@@ -67,9 +68,11 @@ pub enum Event {
     Content(Distribution),
     /// Time to send refused resources again.
     Retry,
-    /// Time to repeat all digests. While answers are outstanding, they go with the next marker.
+    /// The heartbeat timer has fired, so the digests of all kinds are sent again. If ACKs are still outstanding, the digests are sent with
+    /// the next progress marker.
     Heartbeat,
-    /// The transport has taken all responses. Needed only after [`Sender::pace`].
+    /// The transport has accepted all earlier responses and has room for more. This event is needed only if backpressure was turned on with
+    /// [`Sender::pace`].
     Room,
 }
 
@@ -95,7 +98,8 @@ pub enum Report {
     StoredUpTo(GlobalRevision),
     /// The peer subscribes to a type that is not sent here. It gets no answer.
     Unknown { type_url: String },
-    /// The first set of a type is larger than a stock peer accepts, and cannot be split: nothing of the type is sent until it is smaller.
+    /// The first response for a kind would be larger than a Kuma peer accepts, and it cannot be split for such a peer. No resources of this
+    /// kind are sent until they fit into one response.
     TooLarge { kind: Kind, bytes: usize },
     /// The peer has subscribed to a type again, because its digest did not match. It gets the complete set.
     AskedAgain { kind: Kind },
@@ -110,11 +114,11 @@ pub struct Config {
     pub recipient: Recipient,
     /// Kinds that are sent in this direction.
     pub kinds: BTreeSet<Kind>,
-    /// Whether markers are also sent for revisions that contain nothing for the peer.
+    /// Whether progress markers are also sent for revisions that contain no changes for the peer.
     pub announce_idle: bool,
     /// Maximum bytes of resources in one response to a peer that accepts a set in several responses ([`CHUNK_BYTES`]). Zero means no limit.
     pub chunk_bytes: usize,
-    /// Maximum bytes of resources in one response to a stock peer ([`STOCK_BYTES`]). Zero: no limit.
+    /// Maximum bytes of resources in one response to an unmodified Kuma peer ([`STOCK_BYTES`]). Zero means no limit.
     pub stock_bytes: usize,
 }
 
@@ -126,12 +130,12 @@ pub struct Sender {
     types: BTreeMap<Kind, TypeState>,
     last_nonce: u64,
     progress: Option<Progress>,
-    /// Whether the peer accepts a set in several responses. A peer that supports markers does, because it merges all responses before a
-    /// marker.
+    /// Whether the peer accepts a set of resources that is split over several responses. A peer that supports progress markers does,
+    /// because it merges all responses up to the next marker.
     takes_chunks: bool,
     /// Whether something was sent after the last marker.
     dirty: bool,
-    /// The kinds whose digests the next marker carries. `None` means all kinds.
+    /// The kinds whose digests are sent with the next progress marker. `None` means all kinds.
     digests_due: Option<BTreeSet<Kind>>,
     /// Whether the last [`Sender::flush`] left nothing to send.
     flushed: bool,
@@ -238,7 +242,7 @@ impl Sender {
             .any(|t| !t.refused.is_empty() && t.retry.is_empty() && t.in_flight.is_empty())
     }
 
-    /// What the peer refuses at present.
+    /// Returns the resources that the peer currently rejects, with their kinds and names.
     pub fn refused(&self) -> impl Iterator<Item = (Kind, &str, &Refused)> {
         self.types
             .iter()
@@ -299,12 +303,12 @@ impl Sender {
             let answered = progress.in_flight.drain(..=position).next_back();
             if let (Some((_, revision)), None) = (answered, &request.error_detail) {
                 progress.stored = Some(revision);
-                // The ACK of a heartbeat's marker repeats a known revision.
+                // Report each revision only once. A marker that is sent as a heartbeat has the same revision as the previous marker.
                 if self.stored_up_to.replace(revision) != Some(revision) {
                     out.push(Action::Report(Report::StoredUpTo(revision)));
                 }
             }
-            // Fast path, which matters with a thousand zones: no type needs to be checked.
+            // Fast path: the last flush left nothing to send, so skip the check of each resource type. This matters with a thousand zones.
             if let Some(content) = self.content.clone().filter(|_| self.flushed) {
                 return self.close_round(&content, out);
             }
@@ -347,8 +351,8 @@ impl Sender {
             Vec::new()
         };
         for (name, version) in blamed {
-            // Skip the resource if a newer version was sent meanwhile, which is possible with rounds. That version gets its own ACK or
-            // NACK.
+            // Skip the resource if a newer version was sent meanwhile. That can happen with a peer that uses progress markers, because the
+            // sender does not wait for its ACKs. The newer version gets its own ACK or NACK.
             if state
                 .sent
                 .as_ref()
@@ -372,7 +376,8 @@ impl Sender {
         }
     }
 
-    /// Splits a group of resources that contains a refused one into two halves, and queues both for a retry.
+    /// Searches for a rejected resource that the NACK did not name: splits the resources of the rejected response (`group`) into two
+    /// halves, and queues each half to be sent again.
     fn split(&mut self, kind: Kind, group: u64) {
         let Some(state) = self.types.get_mut(&kind) else { return };
         let names: Vec<_> = state
@@ -518,7 +523,8 @@ impl Sender {
         }
     }
 
-    /// Ends a round by sending the progress marker. Call it when all types are up to date with `content`.
+    /// Sends the progress marker that ends the current group of responses (a round). Call it when all changes in `content` have been sent,
+    /// for all types.
     fn close_round(&mut self, content: &Distribution, out: &mut Vec<Action>) {
         let at = content.at();
         let last = self.progress.as_ref().map(|p| p.last);

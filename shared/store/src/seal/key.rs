@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use crate::entry::EntryId;
 
-/// Length of a key.
+/// Length of an encryption key, in bytes.
 pub(super) const KEY: usize = 32;
 const TAG: usize = 16;
 /// Bytes that encryption adds to the content.
@@ -58,11 +58,11 @@ impl<'de> Deserialize<'de> for KeyId {
 /// Where encrypted content is stored. It is the cipher's associated data, so content that was moved cannot be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Location<'a> {
-    /// A log entry, and where its record starts.
+    /// A Raft log entry, with the segment file and the offset at which its record starts.
     Entry { id: EntryId, segment: u64, offset: u64 },
     /// A block of an encrypted file.
     Block { file: &'a [u8; 16], number: u64, last: bool },
-    /// The value of a key in the node's own database.
+    /// A value in the node's local key-value database. The field holds the database key of that value.
     Value(&'a [u8]),
     /// A wrapped data key.
     Key(KeyId),
@@ -148,7 +148,7 @@ impl Cipher {
     }
 }
 
-/// A data key. The cipher library wipes its memory when it is dropped.
+/// A key that encrypts the stored data. When the key is dropped, the cipher library wipes the key's memory.
 pub(crate) struct DataKey {
     id: KeyId,
     cipher: Cipher,
@@ -197,7 +197,7 @@ impl DataKey {
     }
 }
 
-/// Random bytes from the operating system. In the simulation they follow from the seed.
+/// Returns random bytes from the operating system. In simulation tests, the bytes are derived from the simulation's seed.
 pub(super) fn random<const N: usize>() -> io::Result<Zeroizing<[u8; N]>> {
     let mut bytes = Zeroizing::new([0; N]);
     rand::rngs::SysRng

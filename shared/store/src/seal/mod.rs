@@ -38,7 +38,7 @@ pub(crate) use key::{DataKey, Location, OVERHEAD};
 pub use key::{DecryptError, KeyId};
 pub use ring::Keys;
 
-/// How the data keys of a folder are wrapped.
+/// Settings for encryption at rest: the key-encryption keys that wrap (encrypt) the data keys of a data folder.
 #[derive(Clone, Debug, Default)]
 pub struct Encryption {
     /// The key-encryption key. With `None`, a key is generated at the first start and kept in the data folder as [`KEK_FILE`].

@@ -212,8 +212,8 @@ impl Ring {
         disk::write_atomic(&*self.disk, &self.path, (text + "\n").as_bytes())
     }
 
-    /// Writes `keys.json` if it has changed. If another key-encryption key has replaced the one in the data folder, deletes the replaced
-    /// key.
+    /// Writes `keys.json` if it has changed. If the data folder contains a key-encryption key that is no longer the current one, deletes
+    /// that old key.
     fn settle_in(&self, keks: &Keks) -> io::Result<()> {
         let file = self.state.lock().file.clone();
         if keks.rewrapped || !keks.has_ring {

@@ -368,7 +368,7 @@ fn a_file_that_is_not_what_was_written_does_not_open() {
     let path = Path::new(DIR).join("file");
     let file = sealed_file(&disk, &keys, "file", &content, BLOCK);
     let whole = all(&*file).unwrap();
-    // Damage is noticed without a key, and reported as damage.
+    // Damage to the file must be detected and reported as damage, even without the decryption key.
     for at in [8, 20, 40, 60, whole.len() / 2, whole.len() - 20, whole.len() - 10, whole.len() - 1] {
         disk.damage(&path, |bytes| {
             *bytes = whole.clone();
@@ -417,7 +417,7 @@ fn a_file_that_is_not_what_was_written_does_not_open() {
     assert_eq!(error.kind(), std::io::ErrorKind::InvalidData, "{error}");
 }
 
-/// Data keys on a disk of their own.
+/// Creates data keys for a test, on a separate simulated disk.
 pub(crate) fn keys() -> Keys {
     ring(&SimDisk::new(0), Some(&Encryption::default())).unwrap()
 }

@@ -37,14 +37,15 @@ const MAX_META: usize = 1 << 20;
 /// Bytes per write and read.
 const CHUNK: usize = 1 << 20;
 
-/// Describes what a snapshot covers.
+/// The metadata of a snapshot. It says which part of the Raft log the snapshot covers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
     /// Newest entry that the snapshot contains.
     pub last: Option<EntryId>,
-    /// Members of the group at that entry.
+    /// Members of the Raft group as of the newest entry in the snapshot.
     pub members: StoredMembers,
-    /// The history id, for people who inspect the file. The program itself reads the id from the state document.
+    /// The id of the store's revision history. This copy is only for people who inspect the file. The program reads the id from the state
+    /// that follows the metadata.
     pub history: HistoryId,
     /// The revision, for people who inspect the file.
     pub revision: Revision,
@@ -143,7 +144,8 @@ impl Intact {
     /// Checks the whole file.
     pub(super) fn check(file: Arc<dyn DiskFile>, path: &Path) -> Result<Self, Error> {
         let io = |source: io::Error| match source.kind() {
-            // The checksum is correct but decryption failed, so the data was copied from somewhere else.
+            // `InvalidData` means that an encrypted block could not be decrypted although the checksum is correct. So the block was copied
+            // from somewhere else.
             io::ErrorKind::InvalidData => Error::Damaged {
                 path: path.to_owned(),
                 reason: source.to_string(),
@@ -255,7 +257,7 @@ fn sum(file: &dyn DiskFile, len: u64) -> io::Result<u32> {
     }
 }
 
-/// A part of a file as a stream.
+/// A reader for a byte range of a file.
 struct At<'a> {
     file: &'a dyn DiskFile,
     offset: u64,

@@ -68,8 +68,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether the snapshot is damaged, so that an older one may be used instead. After other errors the snapshot may be intact, but cannot
-    /// be read now.
+    /// Whether this error means that the snapshot is damaged, so that an older snapshot may be used instead. Other errors mean only that
+    /// the snapshot cannot be read now. It may still be intact.
     fn is_damage(&self) -> bool {
         match self {
             Self::Damaged { .. }
@@ -89,8 +89,8 @@ impl Error {
 }
 
 impl Error {
-    /// Whether the disk is full or read-only. Even a failed sync can be retried here, because the incomplete file is deleted and written
-    /// again.
+    /// Whether this error means that the disk is full or read-only. The caller can then retry, even after a failed sync, because the
+    /// incomplete snapshot file is deleted and written again.
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Io { source, .. }
@@ -115,7 +115,7 @@ pub struct RaftSnapshot {
     pub disk: Arc<dyn Disk>,
     pub path: PathBuf,
     keys: Keys,
-    /// Content of a file that is not complete yet.
+    /// The open temporary file of a snapshot that is received from the leader. It is `None` for a stored snapshot.
     content: Option<Arc<dyn DiskFile>>,
     /// Set for a temporary file, which is deleted when the last clone of this value is dropped.
     _aside: Option<Arc<Aside>>,

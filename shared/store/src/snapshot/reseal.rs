@@ -6,7 +6,8 @@ use super::{DAMAGED, Error, NEW, SUFFIX, Snapshots};
 use crate::seal;
 
 impl Snapshots {
-    /// Files that are not encrypted with the active key. Blocks on the disk, and while a snapshot is being written.
+    /// Returns the snapshot files that are not encrypted with the active key. The call does blocking disk I/O, and also waits for a
+    /// snapshot that is being written.
     ///
     /// # Errors
     /// The folder cannot be read.

@@ -155,7 +155,7 @@ fn cut_files_are_damaged_and_newer_ones_refused() {
     assert!(matches!(error, Error::Newer { found: 3, known: 2, .. }), "{error}");
 }
 
-/// Later versions must read this format. The test changes only together with it.
+/// Pins the snapshot file format, which later versions must be able to read. Change this test only when the format changes.
 #[test]
 fn golden_file() {
     let disk = SimDisk::new(1);
@@ -176,7 +176,8 @@ fn golden_file() {
     assert_eq!(&bytes[bytes.len() - 4..], b"END\n");
 }
 
-/// A node that gets a snapshot from the leader has no earlier log and no older snapshot.
+/// A snapshot from the leader survives damage to one of its two copies. This matters because the receiving node has no earlier log and no
+/// older snapshot to fall back on.
 #[test]
 fn one_from_elsewhere_can_lose_a_file_too() {
     let elsewhere = SimDisk::new(2);

@@ -64,12 +64,13 @@ impl Transfers {
         self.0.retain(|_, transfer| !transfer.until.has_passed());
     }
 
-    /// Whether this file is still needed.
+    /// Whether an unfinished transfer still needs the snapshot file at `path`.
     pub(super) fn needs(&self, path: &Path) -> bool {
         self.0.values().any(|transfer| transfer.path == path && !transfer.sent)
     }
 
-    /// The oldest file that is still being sent. Other nodes that need a snapshot can get it, too.
+    /// Returns the oldest snapshot file that is still being sent to a node. The same file can also be sent to other nodes that need a
+    /// snapshot.
     pub(super) fn under_way(&self) -> Option<&Path> {
         let open = self.0.values().filter(|transfer| !transfer.sent && !transfer.until.has_passed());
         open.min_by_key(|transfer| transfer.last).map(|transfer| &*transfer.path)

@@ -31,8 +31,8 @@ use crate::net::tls::Identity;
 use crate::net::{Peers, QuorumContact, admission, serve_limits, serve_routes};
 use crate::raft::{Entry, Machine, Timings};
 
-/// Bytes that a message between nodes may have in addition to the maximum size of a changeset. This leaves room for the entries of one
-/// request.
+/// A message between nodes may exceed the maximum size of a changeset by this many bytes. This leaves room for a batch of log entries in
+/// one request.
 const MESSAGE_OVERHEAD: usize = 4 << 20;
 /// An upper bound for the duration of a fail-over, as a multiple of the leader's lease. A fail-over takes one lease, an election timeout,
 /// two rounds of votes and the commit of one entry.
@@ -117,8 +117,8 @@ impl Store {
             let grows = voters == [inner.config.node_id];
             if grows && cluster.members.len() > 1 {
                 tracing::info!("this node is a group of one, which grows as soon as all configured members are there");
-            // Warn only about configured members that are not voters. The configuration may list just some members, because the log has the
-            // others.
+            // Warn only about configured members that are not voters. A voter that is missing from the configuration is fine, because the
+            // Raft log records all members.
             } else if !voters.is_empty() && cluster.members.keys().any(|id| !voters.contains(id)) {
                 tracing::warn!(
                     group = ?voters,
@@ -135,9 +135,9 @@ impl Store {
         let mut metrics = inner.raft.metrics();
         tasks.spawn("store-recovery", OnExit::Ignore, |cancel| {
             let recovery = async move {
-                // Wait until the node has caught up, and then do a linearizable read. The read is needed because this node may have been
-                // the leader before its restart, and may have served entries that only the other members had stored. Unlike
-                // `wait_recovered`, this loop keeps the store alive only during the read.
+                // Wait until this node has caught up, and then do a linearizable read. Catching up is not enough: if this node was the
+                // leader before its restart, it may have served entries that only the other members had stored. Unlike `wait_recovered`,
+                // this loop holds a strong reference to the store only during the read.
                 loop {
                     let reached = {
                         let now = metrics.borrow_watched();
@@ -165,7 +165,8 @@ impl Store {
         self.inner.peers.as_ref()
     }
 
-    /// The timings that apply now: the configured ones, or a multiple of them if the members are far apart.
+    /// Returns the Raft timeouts and intervals that apply now: the configured values, or a multiple of them if the latency between the
+    /// members is high.
     pub fn timings(&self) -> Timings {
         let peers = self.inner.peers.as_ref();
         peers.map_or_else(|| self.inner.config.timings.sane(), |peers| peers.shared.clock.timings())
@@ -193,8 +194,8 @@ impl Store {
         self.inner.contact.clone()
     }
 
-    /// How long this node has been behind its leader's commit index. A linearizable read that was requested that long ago is still waiting. Zero if a
-    /// read would be answered at once.
+    /// Returns how long this node has known of a committed entry that it has not applied yet. A linearizable read must wait for that
+    /// entry. Returns zero if a read would be answered at once.
     pub fn behind(&self) -> Duration {
         let peers = self.inner.peers.as_ref();
         peers.map_or(Duration::ZERO, |peers| peers.shared.apply_lag.since(self.applied_index()))
@@ -296,8 +297,8 @@ impl Store {
                 let other = leads.wait_for(|now| now.is_some_and(|now| now != me));
                 let _ = lease::within(try_for.min(deadline.remaining()), other).await;
                 if deadline.has_passed() && self.is_leader() {
-                    // The Raft core accepts no more writes once a transfer has started. Stop sending leader messages, so that the other
-                    // members elect a new leader.
+                    // The transfer timed out, but the Raft core accepts no more writes once a transfer has started. So stop sending this
+                    // leader's Raft messages, to make the other members elect a new leader.
                     self.mute_until_replaced();
                     return Err(Error::Unavailable("no other member took over the lead in time".to_owned()));
                 }
@@ -305,7 +306,8 @@ impl Store {
         })
     }
 
-    /// Whether a majority responds to hello messages, counting this node.
+    /// Sends a `Hello` request to each other voter. Returns whether a majority of the voters, including this node, responds before the
+    /// deadline.
     async fn majority_answers(&self, deadline: Deadline) -> bool {
         let Some(peers) = &self.inner.peers else { return true };
         let me = self.inner.config.node_id;
@@ -326,7 +328,7 @@ impl Store {
         }
     }
 
-    /// The voter with the newest entries, except those in `tried`.
+    /// Returns the other voter that has replicated the most log entries. The voters in `tried` are skipped.
     pub(crate) fn furthest(&self, tried: &[u64]) -> Option<u64> {
         let me = self.inner.config.node_id;
         let metrics = self.inner.raft.metrics().borrow_watched().clone();
@@ -339,7 +341,7 @@ impl Store {
         candidates.max_by_key(|id| matched(id))
     }
 
-    /// Returns the configured members if this node may found a group with them.
+    /// Returns the configured members if this node is allowed to create a new Raft group with them.
     pub(crate) fn founders(&self) -> Option<&BTreeMap<u64, String>> {
         let config = &self.inner.config;
         let cluster = config.cluster.as_ref().filter(|_| config.first_start == FirstStart::Found)?;

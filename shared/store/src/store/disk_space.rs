@@ -17,9 +17,9 @@ const SILENT_AFTER: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum WriteCapacity {
     Enough,
-    /// A majority can store the write, but this node cannot. One of these nodes should lead.
+    /// A majority can store the write, but this node's disk cannot. Leadership should move to one of the nodes in the set.
     Elsewhere(BTreeSet<u64>),
-    /// No majority can store the write. Lists the disks that refuse, with the reasons.
+    /// No majority can store the write. The text lists the nodes whose disks refuse writes, with the reasons.
     Nowhere(String),
     /// It is not known yet whether a majority can store the write. This node has only just become leader, and some voters have not had time
     /// to respond.
@@ -91,7 +91,8 @@ impl Store {
         }
     }
 
-    /// Returns the deadline by which all followers should have responded to this leader. It counts from the first call in the current term.
+    /// Returns the deadline by which all followers should have responded to this leader. The first call of this function in a Raft term
+    /// sets the deadline for that term.
     fn all_had_time(&self) -> Deadline {
         let term = self.inner.raft.as_leader().map(|leader| leader.term()).unwrap_or_default();
         let mut known = self.inner.all_had_time.lock();

@@ -53,7 +53,7 @@ enum Unfinished {
     Io(#[from] io::Error),
 }
 
-/// State shared by the task and its callers.
+/// State that the background re-encryption task shares with the store: the requested key rotations and the encryption status.
 #[derive(Debug)]
 pub(crate) struct Progress {
     /// Number of requested rotations.
@@ -62,7 +62,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// The state before the first check.
+    /// Creates the initial state, which applies until the re-encryption task has checked the files for the first time.
     pub(crate) fn new(keys: &Keys) -> Self {
         let key = keys.active_id();
         let told = EncryptionStatus {
@@ -89,8 +89,8 @@ impl Store {
         self.inner.encryption.told.subscribe()
     }
 
-    /// Makes a new data key for this node, durably. New data is encrypted with it from now on, and existing data follows in the background,
-    /// see [`Store::watch_encryption`].
+    /// Creates a new data key for this node and stores it durably. New data is encrypted with this key from now on. Existing data is
+    /// re-encrypted in the background, see [`Store::watch_encryption`].
     ///
     /// # Errors
     /// See [`seal::Error`]. Nothing was changed.
@@ -209,7 +209,7 @@ impl Inner {
         let foreign = foreign.ok().and_then(Result::ok).map(|foreign| foreign.len());
         let log_files = self.log.foreign().len();
         let old_keys: Vec<KeyId> = self.keys.ids().into_iter().filter(|id| Some(*id) != key).collect();
-        // If the database does not respond, assume that it still uses another key.
+        // If the local database cannot be checked, assume that it is not encrypted with the active key yet.
         let local = key.is_some() && self.is_local_foreign().await.unwrap_or(true);
         let settled = old_keys.is_empty() && log_files == 0 && foreign == Some(0) && !local && problem.is_none();
         self.encryption.told.send_replace(EncryptionStatus {

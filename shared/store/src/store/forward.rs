@@ -74,8 +74,8 @@ pub(super) async fn ask_barrier(peers: &Peers, route: Route, deadline: Deadline)
     answer.unwrap_or_else(|error| Barrier::NoQuorum { reason: error.to_string() })
 }
 
-/// Returns [`LEADER_TIMEOUT`], or more if the members are far apart. A read barrier takes up to four round trips, and a lease is five round trips
-/// long.
+/// Returns how long to wait for a response from the leader: [`LEADER_TIMEOUT`], or at least two leader leases if the latency between the
+/// members is high. That is enough, because a read barrier takes up to four round trips, and one lease lasts five.
 pub(super) fn patience(peers: &Peers) -> Duration {
     match peers.shared.clock.scale() {
         1 => LEADER_TIMEOUT,

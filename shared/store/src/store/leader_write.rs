@@ -29,7 +29,8 @@ use crate::net::wire::Proposed;
 /// Why [`Store::propose_in`] did not commit a changeset, or cannot confirm that it did.
 #[derive(Debug)]
 pub enum LeaderWriteError {
-    /// This node no longer leads in that term. Nothing was changed. Validate the write again after a read barrier.
+    /// This node is no longer the leader in the Raft term that the caller passed. Nothing was changed. Validate the write again after a
+    /// read barrier.
     Deposed,
     /// The changeset may have been accepted, and another leader may still commit it. This is like [`Error::Unknown`], but there is still
     /// time to send the changeset again.

@@ -29,7 +29,7 @@ impl Size {
     }
 }
 
-/// The totals of the stored resources, and the history id and revision of the view that they were computed from.
+/// The total size of the stored resources and their number per kind. `history` and `revision` identify the view that was counted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counted {
     history: HistoryId,
@@ -54,7 +54,7 @@ impl Counted {
 
 /// Returns an upper bound for the bytes that a changeset adds. Resources that are deleted with their owner are not subtracted.
 fn growth(view: &View, set: &Changeset) -> u64 {
-    // Each key counts once, with the largest size that an op gives it.
+    // If several operations write the same key, count the key once, with the largest of its new sizes.
     let mut sizes = BTreeMap::new();
     for op in &set.ops {
         let stored = view.get(op.key());
@@ -62,7 +62,7 @@ fn growth(view: &View, set: &Changeset) -> u64 {
             .entry(op.key())
             .or_insert_with(|| (stored.map_or(0, |resource| weight::of(resource)), 0));
         if let Op::Put(put) = op {
-            // A put without a status keeps the stored one.
+            // A put without a status keeps the resource's stored status.
             let status = put.status.as_ref().or(stored.and_then(|resource| resource.status.as_ref()));
             *after = weight::parts(&put.key, &put.labels, &put.spec, status).max(*after);
         }
@@ -83,7 +83,7 @@ impl Store {
     /// [`Error::Full`].
     pub(super) fn may_grow(&self, set: &Changeset) -> Result<(), Error> {
         let (bytes, limit) = (self.inner.size.bytes(), self.inner.config.max_bytes);
-        // Far below the limit, the changeset need not be examined.
+        // If even a changeset of the maximum size would fit, skip computing the size of this one.
         if bytes.saturating_add(self.inner.config.max_changeset_bytes as u64) <= limit {
             return Ok(());
         }
@@ -95,7 +95,7 @@ impl Store {
     }
 }
 
-/// Updates the counts for as long as the store is open.
+/// Keeps the resource counts and the total size up to date for as long as the store is open.
 pub(crate) async fn count(inner: Weak<Inner>, mut views: watch::Receiver<View>) {
     let mut counted = Counted::default();
     loop {
@@ -118,7 +118,8 @@ pub(crate) async fn count(inner: Weak<Inner>, mut views: watch::Receiver<View>) 
     }
 }
 
-/// Counts the resources of a view. Uses the previous counts if the changes since then are available.
+/// Counts the resources of `view`. If the view still has the changes made since `counted` was computed, only those changes are applied to
+/// `counted`. Otherwise all resources are counted again.
 pub(crate) fn recount(view: &View, mut counted: Counted) -> Counted {
     let now = (view.history_id(), view.revision());
     let later = (counted.history == now.0 && counted.revision <= now.1)

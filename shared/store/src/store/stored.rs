@@ -18,9 +18,10 @@ use crate::snapshot::Snapshots;
 /// is small, because there are no followers that read from it.
 const CACHE_ALONE: usize = 1 << 20;
 
-/// The opened parts of the folder.
+/// The components that were opened from a node's data folder, such as its keys, log and snapshots.
 pub(crate) struct Stored {
-    /// Describes the confirmed entries that are missing from the log. It is set only with [`Opening::Alone`].
+    /// Describes log entries that this node has acknowledged to other nodes, but that are missing from its log. It is set only with
+    /// [`Opening::Alone`].
     pub(crate) lacking: Option<String>,
     pub(crate) folder: Folder,
     pub(super) keys: Keys,
@@ -34,13 +35,14 @@ pub(crate) struct Stored {
 /// Purpose of opening a folder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Opening {
-    /// The folder is opened to take part in the group. Everything that the node confirmed to others must be there.
+    /// The node will run as a member of its Raft group. The log must contain every entry that the node has acknowledged to other nodes.
     Member,
-    /// The folder is opened for inspection, or to continue without the other members. No other node relies on what this node confirmed.
+    /// The folder is opened for inspection, or so that the node can continue without the other members. Entries that it acknowledged to
+    /// them may be missing from the log.
     Alone,
 }
 
-/// Opens all parts, and repairs what a power loss may have left. Blocks on the disk.
+/// Opens the keys, the log and the snapshots in the data folder, and repairs incomplete writes from a power loss. Blocks on the disk.
 ///
 /// # Errors
 /// See [`OpenError`]. Each message tells the operator what to do.
@@ -57,7 +59,7 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     };
     let known = KnownPeers::open(disk.clone(), &folder, missing)?;
     if missing == IfMissing::Create && folder.is_used() {
-        // The node has run as a single-node group before, so record it as admitted.
+        // The node has run as a single-node group before, so record in `node.json` that it is already a member of a group.
         let founder = folder.is_founder();
         folder.formed(founder).map_err(|source| OpenError::Io {
             action: "write",
@@ -75,7 +77,8 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     };
     let log: Log<Entry> = Log::open(disk.clone(), &folder.part("log"), sizes, &keys, guard)?;
     let state = log.state();
-    // Detect a lost log. A node with a history must have a vote, and a founder must have the initial membership entry.
+    // Detect a lost log. A node that has stored data before must have a Raft vote in its log. A node that created the group must have the
+    // initial membership entry.
     let founder = folder.is_founder() && state.last.is_none();
     // This is `None` if there is no snapshot, or if the snapshot was made before the first log entry.
     let covered = loaded.as_ref().and_then(|loaded| loaded.meta.last);
@@ -87,8 +90,8 @@ pub(crate) fn open_stored(config: &StoreConfig, disk: &Arc<dyn Disk>, opening: O
     }
     let (confirmed, lacking) = match (Confirmed::open(&**disk, &config.data_dir, &state), opening) {
         (Err(OpenError::Shortened { lacking, .. }), Opening::Alone) => {
-            // Delete the `confirmed` file only in an in-memory overlay. The real file must stay, because the folder belongs to the old
-            // group until it has a new history.
+            // The `confirmed` file records log entries that are now missing, so hide it by deleting it in an in-memory overlay only. The
+            // real file must stay, because the folder belongs to the old Raft group until it gets a new history id.
             let aside = backup::Overlay::new(disk.clone());
             Confirmed::forget(&aside, &config.data_dir)?;
             (Confirmed::open(&aside, &config.data_dir, &state)?, Some(lacking))

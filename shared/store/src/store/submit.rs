@@ -3,8 +3,8 @@
 //! - When the leader changes, requests are retried until their deadline, so clients of a running node do not notice the change. Retries are
 //!   safe: a repeated changeset gets the first result by its request id, and all other commands are idempotent.
 //! - A proposal returns only when its effect is in this node's own view.
-//! - Nothing is written before the history has an id, because a revision has no meaning without it. The command that sets the id is the
-//!   first one in every log.
+//! - Nothing is written before the store's revision history has an id, because a revision number is meaningful only together with that id.
+//!   The command that sets the id is the first command in every log.
 //!
 //! `tests/group/usual.rs` and `tests/group/faults.rs` test this over real TLS, with nodes that crash, are partitioned, or get no responses.
 use std::sync::Arc;
@@ -39,7 +39,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(3), Duration::from_mi
 enum Retry {
     /// The attempt changed nothing and should go to another node. The value is the id of that node, if known.
     Elsewhere(Option<u64>),
-    /// The request may have been accepted.
+    /// The attempt failed, but the leader may have accepted the request. The value is the reason for the failure.
     OutcomeUnknown(String),
     /// The attempt changed nothing and can be retried later. The value is the reason for the rejection.
     NotNow(String),
@@ -71,7 +71,7 @@ impl Store {
         })
     }
 
-    /// Deletes the history below `floor`, on all nodes.
+    /// Deletes the history of changes before the revision `floor`, on all nodes.
     ///
     /// # Errors
     /// The same errors as for [`Store::propose`].
@@ -316,7 +316,8 @@ impl Store {
         })
     }
 
-    /// Waits until the history id is committed. Returns `false` if that does not happen in time, or if another node leads.
+    /// Waits until the id of the store's revision history is committed, which must happen before any other write. Returns `false` if the
+    /// deadline passes first, or if another node becomes the leader.
     async fn is_named(&self, proposal: &Proposal, deadline: Deadline) -> bool {
         let named = |view: &View| view.history_id() != HistoryId::default();
         if named(&self.inner.views.borrow()) || matches!(proposal.command(), Command::Init { .. }) {
@@ -426,7 +427,7 @@ impl Store {
                         None => self.not_leader(*leads.borrow()),
                     });
                 }
-                // Follow only one redirect without a pause, as for proposals.
+                // Follow only one redirect without a pause. Otherwise two nodes that each name the other as leader would cause a busy loop.
                 if hint.is_none() || hinted {
                     self.pause(&mut leads, &mut backoff, deadline).await;
                 }
@@ -461,8 +462,8 @@ impl Store {
             let index = self.inner.applied.borrow().map_or(0, |applied| applied.index);
             return Barrier::At { index };
         }
-        // The Raft core measures this timeout on its own clock, which already runs slower when the latency between members is high. So do
-        // not scale the lease for latency here.
+        // Use the configured lease, without scaling it for latency. The Raft core measures this timeout on its own clock, and that clock
+        // already runs slower when the latency between members is high.
         let lease = crate::raft::lease(&self.inner.config.timings);
         let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(lease);
         match self.inner.raft.get_read_linearizer(option).await {
@@ -530,7 +531,8 @@ mod tests {
     use super::*;
     use crate::Refusal;
 
-    /// A caller is told that nothing was changed only if the other node said so.
+    /// A failed call counts as "nothing was changed" only if the other node explicitly refused it. After any other error, the outcome is
+    /// unknown.
     #[test]
     fn an_answer_that_does_not_count_is_a_doubt() {
         let refusal = Refusal::NotReady { node: 2 };

@@ -35,8 +35,8 @@ pub fn changeset(at: u64, ops: Vec<Op>) -> Changeset {
     Changeset::atomic(RequestId(uuid::Uuid::new_v4().as_u128()), Timestamp(at), ops)
 }
 
-/// Returns a copy of the state that `edit` has modified through the JSON document of its snapshot. Use it to test the checks that should
-/// detect a corrupt state.
+/// Returns a modified copy of `state`. The state is written as a snapshot, `edit` changes the snapshot's JSON document, and the result is
+/// read back. Use it to test the checks that should detect a corrupt state.
 ///
 /// # Errors
 /// The document is not a valid state any more.

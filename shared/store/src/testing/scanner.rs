@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-/// Number of bytes of a value that are used as its lookup key.
+/// Length of the lookup key in `Scanner::needles`. The key is this many bytes from the middle of a value to search for.
 const SIGN: usize = 8;
 
-/// One encoded form of a value.
+/// One encoding (plain, hexadecimal or base64) of a value that the scanner searches for.
 #[derive(Debug)]
 struct Needle {
     bytes: Vec<u8>,
@@ -20,13 +20,14 @@ struct Needle {
 /// The values to search for.
 #[derive(Debug, Default)]
 pub struct Scanner {
-    /// The encoded values, keyed by some bytes from their middle, because many keys have the same prefix.
+    /// The encoded values to search for. The map key is a few bytes from the middle of the value, because many values begin with the same
+    /// bytes.
     needles: HashMap<[u8; SIGN], Vec<Needle>>,
     drawn: u128,
 }
 
 impl Scanner {
-    /// Makes a random value and searches for it from now on.
+    /// Creates a random value, adds it to the values to search for, and returns it.
     pub fn draw(&mut self) -> Vec<u8> {
         self.drawn += 1;
         let value: Vec<u8> = (0..3).flat_map(|_| uuid::Uuid::new_v4().into_bytes()).collect();

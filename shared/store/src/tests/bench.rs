@@ -65,7 +65,7 @@ async fn writes_beside_a_raw_probe() {
     let bytes = vec![b'x'; Proposal::new(&ursa_state::Command::Change(set("m1", 1))).unwrap().size() + 40];
     println!("{} bytes per entry", bytes.len());
     let mut probe = Probe::new(dir.path(), bytes);
-    // Alternate the two measurements, because the speed of a virtual machine's disk changes within seconds.
+    // Alternate between a raw write and a store write, because the speed of a virtual machine's disk changes within seconds.
     let (mut raw, mut ours, begin) = (Vec::new(), Vec::new(), Instant::now());
     while begin.elapsed() < TIME * 2 {
         raw.push(probe.once());

@@ -54,7 +54,8 @@ async fn a_snapshot_whose_sender_has_gone_is_installed_all_the_same() {
     let (begun, go) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
     let (seen, may) = (begun.clone(), go.clone());
     let disk = Arc::new(Hooked::new(move |doing, path| {
-        // The received file was checked, and the state machine now writes its own copy.
+        // A `.snap.new` file is created when the state machine writes its own copy of the received snapshot. Block the first such write
+        // until the test sets `go`.
         let own = path.to_string_lossy().ends_with(".snap.new");
         if doing == Doing::Create && own && seen.fetch_add(1, Ordering::SeqCst) == 0 {
             while !may.load(Ordering::SeqCst) {

@@ -20,7 +20,7 @@ async fn play(seed: u64) -> u64 {
     let mut sent: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     let (mut n, mut history, mut revision, mut term) = (0, None, 0, 0);
     for life in 0..LIVES {
-        // Sometimes the power fails during the start.
+        // In some runs, the power fails while the store is starting.
         if seed % 3 == life % 3 {
             disk.power_off_in(seed % 40);
         }

@@ -52,7 +52,7 @@ async fn snapshot(store: &Store) {
     }
 }
 
-/// Writes entries, two snapshots, and more entries.
+/// Fills the store: writes log entries, takes two snapshots, and writes more entries.
 async fn filled(store: &Store) {
     for n in 0..12 {
         write(store, &format!("m{}", n % 5), n).await.unwrap();
@@ -91,7 +91,7 @@ async fn nothing_readable_is_on_the_disk_and_a_rotation_leaves_nothing_of_the_ol
     assert_eq!((value(&store.view(), "m1"), value(&store.view(), "later")), (Some(11), Some(99)));
     store.shutdown().await.unwrap();
 
-    // Files from before the rotation cannot be read with the keys after it.
+    // Put back the log and snapshot files from before the key rotation. The keys that remain after the rotation must not decrypt them.
     for part in ["log", "snapshots"] {
         let dir = Path::new("/node").join(part);
         disk.list(&dir)
@@ -149,7 +149,8 @@ async fn a_store_that_was_in_the_clear_is_encrypted_and_stays_so() {
     assert_eq!(value(&store.view(), "m1"), Some(11));
 }
 
-/// Writes, makes snapshots and rotates keys, with a power loss at some call. Afterwards the rotation has time to finish.
+/// Runs one random scenario: writes, snapshots and key rotations, interrupted by power losses at disk operations that `seed` selects.
+/// Afterwards it lets the last rotation finish.
 async fn play(seed: u64) -> u32 {
     let mut disk = SimDisk::new(seed);
     let (mut acknowledged, mut n, mut rotations) = (BTreeMap::new(), 0, 0);

@@ -11,7 +11,7 @@ use super::{picture, value, write};
 use crate::disk::RealDisk;
 use crate::{OpenError, Store, StoreConfig, folder};
 
-/// Set in the test process that is to be killed.
+/// Environment variable with the data folder of the child process that a test starts and then kills.
 const CHILD: &str = "URSA_STORE_TEST_DIR";
 
 async fn open(dir: &Path) -> Result<Store, OpenError> {

@@ -14,9 +14,9 @@ use ursa_test_kit::patience;
 use crate::disk::RealDisk;
 use crate::{OpenError, Store, StoreConfig, folder};
 
-/// The memory limit in MiB. It is twice the measured value.
+/// The maximum memory that the test allows, in MiB. It is twice the measured memory use.
 const MOST_MEMORY: u64 = 3 * 1024;
-/// Number of concurrent writers. They share syncs, without which a million revisions would take an hour.
+/// Number of concurrent writers. Concurrent writes share one disk sync. Without that, writing a million revisions would take an hour.
 const WRITERS: u64 = 256;
 
 fn setting(name: &str, default: u64) -> u64 {

@@ -203,11 +203,11 @@ async fn floats_survive_the_log_and_a_snapshot_to_the_last_bit() {
     let before = picture(&store.view());
     let spec_of = |store: &Store| store.view().get(&key("a")).unwrap().spec.to_string();
     assert_eq!(spec_of(&store), text);
-    // Read from the log.
+    // Restart after a power loss, so that the values are read from the log.
     let mut disk = disk.power_loss();
     let mut store = on_disk(&disk, &Tasks::new()).await.unwrap();
     assert_eq!((spec_of(&store), picture(&store.view()) == before), (text.clone(), true));
-    // Read from a snapshot, and from the snapshot of a state that was itself read from one.
+    // Restart twice from a snapshot. The second snapshot is made from a state that was itself loaded from a snapshot.
     for n in 2..4 {
         store.snapshot().await.unwrap();
         let applied = store.status().applied;

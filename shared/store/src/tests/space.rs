@@ -61,7 +61,7 @@ async fn what_a_read_only_disk_was_given_is_written_once_it_can_be() {
     let store = open(&disk, &tasks).await;
     write(&store, "a", 1).await.unwrap();
     disk.refuse(Some(ErrorKind::ReadOnlyFilesystem));
-    // This write is the first to hit the full disk, so its outcome is unknown.
+    // The store does not know yet that the disk refuses writes. So it accepts this write, whose outcome stays unknown for now.
     let first = tokio::spawn({
         let store = store.clone();
         async move { write(&store, "a", 2).await }

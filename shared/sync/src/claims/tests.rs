@@ -105,14 +105,14 @@ async fn what_a_node_says_of_others_or_too_much_is_ignored() {
     assert!(n2.claim(&zone(), StreamKind::ZoneToGlobal, "a", 2).unwrap().claim().epoch > held.claim().epoch);
 }
 
-/// One step among three nodes.
+/// One action in a random test of three nodes of a global.
 #[derive(Clone, Debug)]
 enum Step {
     /// The zone's process opens its next session at a node.
     Open(usize),
     /// The oldest stream that has not ended yet ends.
     End,
-    /// One node receives the claims of another.
+    /// The node with the first index sends its claims to the node with the second index.
     Tell(usize, usize),
 }
 
@@ -150,7 +150,8 @@ proptest! {
             for from in &nodes { for to in &nodes { replicate(from, to); } }
         }
         let newest = held.iter().map(|h| h.claim().clone()).max_by(|a, b| a.fence().cmp(&b.fence()));
-        // A stream that lost its claim does not regain it when its successor ends, because its zone was already told to reconnect.
+        // Every stream except the newest must be cancelled. A cancelled stream stays cancelled even if the stream that replaced it ends,
+        // because the zone was already told to reconnect.
         for h in &held {
             prop_assert!(h.lost.is_cancelled() || Some(h.claim()) == newest.as_ref());
         }

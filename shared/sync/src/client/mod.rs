@@ -3,8 +3,9 @@
 //! The client sends the zone's own resources, and writes the global's changes to the zone's store. Losing the connection changes nothing in the zone.
 //! There is at most one session at a time, and the next one begins only after the last has finished storing.
 //!
-//! All streams of a session go to one node of the global, and stay there while the session is healthy. When any part of it ends (the node died,
-//! refuses, has no quorum, drains, or no longer answers health checks), the next address is tried at once ([`rotation`]).
+//! All streams of a session go to one node of the global, and stay there while the session is healthy. The session fails if that node dies,
+//! rejects a stream, has no quorum, drains, or no longer answers health checks. The client then tries the next address at once
+//! ([`rotation`]).
 //!
 //! Source: Kuma, `pkg/kds/mux/client.go`. The protocol itself is in [`crate::sender`] and [`crate::receiver`].
 
@@ -63,7 +64,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 const WARN_AGAIN: Duration = Duration::from_secs(60);
 /// Timeout for connecting, including the TLS handshake. It allows for three round trips around the globe, and one lost packet.
 const CONNECT: Duration = Duration::from_secs(3);
-/// A session counts as healthy once it has synced for this long. A session that ends earlier counts as a failure of its address.
+/// A connection to the global counts as healthy once it has synced for this long. If it ends earlier, it counts as a failed attempt for
+/// that address of the global.
 const HEALTHY: Duration = Duration::from_secs(5);
 /// The HTTP/2 flow-control windows. They are large enough that the initial sync does not wait for window updates on a link with high
 /// latency.
@@ -73,7 +75,7 @@ const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
 /// Where the zone's token comes from.
 #[derive(Clone, Debug, Default)]
 pub enum Token {
-    /// The zone sends no token. Only a stock Kuma global accepts that.
+    /// The zone sends no token. Only an unmodified Kuma global accepts that.
     #[default]
     None,
     Text(Secret<String>),
@@ -135,7 +137,7 @@ pub struct ClientStatus {
     pub since: Timestamp,
     /// Why the last connection ended or could not be made.
     pub last_error: Option<String>,
-    /// Newest global revision that is stored here completely.
+    /// The newest revision of the global whose changes are all stored in this zone.
     pub global: Option<GlobalRevision>,
     /// Whether the global supports Ursa's protocol extensions.
     pub progress: bool,
@@ -149,17 +151,19 @@ pub struct KdsClient {
     parts: ClientParts,
     endpoints: Vec<(String, Endpoint)>,
     status: watch::Sender<ClientStatus>,
-    /// The zone's own content in its wire form; kept across connections.
+    /// Keeps the resources that this zone sends to the global, in encoded form. It is reused across connections.
     distributor: Mutex<Distributor>,
-    /// Digests of the global's content that is stored here; kept across connections.
+    /// Digests of the resources that this zone has stored from the global. They are reused across connections.
     tally: Mutex<StoredDigests>,
-    /// The time from which the current session counts as healthy. It is `None` until the session has received content.
+    /// The time at which the current connection will have synced for long enough (`HEALTHY`) to count as healthy. It is `None` until the
+    /// connection has received resources.
     flowing: Mutex<Option<Deadline>>,
     deletions: Deletions,
     live: zone_acks::Sessions,
     /// The handler for the global's requests about this zone's proxies.
     respondent: OnceLock<Arc<dyn Respondent>>,
-    /// Counts sessions, so that a node can tell a newer session from an older one that arrives late.
+    /// Counts this client's connections. The number is sent to the global, so that the global can recognise a delayed request from an older
+    /// connection.
     sessions: AtomicU64,
 }
 
@@ -316,7 +320,8 @@ impl KdsClient {
         }
     }
 
-    /// Marks the session as connected when content first arrives.
+    /// Sets the client's status to connected. Call it when data arrives from the global. Only the first call for a connection has an
+    /// effect.
     fn flows(&self, address: &str, progress: bool) {
         let mut flowing = self.flowing.lock();
         if flowing.is_none() {
@@ -375,7 +380,7 @@ fn endpoint(config: &ClientConfig, address: &str) -> Result<Endpoint, ConfigErro
     Ok(endpoint)
 }
 
-/// gRPC metadata of every call: Kuma's (`pkg/kds/mux/client.go`) and Ursa's.
+/// Adds to `out` the gRPC metadata that every call to the global carries: Kuma's headers (`pkg/kds/mux/client.go`) and Ursa's.
 fn metadata(config: &ClientConfig, session: u64, token: Option<&str>, out: &mut tonic::metadata::MetadataMap) {
     let mut add = |key: &'static str, value: &str| {
         if let Ok(mut value) = tonic::metadata::MetadataValue::try_from(value) {

@@ -13,12 +13,12 @@ const SPREAD: Duration = Duration::from_millis(50);
 /// global is back. Refused connections are cheap.
 const ALL_FAILED: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
-/// The state of the rotation.
+/// Tracks which address of the global to try next, and the backoff after failed connections.
 #[derive(Debug)]
 pub(super) struct Rotation {
     count: usize,
     at: usize,
-    /// Failures since the last healthy session.
+    /// Number of failed connection attempts since the last connection that synced successfully.
     failures: usize,
     backoff: Backoff,
 }
@@ -44,7 +44,7 @@ impl Rotation {
         self.at
     }
 
-    /// Failures since the last healthy session.
+    /// Returns the number of failed connection attempts since the last connection that synced successfully.
     pub(super) fn failures(&self) -> usize {
         self.failures
     }

@@ -50,7 +50,7 @@ use crate::{
 const NO_GRPC: &str = "invalid compression flag";
 /// Capacity of the request queue. It holds all initial requests, so that they can be sent before the first response arrives.
 const REQUEST_QUEUE: usize = 128;
-/// Interval of health checks when the global names none. Kuma's default.
+/// Interval of health checks if the global does not specify one. It is Kuma's default.
 const HEALTH_CHECK: Duration = Duration::from_secs(300);
 const HEALTH_CHECK_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(3600));
 /// Maximum size of a changeset, in bytes of its log entry. The store's own limit is higher.
@@ -69,7 +69,7 @@ pub(super) struct Session<'a> {
     progress: Progress,
     token: Option<String>,
     number: u64,
-    /// Set once the global has shown that it is an Ursa global.
+    /// Becomes `true` once the global is known to run Ursa, and not Kuma.
     ours: watch::Sender<bool>,
     /// Number of messages received on the GlobalToZoneSync stream. A global that sends messages is alive, even if its health-check response
     /// is late.
@@ -83,7 +83,7 @@ impl Session<'_> {
         request
     }
 
-    /// Whether the global has shown that it is an Ursa global.
+    /// Whether the global is known to run Ursa, and not Kuma.
     pub(super) fn is_ours(&self) -> bool {
         *self.ours.borrow()
     }
@@ -129,8 +129,8 @@ pub(super) async fn run(
         ours: watch::Sender::new(false),
         heard: AtomicU64::new(0),
     };
-    // When anything else ends, this token stops the GlobalToZoneSync stream gracefully. That stream must not be dropped while it stores a
-    // batch.
+    // This token stops the GlobalToZoneSync stream gracefully when any other stream of the connection ends. Dropping the GlobalToZoneSync
+    // stream instead could interrupt it while it stores a batch.
     let stop = CancellationToken::new();
     let down = down(&session, stop.clone());
     let rest = async {
@@ -167,7 +167,8 @@ pub(super) fn failure(address: &str, status: &Status) -> String {
     format!("{:?}: {}{hint}", status.code(), status.message())
 }
 
-/// Returns the digests of the global's resources in the zone's store, and the value of the resume header that reports them.
+/// Returns the digests of the resources that this zone has stored from the global, and the value of the resume header. The header tells the
+/// global what the zone has, so that only later changes need to be sent.
 fn resume_point(client: &KdsClient, kinds: &[Kind]) -> (StoredDigests, Option<String>) {
     let catalog = client.parts.source.peek();
     let mut tally = client.tally.lock();
@@ -196,7 +197,7 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
     })
     .with_tally(tally);
     let (tx, rx) = mpsc::channel(REQUEST_QUEUE);
-    // The requests must be sent before we wait for response headers: a stock global sends no headers before its first answer.
+    // Send the requests before waiting for the response headers, because a Kuma global sends no headers before its first response.
     for action in receiver.handle(receiver::Event::Start, &source.peek()) {
         if let receiver::Action::Send(message) = action
             && tx.try_send(message).is_err()
@@ -251,8 +252,8 @@ async fn down(session: &Session<'_>, stop: CancellationToken) -> String {
         observe,
         driver::Signals {
             deletions: &client.deletions.open(deletions::GLOBAL, Site::Zone.grace()),
-            // A zone does not need the global's process id. A Kuma global sends none, and an Ursa global is identified by its store's
-            // history.
+            // Use an empty process id for the global, because a zone does not need one. A Kuma global sends none, and an Ursa global is
+            // identified by the history id of its store.
             process: &String::new,
             kept: &|| false,
             stop: stop.cancelled(),
@@ -338,7 +339,8 @@ impl Applier for ToStore {
     }
 }
 
-/// The zone's own content in wire form, as it changes. The distributor outlives the connection.
+/// Provides the encoded resources that this zone sends to the global, and their updates. The `Distributor` is borrowed, because it is
+/// reused across connections.
 struct OwnContent<'a> {
     source: Source,
     distributor: &'a parking_lot::Mutex<Distributor>,

@@ -14,7 +14,8 @@ use ursa_state::GlobalRevision;
 
 use crate::peer::{WAIT_HEADER, Zones};
 
-/// The part of the time limit that is reserved for the global's response to reach this zone.
+/// This much is subtracted from the time that the global may wait for other zones, so that its response reaches this zone before the
+/// caller's timeout.
 const MARGIN: Duration = Duration::from_millis(250);
 
 /// Why this zone could not find out whether the other zones have stored a change.
@@ -30,7 +31,7 @@ pub enum Unknown {
     NoAnswer(String),
 }
 
-/// A session on which this zone currently sends its resources.
+/// A handle to the connection on which this zone currently syncs its resources to the global.
 #[derive(Clone)]
 pub(super) struct ActiveSession {
     pub(super) number: u64,
@@ -41,11 +42,11 @@ pub(super) struct ActiveSession {
     pub(super) stored: watch::Receiver<Option<GlobalRevision>>,
 }
 
-/// Publishes the current session.
+/// Shares the zone's current connection to the global with other tasks, through a watch channel.
 #[derive(Default)]
 pub(super) struct Sessions(watch::Sender<Option<ActiveSession>>);
 
-/// Keeps a session published until it is dropped.
+/// While this guard exists, `Sessions` offers the current connection to other tasks. Dropping the guard withdraws the connection.
 pub(super) struct SessionGuard<'a>(&'a Sessions);
 
 impl Sessions {
@@ -100,7 +101,7 @@ impl ZoneAcks {
             }
             match live.others(time.remaining().saturating_sub(MARGIN)).await {
                 Ok(zones) => return zones.ok_or(Unknown::Unsupported),
-                // The next session may give an answer.
+                // Remember the error and retry, because the call may succeed on the next connection to the global.
                 Err(status) => *so_far = Unknown::NoAnswer(format!("{:?}: {}", status.code(), status.message())),
             }
         }

@@ -29,7 +29,8 @@ const PUBLIC_KEY_PREFIX: &str = "zone-token-signing-public-key";
 /// GlobalSecrets that are never sent.
 const PRIVATE_SECRETS: [&str; 4] = ["envoy-admin-ca", "admin-user-token", "inter-cp-ca", "user-token-revocations"];
 const PRIVATE_SECRET_PREFIX: &str = "user-token-signing-key";
-/// Field 9 of Kuma 2's Mesh, `meshServices {mode: Exclusive}`: field 1 of the inner message is the enum, Exclusive is 3.
+/// The protobuf encoding of `meshServices {mode: Exclusive}` in the Mesh of Kuma 2. `meshServices` is field 9, `mode` is field 1 of the
+/// nested message, and `Exclusive` is the enum value 3.
 const MESH_SERVICES_EXCLUSIVE: [u8; 4] = [9 << 3 | 2, 2, 1 << 3, 3];
 
 pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool, line: ReleaseLine) -> Result<Option<Entry>, Problem> {
@@ -51,7 +52,8 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     if kind.descriptor().hashed && hash_suffix {
         name = hashed_name(resource.mesh(), &name, &mut labels);
     }
-    // During a rollout, the new version of the policy is sent under the usual name. So the old version needs another name.
+    // During a rollout to some of the proxies, both versions of a policy are sent. The new version has the usual name, so the old version
+    // needs another name.
     if matches!(Share::of(resource), Some(Share::Out(_))) {
         name = hash::hashed(resource.mesh(), resource.display_name(), &[share::LABEL, &name]);
     }
@@ -86,7 +88,7 @@ pub(super) fn map(context: &Context<'_>, resource: &Resource, hash_suffix: bool,
     })
 }
 
-/// Returns the features that a zone needs to get the resource, or `None` if no zone gets it.
+/// Returns the features that a zone must support to receive the resource, or `None` if the resource is not sent to any zone.
 fn required_features(context: &Context<'_>, resource: &Resource, provenance: Provenance) -> Result<Option<Features>, Problem> {
     let flags = resource.kind().descriptor().flags;
     let name = resource.name();
@@ -99,7 +101,7 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
     match provenance {
         Provenance::Unknown => Ok(None),
         Provenance::Global => Ok(flags.global_to_zones().then(Features::default)),
-        // A MeshTrust is still sent when its zone is disabled: connections that are verified with it continue.
+        // Send a zone's MeshTrust even while that zone is disabled, so that connections that are verified with its CAs keep working.
         Provenance::Zone if resource.kind() == Kind::MeshTrust => match context.trust.verdict(resource) {
             Verdict::Passes => Ok(Some(Features::default())),
             Verdict::Belongs { trust_domain, owner } => Err(Problem::Quarantined {
@@ -118,8 +120,8 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
     }
 }
 
-/// Returns the zone that a resource came from. Without the zone label, it uses the part of the name before the first dot. Resources of zones
-/// without `hash-suffix` are stored under such names.
+/// Returns the zone that a resource came from: the value of its zone label, or else the part of its name before the first dot. The fallback
+/// is for zones without the `hash-suffix` feature, whose resources are stored as `<zone>.<name>`.
 fn source_zone(resource: &Resource) -> Option<&str> {
     resource.zone().or_else(|| resource.name().split_once('.').map(|(zone, _)| zone))
 }
@@ -132,7 +134,8 @@ pub(crate) fn is_enabled(catalog: &Catalog, zone: &str) -> bool {
         .is_none_or(|z| z.is_enabled())
 }
 
-/// The public half of a key. A private key never leaves the global: a secret without a public half is not sent.
+/// Returns the public key of a signing key, to send in place of the secret. A private key never leaves the global, so a secret from which
+/// no public key can be derived is not sent.
 fn public_half(resource: &Resource) -> Result<Value, Problem> {
     let key = || {
         resource
@@ -146,7 +149,7 @@ fn public_half(resource: &Resource) -> Result<Value, Problem> {
         .ok_or_else(|| Problem::SigningKey { key: resource.key.clone() })
 }
 
-/// Appends field 9 to the encoded Mesh: protobuf fields may come in any order.
+/// Appends `meshServices {mode: Exclusive}` (field 9) to an encoded Mesh. Appending is valid because protobuf fields may come in any order.
 fn with_exclusive_mesh_services(bytes: &[u8]) -> Result<Bytes, String> {
     let mut resource = KumaResource::decode(bytes).map_err(|e| e.to_string())?;
     if let Some(spec) = resource.spec.as_mut() {

@@ -26,7 +26,7 @@ pub(crate) mod down;
 pub mod trust;
 mod up;
 
-/// A class of peers: all of them get the same bytes.
+/// A group of peers that all receive a resource in the same encoding, so that the resource is encoded only once for them.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Class {
     /// The global sends to zones.
@@ -55,15 +55,15 @@ impl Class {
     }
 }
 
-/// A kind and the name on the wire. The order keeps all names of one kind together.
+/// A resource's kind and its name on the wire. The kind comes first, so that sorted keys are grouped by kind.
 pub type WireKey = (Kind, Arc<str>);
 
-/// One resource in the form in which a class of peers gets it.
+/// One resource, encoded and ready to be sent to a `Class` of peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The resource's key in the sender's store.
     pub source: ResourceKey,
-    /// `<name>.<mesh>` after mapping.
+    /// The resource's name on the wire, as `<name>.<mesh>`. It may differ from the stored name, for example by a hash suffix.
     pub name: Arc<str>,
     /// Hash of the content, 32 hexadecimal digits. Equal versions mean equal content.
     pub version: Arc<str>,
@@ -77,7 +77,7 @@ pub struct Entry {
     pub hash: digest::Stored,
 }
 
-/// One peer of a class, and what it may see.
+/// The peer that a stream sends to. Its zone and features decide which resources it may see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recipient {
     /// The peer's zone; `None` for the global.
@@ -112,7 +112,7 @@ pub struct Context<'a> {
     pub trust: &'a trust::Bindings,
 }
 
-/// Maps a resource to the form in which the class gets it. Returns `Ok(None)` if the class does not get it.
+/// Converts a resource to the form in which it is sent to the peers of `class`. Returns `Ok(None)` if those peers do not receive it.
 ///
 /// # Errors
 /// [`Problem`] if the resource should be sent but cannot be.
@@ -181,8 +181,8 @@ fn provenance_of(resource: &Resource) -> Provenance {
     }
 }
 
-/// Returns the hashed name, `hashed(mesh, display name, [zone], [namespace])`. Pass the labels after mapping. Adds the display-name label
-/// if it is missing.
+/// Returns the resource's name with a hash suffix. The hash covers the mesh, the display name, and the zone and namespace labels if they
+/// are set. `labels` must be the labels that will be sent. Adds the display-name label to them if it is missing.
 fn hashed_name(mesh: &str, name: &str, labels: &mut Labels) -> String {
     let display = match labels.get(DISPLAY_NAME) {
         Some(display) if !display.is_empty() => display.clone(),
@@ -198,8 +198,8 @@ fn hashed_name(mesh: &str, name: &str, labels: &mut Labels) -> String {
     hashed
 }
 
-/// A mapped resource that is about to be encoded. Its version is a hash of its content. The encoded bytes cannot be used for that, because protobuf
-/// maps have no fixed order.
+/// A resource with the name and labels that it will have on the wire, before it is encoded. Its version is a hash of this content. The
+/// encoded bytes cannot be hashed instead, because protobuf maps have no fixed order.
 struct Draft<'a> {
     source: &'a Resource,
     name: String,
@@ -214,7 +214,8 @@ impl Draft<'_> {
     /// Computes the hash of the resource as a receiver would store it.
     fn as_stored(&self, bytes: &[u8]) -> digest::Stored {
         let key = &self.source.key;
-        // Skip kinds without a digest, which are never compared. They change most often, and decoding costs as much as encoding.
+        // Skip decoding for kinds that have no digest, because their hashes are never compared. These kinds change most often, and decoding
+        // costs as much as encoding.
         if !digest::is_covered(key.kind()) {
             return digest::Stored::Taken(0);
         }

@@ -293,16 +293,17 @@ fn a_trust_domain_belongs_to_the_zone_that_published_it_first() {
         "to the others under the hash of its zone"
     );
     assert!(seen(&memory, &TO_V3, "west", Kind::MeshTrust).is_empty());
-    // East claims west's trust domain, with different capitalisation.
+    // Zone east publishes a MeshTrust for the trust domain of zone west, with different capitalisation.
     let thief = from_zone(&memory, "east", Kind::MeshTrust, "thief", &[], trust("West.local", "CA of east"));
     assert_eq!(name(&thief), None);
     let mut distributor = Distributor::new(TO_V3);
     distributor.update(memory.catalog());
     assert!(matches!(&distributor.problems()[&thief], Problem::Quarantined { owner, .. } if owner == "west"));
-    // East publishes a copy with west's own CA. The copy adds no CA, so it is sent to other zones.
+    // Zone east publishes a MeshTrust for west's trust domain that contains only west's own CA. It adds no CA, so it is sent to other
+    // zones.
     let copy = from_zone(&memory, "east", Kind::MeshTrust, "copy", &[], trust("west.local", " CA of west\n"));
     assert!(name(&copy).is_some());
-    // West rotates its CA. It still owns the trust domain, even though its MeshTrust now has the newest change.
+    // Zone west rotates its CA. West still owns the trust domain, although its MeshTrust is now the one that was modified last.
     from_zone(
         &memory,
         "west",
@@ -312,7 +313,7 @@ fn a_trust_domain_belongs_to_the_zone_that_published_it_first() {
         trust("west.local", "next CA of west"),
     );
     assert!(name(&west).is_some() && name(&thief).is_none());
-    // The operator adds the CA to a MeshTrust at the global.
+    // The operator creates a MeshTrust for this trust domain at the global, which allows every zone to add CAs to the domain.
     memory.put(
         Site::Global,
         Kind::MeshTrust,
@@ -324,7 +325,7 @@ fn a_trust_domain_belongs_to_the_zone_that_published_it_first() {
     assert!(name(&thief).is_some() && distributor.problems().is_empty());
     memory.delete(Kind::MeshTrust, "default", "by-hand");
     assert!(name(&thief).is_none());
-    // With the owner's MeshTrust gone, the next one owns the trust domain.
+    // When the owning zone's MeshTrust is deleted, the zone that published the trust domain next becomes its owner.
     memory.ops(vec![ursa_state::Op::delete(west)]);
     assert!(name(&thief).is_some());
 }

@@ -5,8 +5,8 @@
 //! first. Another zone's MeshTrust for that domain is passed on only if it adds no CA, or if the operator has allowed it. The operator does that by
 //! creating a MeshTrust for the domain at the global.
 //!
-//! This relies on the global's receiver, which stores a MeshTrust whose trust domain changes as a new resource: `create_revision` therefore says when
-//! the trust domain was first published under that name.
+//! The order of publication is taken from each MeshTrust's `create_revision`. This works because the global deletes and recreates a
+//! MeshTrust when a zone changes its trust domain.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +23,7 @@ type Domain = (String, String);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bindings {
     owners: BTreeMap<Domain, Owner>,
-    /// Trust domains that the operator named at the global: every zone may add CAs to them.
+    /// Trust domains for which the operator has created a MeshTrust at the global. Every zone may add CAs to these domains.
     open: BTreeSet<Domain>,
 }
 
@@ -67,7 +67,7 @@ impl Bindings {
         out
     }
 
-    /// The verdict for a MeshTrust that a zone made.
+    /// Decides whether a MeshTrust that a zone created may be sent to other zones.
     pub fn verdict(&self, resource: &Resource) -> Verdict {
         let Some((domain, spec)) = read(resource) else {
             return Verdict::Belongs {

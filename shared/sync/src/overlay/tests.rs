@@ -21,7 +21,7 @@ fn timeout(seconds: u32) -> Value {
     json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": format!("{seconds}s")}}]})
 }
 
-/// A global with the policies `changed` and `deleted`, at 1 s.
+/// Creates a global's store with two policies named `changed` and `deleted`. Both set an idle timeout of 1 s.
 fn global() -> Memory {
     let memory = Memory::new(Role::Global, 1);
     memory.put(Site::Global, Kind::Mesh, "", "default", json!({}));
@@ -31,7 +31,8 @@ fn global() -> Memory {
     memory
 }
 
-/// The rollout sets `changed` and `created` to 2 s, and deletes `deleted`.
+/// Returns the operation that stores a test rollout. The rollout sets the idle timeout of the policies `changed` and `created` to 2 s, and
+/// deletes the policy `deleted`.
 fn rollout(phase: &str, wave: usize) -> Op {
     let put = |name| json!({"type": KIND, "name": name, "labels": made_at(Site::Global, &key(KIND, "default", name)), "spec": timeout(2)});
     let changes = json!([put("changed"), put("created"), {"type": KIND, "name": "deleted"}]);
@@ -53,7 +54,8 @@ fn ours(name: &str) -> Recipient {
     zone(name, Features::OURS_IN_NODE)
 }
 
-/// Each policy as `NAME SECONDS [SHARE]`.
+/// Lists the policies that the recipient gets, each as `NAME TIMEOUT [SHARE]`. `SHARE` is the label that limits a policy to a percentage of
+/// the proxies.
 fn policies(content: &Distribution, recipient: &Recipient) -> Vec<String> {
     let text = |(_, entry): (_, &Arc<Entry>)| {
         let got = wire::decode(KIND, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap();
@@ -90,8 +92,8 @@ fn each_zone_gets_the_form_of_its_wave() {
     assert!(["east", "west"].iter().all(|name| policies(&content, &ours(name)) == OLD));
 }
 
-/// Checks `changed_since` and `at` during a rollout. A stream relies on the first to find the changed resources, and on the second to
-/// resume.
+/// Checks that `changed_since` and `at` are correct for every zone during a rollout. A stream uses `changed_since` to find the changed
+/// resources, and `at` to resume.
 #[test]
 fn the_log_and_the_past_hold_for_every_zone() {
     let (memory, mut distributor) = (global(), Distributor::new(CLASS));

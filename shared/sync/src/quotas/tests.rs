@@ -3,7 +3,7 @@
 use super::*;
 
 const SECOND: u64 = 1000;
-/// The beginning of a window.
+/// The start time of a quota window, in milliseconds since 1970.
 const START: u64 = 1_800_000_000_000;
 
 fn ask(requests: u32, want: u32) -> QuotaAsk {
@@ -82,7 +82,7 @@ fn a_zone_that_floods_leaves_others_their_part() {
         take(&mut ledger, now, "calm", with(0, 10_000));
         assert_eq!(take(&mut ledger, now, zone, with(1000, 10_000)).granted, want);
     }
-    // A zone that has not asked for a second loses its reserve.
+    // No quota is reserved any more for a zone that has not asked for one second.
     let later = START + 6 * SECOND;
     assert_eq!(take(&mut ledger, later, "flood", with(1000, 10_000)).granted, 100);
 }

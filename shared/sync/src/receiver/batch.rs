@@ -1,19 +1,24 @@
-//! Turns a complete set of received changes into store operations: ops of the durable tier, observations, and pending deletions.
+//! Turns the changes that were received from a peer into operations on the durable store, updates of the in-memory (observed) resources,
+//! and pending deletions.
 //!
 //! The result is a [`Batch`], which is computed without I/O. It touches only resources that belong to the peer. Upserts come first and
 //! deletions last. Resources that are already stored unchanged are left out.
 //!
-//! **Resources that are missing from a first set.** They are deleted at once if the peer is *proven*: its store has the same history id as
-//! before, and its revision did not decrease. A stock peer, a global restored from a backup, or a zone that lost its disk is not proven, so
-//! its deletions stay pending and are reported.
+//! **Resources that are missing from a first set**, the complete set of a kind with which a stream begins. They are deleted at once if the
+//! peer is *proven* to have lost no data: its store has the same history id as before, and its revision did not decrease. An unmodified
+//! Kuma peer, a global restored from a backup, or a zone that lost its disk is not proven. Deletions for such a peer stay pending and are
+//! reported.
 //!
-//! A pending deletion is dropped if the resource returns. It is carried out when the peer deletes the resource by name, or when a proven peer's first
-//! set lacks it too. Most are also carried out after a grace period: 60 s at the global, and 10 min in a zone. The operator must confirm the deletion
-//! of root kinds, and of more than a fifth of a kind. In a zone, the operator must also confirm all deletions if the global has another history.
+//! A pending deletion is cancelled if the peer sends the resource again. It is carried out when the peer deletes the resource by name, or
+//! when the resource is also missing from the initial sync of a peer that has provably lost no data. Most pending deletions are also
+//! carried out after a grace period: 60 s at the global, and 10 min in a zone. The operator must confirm deletions of the kinds in
+//! `ROOT_KINDS`, and deletions of more than a fifth of a kind's resources. In a zone, the operator must also confirm all deletions if the
+//! global's history id has changed.
 //!
-//! While any deletion is pending, the peer does not count as proven. The zone's recorded global revision does not advance, no stream resumes,
-//! and later streams are not trusted either. Kinds of the observed tier have no pending deletions, because the zone's set always applies. The
-//! property test is `nothing_goes_early_and_nothing_that_returned_goes`.
+//! While any deletion is pending, the receiver assumes that the peer may have lost data, on this stream and on later ones. The zone's
+//! recorded global revision does not advance, and no stream resumes. Kinds that are kept only in memory (the observed tier) have no pending
+//! deletions, because the set that the zone sends always replaces them. The property test is
+//! `nothing_goes_early_and_nothing_that_returned_goes`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,19 +33,20 @@ use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, Put, observed::
 use super::pending::{OfKind, Pending};
 use crate::scope::{KEPT_PREFIX, Site};
 
-/// Kinds that need extra protection. If such a resource is missing from the first set of a peer that may have lost data, the end of a grace
-/// period does not delete it.
+/// Kinds whose resources are never deleted just because a grace period has ended. This applies when such a resource is missing from the
+/// initial sync of a peer that may have lost data.
 const ROOT_KINDS: [Kind; 4] = [Kind::Mesh, Kind::MeshIdentity, Kind::MeshTrust, Kind::Secret];
-/// Limit for automatic deletions. If the first set of a peer that may have lost data lacks more than one fifth of a kind's resources, the
-/// operator must confirm the deletions.
+/// Limit for automatic deletions. If the initial sync of a peer that may have lost data lacks more than one fifth of a kind's stored
+/// resources, the operator must confirm the deletions.
 const HOLD_FRACTION: usize = 5;
 
-/// The trigger that carries out a pending deletion, unless the resource returns first.
+/// The event that a pending deletion waits for. The deletion is cancelled if the peer sends the resource again before that event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// The deletion is carried out when the grace period ends.
     Grace,
-    /// The deletion is carried out when the operator confirms it, or when the peer proves that it still has the same store as before.
+    /// The deletion is carried out when the operator confirms it. It is also carried out when the peer reconnects and proves that it has
+    /// lost no data: its history id is unchanged, and its revision has not decreased.
     Operator,
     /// The deletion is carried out only when the operator confirms it, because the peer's store has a different history id than before. An
     /// unchanged cluster id proves nothing here, because a global that is restored from a backup keeps its cluster id.
@@ -57,17 +63,18 @@ pub struct PendingDeletions {
 /// The changes to store for one or more responses of the peer.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Batch {
-    /// Ops of the durable tier: upserts, then deletions.
+    /// Operations on the durable store: first the upserts, then the deletions.
     pub ops: Vec<Op>,
     pub observations: Vec<Observation>,
-    /// The global's revision that a zone records with this batch, if the revision is new. While deletions are pending, this may be a
-    /// placeholder with an invalid history id, so that the next stream does not trust the global either.
+    /// In a zone: the global's revision to record with this batch, if it is new. While deletions are pending, it may be a placeholder with
+    /// an invalid history id. The next stream then also assumes that the global may have lost data.
     pub global: Option<GlobalRevision>,
-    /// The revision of the peer's store that this batch completes. It is set only if the peer reports progress and no deletion is pending.
+    /// The revision of the peer's store up to which all changes are stored once this batch is stored. It is set only if the peer sends
+    /// progress markers and no deletion is pending.
     pub peer: Option<GlobalRevision>,
-    /// The pending deletions of each kind whose first set is in this batch.
+    /// The pending deletions, for each kind whose initial complete set of resources is in this batch.
     pub deletions: BTreeMap<Kind, PendingDeletions>,
-    /// The keys that the peer's responses mentioned.
+    /// The keys of the resources that the peer sent or removed in these responses.
     pub mentioned: BTreeSet<ResourceKey>,
 }
 
@@ -83,7 +90,8 @@ impl Batch {
     }
 }
 
-/// Builds the batch. It also records in `pending` which resources are refused here, and which response each key came from.
+/// Builds the batch to store from the received changes in `pending`. It also records in `pending` which resources this end rejects, and
+/// which response contained each resource.
 pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known: Option<GlobalRevision>) -> Batch {
     let trusted = match (known, pending.global) {
         (Some(known), Some(at)) => known.history == at.history && at.revision >= known.revision,
@@ -153,7 +161,8 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
     batch
 }
 
-/// Returns the deletions that a first set implies, in two groups: the deletions to carry out now, and the pending ones.
+/// Returns the deletions of the stored resources that are missing from the peer's complete set of a kind. They come in two groups: the
+/// deletions to carry out now, and the pending ones.
 fn implied(
     kind: Kind,
     of_kind: &OfKind,

@@ -40,12 +40,12 @@ pub use batch::{Batch, PendingDeletions, Wait};
 
 use pending::{COST, Pending, Upsert, nack_text};
 
-/// Maximum bytes that may wait for a marker or for the store. Above this, reading from the stream is paused. The first sets of all kinds fit into it.
+/// Reading pauses when this many received bytes wait for a progress marker or for the store. An initial sync of all kinds fits in.
 const MAX_WAITING: usize = 64 * 1024 * 1024;
-/// Maximum bytes without a progress marker. More is a protocol error.
+/// Maximum bytes that a peer may send without a progress marker. More is a protocol error.
 const MAX_UNMARKED: usize = 4 * MAX_WAITING;
-/// A history id that no peer can have. It replaces the recorded history id of a peer whose revision has decreased, while deletions are
-/// pending. The peer then cannot prove that it has lost no data.
+/// A history id that no real store has. While deletions are pending, it replaces the recorded history id of a peer whose revision has
+/// decreased. The ids then never match, so the peer still counts as one that may have lost data.
 const UNPROVEN: HistoryId = HistoryId(0);
 /// Maximum number of refused resources that are remembered per kind. Exceeding it can only cause a needless resync of the kind.
 const MAX_TAINTED: usize = 4096;
@@ -58,7 +58,7 @@ pub enum Event {
     /// The stream is open.
     Start,
     Response(DeltaDiscoveryResponse),
-    /// The last batch was stored, except for what the store refused.
+    /// The last batch was stored, except for the resources that the store rejected.
     Stored {
         refused: Vec<(ResourceKey, String)>,
     },
@@ -110,7 +110,7 @@ pub enum Report {
         kind: Kind,
         deletions: PendingDeletions,
     },
-    /// This many resources were sent under another zone's name, and corrected.
+    /// The number of received resources that named another zone than the one that sent them. Their zone name was corrected.
     Rewritten(usize),
     /// The peer has sent everything up to this revision.
     UpTo(GlobalRevision),
@@ -134,7 +134,7 @@ pub struct Config {
     /// Whether the peer announced that it sends progress markers.
     pub progress: bool,
     /// The history id and revision that the peer's store had when last seen. If the history id is unchanged and the revision has not
-    /// decreased, resources that are missing from a first set are deleted at once.
+    /// decreased, the peer has lost no data. Stored resources that are missing from its initial sync are then deleted at once.
     pub known: Option<GlobalRevision>,
 }
 
@@ -144,25 +144,25 @@ pub struct Receiver {
     config: Config,
     /// Whether the first response of each type has arrived.
     first_seen: BTreeMap<Kind, bool>,
-    /// The changes that were received since the last marker.
+    /// The changes that were received since the last progress marker. They are not stored until the next marker arrives.
     open: Pending,
-    /// Complete changes that wait until the store is free.
+    /// Received changes that are ready to be stored. They wait here until the previous batch has been stored.
     ready: Pending,
     /// The batch that is being stored, with the ACKs and NACKs to send afterwards.
     storing: Option<Storing>,
     deletions: BTreeMap<Kind, PendingDeletions>,
-    /// In a zone: the global's cluster id that was stored here when the stream began. `cluster_id_named` tells whether the global has sent
-    /// a cluster id on this stream.
+    /// In a zone: the global's cluster id, as the zone had it stored when the stream began. The next field, `cluster_id_named`, tells
+    /// whether the global has sent a cluster id on this stream.
     cluster_id: Option<String>,
     cluster_id_named: bool,
-    /// Digests of the peer's content that is stored here.
+    /// Digests of the resources that this end has stored from the peer.
     tally: StoredDigests,
-    /// Names on the wire of resources that are refused at present. Digests of their kinds cannot be compared.
+    /// The wire names of the resources that this end currently rejects. A kind with such resources is skipped when digests are compared.
     tainted: BTreeMap<Kind, BTreeSet<String>>,
-    /// Kinds that were requested again because their digests differed, and that do not match yet. They are not requested a third time,
-    /// because that would not help.
+    /// Kinds whose complete set was requested again because their digests differed from the peer's, and whose digests do not match yet.
+    /// They are not requested a third time, because that would not help.
     repaired: BTreeSet<Kind>,
-    /// The kinds in `repaired` whose complete set has not begun yet.
+    /// Kinds whose complete set was requested again after a digest mismatch, and has not started to arrive yet.
     asked: BTreeSet<Kind>,
     closed: bool,
 }
@@ -195,7 +195,7 @@ impl Receiver {
         }
     }
 
-    /// Takes over digests that are kept across streams, so that they need not be computed from scratch.
+    /// Starts with the digests from an earlier stream, so that they need not be computed from scratch.
     #[must_use]
     pub fn with_tally(mut self, tally: StoredDigests) -> Self {
         self.tally = tally;
@@ -258,8 +258,8 @@ impl Receiver {
         &self.deletions
     }
 
-    /// Whether the global has sent the same cluster id as before. A stock global reports no history id, but it gets a new cluster id when
-    /// it loses its store. So an unchanged cluster id shows that it still has its store.
+    /// Whether the global has sent the same cluster id as before. A Kuma global reports no history id, but it gets a new cluster id when it
+    /// loses its store. So an unchanged cluster id shows that the global has not lost its store.
     fn is_the_same_global(&self, catalog: &Catalog) -> bool {
         matches!(self.config.site, Site::Zone)
             && self.cluster_id_named
@@ -267,7 +267,7 @@ impl Receiver {
             && self.cluster_id == cluster_id(catalog)
     }
 
-    /// Carries out the selected pending deletions, except for resources that the peer has mentioned since.
+    /// Carries out the pending deletions that `which` selects. It skips resources that the peer has sent or removed in the meantime.
     fn remove_pending(&mut self, which: impl Fn(&PendingDeletions, &ResourceKey) -> bool) {
         for deletions in self.deletions.values() {
             for key in deletions.keys.iter().filter(|k| which(deletions, k) && !self.open.mentions(k)) {
@@ -298,7 +298,7 @@ impl Receiver {
         }
     }
 
-    /// Sends one subscription request for each type that the peer supports. The request for markers comes last, and marks the end.
+    /// Subscribes to each type that the peer supports. The subscription to progress markers comes last, to mark the end of the list.
     fn subscribe(&self, out: &mut Vec<Action>) {
         let known = self
             .config
@@ -425,8 +425,8 @@ impl Receiver {
         for resource in response.resources {
             let any = resource.resource.ok_or_else(|| protocol(&resource.name, &"no resource in it"))?;
             pending.bytes += COST + resource.name.len() + any.value.len();
-            // Derives a key from the name in the response. It is used only for a rejected resource whose body has no usable key, so that
-            // the stored copy of that resource is not deleted as missing.
+            // Parses the resource's key from its name in the response. This is the fallback for a rejected resource whose body has no
+            // usable key. Without a key, the resource would count as missing from the peer's set, and its stored copy would be deleted.
             let named = || {
                 wire::parse_kds_name(kind, &resource.name)
                     .and_then(|key| self.config.site.received_key(key))
@@ -473,7 +473,7 @@ impl Receiver {
         Ok(pending)
     }
 
-    /// Hands out the next batch, if one is complete and none is being stored.
+    /// Emits the next batch to store, if received changes are ready and no other batch is being stored.
     fn release(&mut self, catalog: &Catalog, out: &mut Vec<Action>) {
         if self.storing.is_some() || self.ready.is_empty() {
             return;
@@ -505,8 +505,8 @@ impl Receiver {
         }
     }
 
-    /// Updates the recorded history id and revision of the peer's store, for this stream and the next one. The peer's values are not
-    /// recorded while deletions are pending. Otherwise the next stream would trust the peer and carry out all those deletions.
+    /// Records the history id and revision of the peer's store, for this stream and the next. It does not while deletions are pending, or
+    /// the next stream would conclude that the peer has lost no data, and would carry out those deletions.
     fn update_known_peer(&mut self, batch: &mut Batch) {
         let Some(at) = batch.peer else { return };
         if self.deletions.values().all(|deletions| deletions.keys.is_empty()) {
@@ -526,7 +526,7 @@ impl Receiver {
         }
     }
 
-    /// A pending deletion is dropped when the resource is sent again, deleted by name, or no longer there.
+    /// Cancels the pending deletion of each resource that the peer has sent again or deleted by name, or that is no longer stored.
     fn drop_returned(&mut self, batch: &Batch, catalog: &Catalog, out: &mut Vec<Action>) {
         for (kind, deletions) in &mut self.deletions {
             let before = deletions.keys.len();
@@ -590,7 +590,7 @@ impl Receiver {
     }
 }
 
-/// The global's id, as it syncs it to zones.
+/// Returns the cluster id from the Config resource that the global syncs to its zones.
 fn cluster_id(catalog: &Catalog) -> Option<String> {
     let key = ResourceKey::new(Kind::Config, "", CLUSTER_ID).ok()?;
     Some(catalog.get(&key)?.spec::<ConfigSpec>().ok()?.config)

@@ -8,7 +8,7 @@ use ursa_state::GlobalRevision;
 
 use crate::{PROGRESS_TYPE_URL, digest::Hash};
 
-/// Minimum size in bytes that is counted for each response, resource or removal.
+/// Bytes of overhead that each response, resource and removal adds to the size of the changes that wait to be stored.
 pub(super) const COST: usize = 256;
 
 /// Maximum number of resources that one NACK names.
@@ -21,7 +21,7 @@ const MAX_REASON: usize = 512;
 pub(super) struct Upsert {
     pub(super) incoming: Incoming,
     pub(super) wire_name: String,
-    /// The index of the ACK or NACK that is due for the response which contained this resource.
+    /// The response that contained this resource, as an index into the list of ACKs and NACKs to send (`Pending::answers`).
     pub(super) answer: usize,
 }
 
@@ -30,7 +30,7 @@ pub(super) struct Upsert {
 pub(super) struct Answer {
     pub(super) type_url: String,
     pub(super) nonce: String,
-    /// Whether the response began a complete set.
+    /// Whether the response is the first part of a complete set of its kind, and not an incremental update.
     pub(super) full: bool,
     /// The wire names of the resources that the response removed, and of the upserts that could be decoded.
     pub(super) named: Vec<String>,
@@ -55,9 +55,9 @@ pub(super) struct OfKind {
 pub(super) struct Pending {
     pub(super) kinds: BTreeMap<Kind, OfKind>,
     pub(super) answers: Vec<Answer>,
-    /// The global revision that these changes complete. A progress marker sets it.
+    /// The peer's revision up to which all changes have been received. It comes from a progress marker.
     pub(super) global: Option<GlobalRevision>,
-    /// The digests that must match once these changes are stored. A progress marker sets them.
+    /// The peer's digests by kind, from a progress marker. The local digests must match them once these changes are stored.
     pub(super) digests: BTreeMap<Kind, Hash>,
     pub(super) bytes: usize,
 }

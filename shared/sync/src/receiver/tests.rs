@@ -129,7 +129,7 @@ fn delete_keys(batch: &Batch) -> Vec<&str> {
         .collect()
 }
 
-/// Stores what a batch contains, as the surrounding loop does.
+/// Writes a batch to the test store, as the I/O loop in `driver` does.
 fn store(memory: &Memory, batch: &Batch) {
     if !batch.ops.is_empty() || batch.global.is_some() {
         memory.change(each(batch.ops.clone(), batch.global));
@@ -225,7 +225,7 @@ fn with_markers_nothing_is_released_before_the_marker() {
         [("Mesh", "1"), ("MeshZoneAddress", "2"), (PROGRESS_TYPE_URL, "3")]
     );
     assert_eq!(memory.view().global(), Some(at(5)));
-    // Every change was filtered out: only the revision advances.
+    // A marker without any changes before it, as when the sender has filtered out all changes. Only the recorded revision advances.
     let idle = batch(&receiver.handle(marker(6, "4"), &memory.catalog())).unwrap();
     assert_eq!((idle.ops.len(), idle.global), (0, Some(at(6))));
     store(&memory, &idle);
@@ -297,7 +297,7 @@ fn a_zone_touches_nothing_but_its_own_at_the_global() {
     );
     let by_west = labels_of(&[(ORIGIN, "zone"), (ZONE, "west")]);
     memory.put_with(key(Kind::MeshZoneAddress, "default", "west-policy"), by_west, json!({}));
-    // A resource that the operator made belongs to the operator, even with the zone's label.
+    // A resource that was created at the global does not belong to zone east, even though it has east's zone label.
     let marked = labels_of(&[(ORIGIN, "global"), (ZONE, "east")]);
     memory.put_with(key(Kind::MeshZoneAddress, "default", "marked"), marked, json!({}));
     let mut receiver = receiver(global_site(), false, None);
@@ -336,7 +336,8 @@ fn a_zone_touches_nothing_but_its_own_at_the_global() {
     );
 }
 
-/// Simulates `kumactl apply` of an export from the global to which the zone was connected before.
+/// A zone may replace a resource at the global that has its zone label. Such resources exist after `kumactl apply` of an export from the
+/// zone's previous global.
 #[test]
 fn a_zone_takes_over_what_was_imported_of_it() {
     let memory = Memory::new(Role::Global, 1);

@@ -10,7 +10,7 @@ use super::ledger::Ledger;
 use crate::net::Peers;
 use crate::raft::ServerMetrics;
 
-/// Runs until the Raft core or the state machine ends.
+/// Keeps the member list in `peers` up to date, until the Raft core or the state machine stops.
 pub(crate) async fn run(mut members: ServerMetrics, mut views: watch::Receiver<View>, peers: Peers) {
     let mut known = None;
     loop {

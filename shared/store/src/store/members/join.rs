@@ -13,7 +13,8 @@ use crate::net::{ConnectionClass, Peers, wire};
 const ANSWER: Duration = Duration::from_secs(10);
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-/// Returns `true` once this node may join, or `false` if it was cancelled first.
+/// Asks the other members to admit this node with the join token. Returns `true` once this node is admitted, or `false` if `cancel` is
+/// cancelled first.
 ///
 /// # Errors
 /// The reason why the group permanently refuses this node.

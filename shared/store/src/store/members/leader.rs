@@ -23,7 +23,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// Interval at which the leader checks which members have responded.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Why this node did not make a change.
+/// Why this node did not make a requested membership change.
 enum NotDone {
     Objected(Objection),
     Leader(Option<u64>),
@@ -40,7 +40,8 @@ impl From<Error> for NotDone {
     fn from(error: Error) -> Self {
         match error {
             Error::NotLeader { leader, .. } => Self::Leader(leader),
-            // The caller may retry other errors, such as a concurrent change of the ledger by another node.
+            // The caller may retry after any other error, for example after another node has changed the stored record of members
+            // (`Ledger`) at the same time.
             error => Self::Now(error.to_string()),
         }
     }
@@ -57,7 +58,7 @@ impl From<Failed> for NotDone {
 }
 
 impl Store {
-    /// Makes a change that an operator requested, if this node leads.
+    /// Makes a membership change that an operator requested, if this node is the leader.
     pub(crate) async fn carry_out(&self, wanted: &MemberChange, deadline: Deadline) -> MemberAnswer {
         let doing = Box::pin(async {
             let _turn = self.inner.changing.lock().await;
@@ -106,7 +107,7 @@ impl Store {
         }
     }
 
-    /// Returns the state of the group. Only members that responded after `asked` count as answering.
+    /// Returns the state of the Raft group. A member is in the `answering` set only if it has responded after the time `asked`.
     fn group_state_since(&self, asked: Instant) -> GroupState {
         let mut group_state = members::group_state(&self.inner.raft, asked.elapsed());
         // The log may have no address for a node that was once the only member of the group. Take its address from the configuration.
@@ -119,7 +120,7 @@ impl Store {
         group_state
     }
 
-    /// The state of the group, without regard to which members answer.
+    /// Returns the state of the Raft group, for callers that do not need to know which members currently respond.
     fn group_state(&self) -> GroupState {
         self.group_state_since(Instant::now())
     }
@@ -178,8 +179,8 @@ impl Store {
         let mut ledger = self.ledger().await?;
         let (address, new) = ledger.take(node, token, folder, Timestamp::now())?;
         let group_state = self.group_state();
-        // The feature level is up to date here. The ledger was read after a read barrier, and the level cannot be raised during a
-        // membership change.
+        // The feature level is up to date here, because `self.ledger()` has waited for a read barrier, and the level cannot be raised
+        // during a membership change.
         let level = self.feature_level();
         if !levels.know(level) {
             let Levels { min, max } = levels;
@@ -211,7 +212,8 @@ impl Store {
             return Err(Objection::NoMember { node }.into());
         }
         let raft = &self.inner.raft;
-        // The node must catch up to this fixed index. New entries do not move the target, so a node can catch up even in a busy group.
+        // The learner must catch up to the index that is the end of the log now. Later entries do not move this target, so the learner can
+        // reach it even while many writes arrive.
         let mark = group_state.last;
         let enough = Deadline::after(deadline.remaining() * 3 / 4);
         if !group_state.voters.contains(&node) && !members::caught_up(raft, node, mark, enough).await {
@@ -306,7 +308,7 @@ impl Store {
         }
     }
 
-    /// Records in the ledger that `node` has left. Call it before the node is removed from the Raft membership.
+    /// Adds `node` to the stored list of nodes that have left the group. Call it before the node is removed from the Raft membership.
     async fn record_left(&self, node: u64) -> Result<(), NotDone> {
         let mut ledger = self.ledger().await?;
         let invited = ledger.invited.remove(&node).is_some();

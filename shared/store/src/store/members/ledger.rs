@@ -1,6 +1,6 @@
-//! The ledger of the group: who was given a join token, and who has left. It is stored as a resource that no API shows, so it is replicated
-//! and included in snapshots, backups and histories. Only the digest of a token is stored. The id of a node that has left is never deleted
-//! from the ledger.
+//! The ledger: the Raft group's record of which nodes were given a join token, and which nodes have left. It is stored as a resource that
+//! no API shows, so it is replicated and included in snapshots, backups and the revision history. Only the digest of a token is stored. The
+//! id of a node that has left is never deleted from the ledger.
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -13,12 +13,12 @@ use super::Objection;
 use crate::error::Error;
 use crate::store::Store;
 
-/// Name of the resource that stores the ledger.
+/// Name of the resource that stores the `Ledger`, the record of join tokens and removed nodes.
 pub(crate) const NAME: &str = "ursa-members";
 /// How long a used or expired join token is remembered, in milliseconds. A node that presents such a token then gets a precise error.
 const REMEMBERED_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
-/// A join token.
+/// The stored record of a join token that was issued for a new node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Invitation {
     digest: String,
@@ -87,7 +87,8 @@ impl Ledger {
         (token, until)
     }
 
-    /// Uses the token of a node that joins with this data folder. Returns the node's address, and `true` if the token was not used before.
+    /// Redeems the join token of `node`, whose data folder has the id `folder`. Returns the node's address, and `true` if the token was not
+    /// used before.
     ///
     /// # Errors
     /// The reason why the node may not join.

@@ -38,7 +38,7 @@ use crate::net::{ConnectionClass, wire};
 /// Minimum and maximum backoff before a request is sent again while there is no leader.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(300));
 
-/// A change that an operator requests.
+/// A membership change that an operator requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
 pub enum MemberChange {
@@ -53,7 +53,7 @@ pub enum MemberChange {
     /// Make a learner a voter once it has caught up.
     Promote {
         node: u64,
-        /// A voter that leaves in the same step, so that the number of voters never drops.
+        /// An existing voter that the promoted node replaces. It leaves in the same step, so that the number of voters never drops.
         #[serde(default)]
         instead_of: Option<u64>,
     },
@@ -65,7 +65,7 @@ pub enum MemberChange {
     Transfer { to: Option<u64> },
 }
 
-/// Result of a change.
+/// Result of a successful membership change.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "done", rename_all = "snake_case")]
 pub enum MemberDone {
@@ -85,7 +85,7 @@ pub enum MemberDone {
     },
 }
 
-/// Leaves out the join token, which is a secret.
+/// The debug output omits the join token, which is a secret.
 impl std::fmt::Debug for MemberDone {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
@@ -178,13 +178,13 @@ pub(crate) struct Newcomer {
     pub(crate) levels: Levels,
 }
 
-/// A request from one node to another.
+/// A membership request from one node to another.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
 pub(crate) enum MemberCall {
     Change {
         wanted: MemberChange,
-        /// Milliseconds for which the caller waits.
+        /// How long the calling node waits for the response, in milliseconds.
         wait_ms: u64,
     },
     /// A join request from a node that is not a member yet.
@@ -213,7 +213,8 @@ pub(crate) enum MemberAnswer {
 }
 
 impl Store {
-    /// Returns the configured members, except those that have left the group. Returns `None` if the ledger cannot be read now.
+    /// Returns `members` without the nodes that have left the Raft group. Returns `None` if the stored list of those nodes cannot be read
+    /// now.
     pub(crate) async fn without_left(&self, members: &BTreeMap<u64, String>) -> Option<BTreeMap<u64, String>> {
         let ledger = Ledger::of(&self.read().await.ok()?).ok()?;
         let members = members.iter().filter(|(id, _)| !ledger.left().contains(id));

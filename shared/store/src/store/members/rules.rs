@@ -80,7 +80,7 @@ pub(super) fn without(group_state: &GroupState, node: u64) -> Result<BTreeSet<u6
     Ok(voters)
 }
 
-/// Whether the group keeps its quorum while `node` moves to another address.
+/// Checks that the group keeps its quorum while `node` is unreachable because it moves to another address.
 ///
 /// # Errors
 /// [`Objection::LosesQuorum`].

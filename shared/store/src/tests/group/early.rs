@@ -74,8 +74,8 @@ async fn a_deposed_leader_that_does_not_know_it_commits_nothing() {
     group.level().await;
 }
 
-/// The leader must first apply every entry that it has announced as committed, and only then compute a write. Raft sends the commit index
-/// to the followers before the leader records it on its own disk, which may be stalled.
+/// The leader must apply every entry that it has announced as committed before it computes a write from its view. This is not automatic:
+/// Raft sends the commit index to the followers before the leader records that index on its own disk, which may be stalled.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_decided_before_what_followers_may_show_is_applied() {
     let group = Group::of_three().await;

@@ -89,13 +89,14 @@ async fn an_isolated_leader_is_replaced_and_takes_nothing() {
     .await;
     group.isolate(old, None);
     assert_eq!(value(&alone.read().await.unwrap(), "a"), Some(2));
-    // The store repeated the write until the links were restored.
+    // The store has retried the pending write until the links were restored, so the write succeeds.
     unsure.await.unwrap().unwrap();
     group.level().await;
     assert_eq!(value(&alone.view(), "unsure"), Some(1));
 }
 
-/// Cuts the leader's links to both others in the same way, until another node leads and accepts a write. Returns how long that took.
+/// Applies the fault `cut` to the links from the leader to both followers. Waits until another node is the leader and accepts a write, and
+/// returns how long that took.
 async fn replace_the_leader(group: &Group, cut: Cut, n: u64) -> Duration {
     let old = group.leader().await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
@@ -128,8 +129,8 @@ async fn a_leader_that_hears_nothing_is_muted_and_replaced() {
     }
 }
 
-/// A leader that gets responses only to hello calls is muted: it stops acting as leader. It must stay muted until the other nodes have had
-/// time to elect a new leader. In this test, its leadership transfer requests are lost.
+/// The leader gets responses to its `Hello` requests, but not to its append requests. Its leadership transfer requests are lost too. It
+/// must stop sending Raft messages for long enough that the other nodes elect a new leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_hears_only_hellos_is_replaced() {
     let group = Group::of_three_with(timings()).await;
@@ -139,8 +140,8 @@ async fn a_leader_that_hears_only_hellos_is_replaced() {
     }
 }
 
-/// The leader has lost its quorum and stopped acting as leader. Of the two connected nodes it has the longer log, so only it can be
-/// elected. It must become leader again, even though the responses to its calls arrive late.
+/// A leader has lost its quorum and stopped acting as leader. Later only one follower is reachable, and that follower has a shorter log, so
+/// only the old leader can be elected. The old leader must lead again, even though the responses to its requests arrive late.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_muted_leader_with_the_longest_log_leads_again() {
     let mut group = Group::new(3, timings());
@@ -177,7 +178,8 @@ async fn a_muted_leader_with_the_longest_log_leads_again() {
     group.level().await;
 }
 
-/// The leader has applied the write, so the caller must not be told that nothing was changed.
+/// The leader applies a forwarded write, but its response is invalid. The caller must be told that the outcome is unknown, and not that
+/// nothing was changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_answer_that_does_not_count_leaves_the_outcome_unknown() {
     let mut group = Group::new(3, patient());

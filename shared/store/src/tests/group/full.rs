@@ -13,7 +13,7 @@ use crate::testing::changeset;
 
 /// The simulated disk accepts all writes.
 const WELL: u8 = 0;
-/// The disk accepts only writes to preallocated space.
+/// The simulated disk is full. It accepts only writes to preallocated space.
 const FULL: u8 = 1;
 const READ_ONLY: u8 = 2;
 
@@ -88,7 +88,8 @@ impl Disks {
     }
 }
 
-/// Puts the leader's disk into the state `takes`, and checks that every write through the other nodes still succeeds.
+/// Makes the leader's disk refuse writes in the mode `takes`, such as `FULL`. Checks that every write through the other nodes still
+/// succeeds.
 async fn the_leaders_disk(takes: u8) {
     let disks = Disks::new().await;
     let group = &disks.group;
@@ -131,7 +132,7 @@ async fn a_leader_whose_disk_is_read_only_is_replaced() {
     the_leaders_disk(READ_ONLY).await;
 }
 
-/// A follower with a full disk still votes, hears the leader and answers calls.
+/// A follower with a full disk still votes, receives the leader's messages and responds to requests.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_disk_is_full_stays_part_of_the_group() {
     let disks = Disks::new().await;

@@ -119,13 +119,13 @@ async fn a_node_joins_catches_up_votes_and_another_leaves() {
     }
     group.has_left(leaves).await;
     group.node(leaves).kill().await;
-    // The new node's vote counts: with one more node down, two of three voters are left.
+    // Kill one of the three voters. The write then succeeds only if the new node counts towards the majority.
     group.node(follower).kill().await;
     write(group.store(new), "a", 51).await.unwrap();
     group.node(follower).start().await.unwrap();
     group.level().await;
 
-    // A removed node is refused: with its old folder, with an empty folder, and with a token.
+    // A removed node must be rejected in three cases: with its old data folder, with an empty folder, and with a join token.
     group.node(leaves).start().await.unwrap();
     group.has_left(leaves).await;
     group.node(leaves).kill().await;
@@ -152,12 +152,12 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
         assert!(!group.store(new).status().admitted);
         group.node(new).kill().await;
     };
-    // The node was not invited.
+    // The group has issued no join token for this node, so it rejects the node.
     refused(&mut group, "4.abc", "an administrator adds it first").await;
     // A token of another node and a guessed token are both refused.
     group.invite(1, new).await;
     refused(&mut group, "4.abc", "not the one that node 4 was given last").await;
-    // An expired token.
+    // An expired join token is rejected.
     let short = MemberChange::Invite {
         node: Some(new),
         address: group.nodes[&new].address.to_string(),
@@ -173,7 +173,7 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     refused(&mut group, &token, "was valid until").await;
     assert_eq!(group.voters(1), [1, 2, 3]);
     assert!(!group.store(1).status().members.contains_key(&new));
-    // A token that was already used still admits a node with the same data folder after a restart. It admits no node with another folder.
+    // A join token that was already used works again for a restarted node with the same data folder. It does not work with another folder.
     group.join(3, new).await;
     group.node(new).kill().await;
     group.node(new).start().await.unwrap();
@@ -195,7 +195,8 @@ async fn a_token_lets_one_node_in_once_and_says_why_it_does_not() {
     lose(&group.folder(new));
     group.node(new).start().await.unwrap();
     let text = stopped(&group.nodes[&new]).await;
-    // Either error is possible, because the members still call the node with its old folder id, and that call may arrive first.
+    // Either error is possible. The group rejects the node's used join token, but a request from a member that expects the node's old data
+    // folder may reach the node first.
     assert!(text.contains("was used already") || text.contains("another data folder"), "{text}");
     // Invalid invitations are refused.
     let invite = |node, address: &str, valid_ms| MemberChange::Invite {
@@ -286,7 +287,7 @@ async fn a_dead_node_is_replaced_in_one_step_and_learns_of_it() {
     expected.sort_unstable();
     group.level().await;
     assert_eq!(group.voters(alive), expected);
-    // The group is complete again, so one more node may fail.
+    // The failed voter has been replaced, so the group tolerates the failure of another node.
     group.node(leader).kill().await;
     write(group.store(new), "a", 2).await.unwrap();
     group.node(leader).start().await.unwrap();
@@ -438,7 +439,8 @@ async fn streams_to_a_node_that_leaves_are_cut() {
     assert!(polled.is_none(), "{polled:?}");
 }
 
-/// Callers must get an error when the store closes, instead of retrying and then reporting that the other node does not answer.
+/// When the store closes during a membership change, the caller must get an error that says so. The store must not keep retrying and then
+/// report that another node does not respond.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_that_closes_says_so_to_whoever_changes_the_members() {
     let mut group = Group::of_three().await;
@@ -453,8 +455,8 @@ async fn a_store_that_closes_says_so_to_whoever_changes_the_members() {
     assert!(matches!(answer, Err(MemberError::Store(_))), "{answer:?}");
 }
 
-/// The leader loses its data folder and tries to join again, while the members still redirect to it as leader. It must not follow that
-/// redirect to itself and report that a second process uses its id.
+/// The leader loses its data folder and tries to join again with its old token. The other members still redirect join requests to its node
+/// id. The node must ignore that redirect, or it would call itself and wrongly report that a second process uses its id.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_lost_its_folder_and_comes_with_its_old_token_is_told_what_is_wrong() {
     let (mut group, new) = Group::with_newcomer(3).await;

@@ -92,7 +92,7 @@ async fn an_address_at_which_another_node_answers() {
     write(group.store(2), "a", 1).await.unwrap();
     let text = problem(group.store(1), 3, |refusal| *refusal == Refusal::OtherNode { asked: 3, is: 2 }).await;
     assert!(text.contains("correct the address of node 3"), "{text}");
-    // Node 1 reaches one of the two others, and both reach it.
+    // Node 1 has a wrong address for node 3, but can still write: it reaches node 2, and both other nodes reach node 1.
     write(group.store(1), "a", 2).await.unwrap();
 }
 
@@ -116,7 +116,8 @@ async fn a_node_of_another_history() {
     group.node(3).kill().await;
     lose(&group.folder(3));
     copy(&second.folder(3), &group.folder(3));
-    // Remove the members' record of node 3's folder, so that only the history id shows the mistake.
+    // Delete what the members have recorded about node 3's data folder. They can then detect the foreign folder only by its different
+    // history id.
     for id in [1, 2] {
         group.node(id).kill().await;
         let peers = group.folder(id).join("peers.json");
@@ -156,7 +157,7 @@ async fn a_wiped_node_takes_no_part() {
         matches!(&error, Error::Stopped(why) if why.contains("another data folder")),
         "{error}"
     );
-    // The wiped node does not vote for the node that missed the write, so no acknowledged write is lost.
+    // The node that lost its data folder must not vote for the node that missed the write. Otherwise the acknowledged write would be lost.
     group.node(leader).kill().await;
     group.node(wiped).kill().await;
     group.node(other).config.propose_timeout = patient().election_max * 9 / 2;
@@ -165,7 +166,7 @@ async fn a_wiped_node_takes_no_part() {
     stopped(group.nodes.get(&wiped).unwrap()).await;
     write(group.store(other), "a", 3).await.unwrap_err();
     assert!(!group.store(other).is_leader() && group.store(other).status().role != crate::Role::Leader);
-    // The other nodes have everything.
+    // The two nodes that kept their data folders still have all acknowledged writes.
     group.node(leader).start().await.unwrap();
     assert_eq!(value(&group.store(other).read().await.unwrap(), "a"), Some(1));
 }
@@ -174,7 +175,7 @@ async fn a_wiped_node_takes_no_part() {
 async fn two_nodes_with_one_id() {
     let group = Group::of_three().await;
     write(group.store(1), "a", 1).await.unwrap();
-    // A second process with a folder of its own.
+    // Start a second process with the id of node 3, but with its own data folder.
     let mut config = group.nodes[&3].config.clone();
     let dir = tempfile::tempdir().unwrap();
     config.data_dir = dir.path().join("fresh");
@@ -191,9 +192,9 @@ async fn two_nodes_with_one_id() {
     let text = stopped(&twin).await;
     assert!(text.contains("node 3 with another data folder"), "{text}");
     twin.kill().await;
-    // The original node continues.
+    // The original node 3 still works.
     write(group.store(3), "a", 2).await.unwrap();
-    // A second process on the same folder.
+    // A second process cannot open the data folder of node 3, because the folder is locked.
     let mut config = group.nodes[&3].config.clone();
     let tasks = ursa_runtime::Tasks::new();
     let error = Store::open(config.clone(), twin.disk.clone(), &tasks).await.unwrap_err();
@@ -239,7 +240,7 @@ async fn a_backup_that_was_started_more_often_than_the_original() {
     group.node(3).kill().await;
     let backup = group.folder(3).with_extension("backup");
     copy(&group.folder(3), &backup);
-    // The original continues and confirms entries that the backup does not have.
+    // Restart node 3 on its original folder, so that it acknowledges log entries that the backup copy does not have.
     group.node(3).start().await.unwrap();
     write(group.store(3), "a", 2).await.unwrap();
     for other in [1, 2] {

@@ -105,7 +105,7 @@ impl Node {
         &self.running.as_ref().unwrap().1
     }
 
-    /// Ends the store as if the process was killed: nothing is handed over, written or closed.
+    /// Stops the store as if its process was killed: it does not transfer leadership, flush data or close the log.
     pub(super) async fn kill(&mut self) {
         if let Some((store, tasks, disk)) = self.running.take() {
             drop(store);
@@ -122,7 +122,8 @@ pub(super) struct Group {
     _dir: TempDir,
 }
 
-/// The default timings, for tests of fail-over. Such a test must accept an election at any time.
+/// Returns the default Raft timings, for tests of fail-over. With these timings, a busy machine can cause an election at any time, and the
+/// test must tolerate that.
 pub(super) fn timings() -> Timings {
     Timings {
         snapshot_every: 1_000_000,
@@ -150,7 +151,7 @@ impl Group {
             let mut config = StoreConfig::new(dir.path().join(id.to_string()), id);
             config.cluster = Some(ClusterConfig::new(members.clone(), ca.tls(id)));
             config.timings = timings;
-            // A test that expects a timeout sets a short one.
+            // Use long timeouts by default. A test that expects a timeout sets a shorter one itself.
             config.propose_timeout = patience::deadline();
             config.read_timeout = patience::deadline();
             let node = Node {
@@ -207,7 +208,7 @@ impl Group {
             .collect()
     }
 
-    /// Cuts or restores the direction from `from` to `to`.
+    /// Injects the fault `cut` into the link from node `from` to node `to`, in that direction only. `None` restores the link.
     fn cut(&self, from: u64, to: u64, cut: Option<Cut>) {
         self.store(from).peers().unwrap().shared.faults.set(to, cut);
     }
@@ -249,7 +250,7 @@ impl Group {
         self.wait("all nodes show the same", || {
             let newest = running.iter().map(|id| self.store(*id).status().applied).max().unwrap();
             let level = running.iter().all(|id| self.store(*id).status().applied == newest);
-            // Compare the content too, because a node may have applied more entries meanwhile.
+            // Compare the content too, because a node may have applied more entries since its applied index was read.
             let same = || {
                 let first = picture(&self.store(running[0]).view());
                 running.iter().all(|id| picture(&self.store(*id).view()) == first)
@@ -297,7 +298,8 @@ impl Group {
     }
 }
 
-/// Moves a folder away. Threads of a killed node may still be writing, and their files end up in the moved folder.
+/// Simulates the loss of a data folder by renaming it. It is not deleted, because threads of a killed node may still be writing files in
+/// it.
 fn lose(folder: &Path) {
     std::fs::rename(folder, folder.with_extension("lost")).unwrap();
 }

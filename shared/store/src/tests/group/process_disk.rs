@@ -22,7 +22,8 @@ impl ProcessDisk {
         Self { disk, killed }
     }
 
-    /// Waits for the changes that are under way, and refuses all later ones.
+    /// Marks the process as killed. Waits for the file operations in progress, and refuses all later attempts to create, rename or remove a
+    /// file.
     pub(super) fn kill(&self) {
         *self.killed.write() = true;
     }

@@ -14,7 +14,7 @@ use crate::{Store, Timings};
 
 const ROUNDS: u64 = 12;
 
-/// A number from the environment, to run other seeds or more rounds.
+/// Returns the number in the environment variable `name`, or `usual` if it is not set. Use the variables to run other seeds or more rounds.
 fn given(name: &str, usual: u64) -> u64 {
     std::env::var(name).map_or(usual, |text| text.parse().unwrap())
 }
@@ -23,7 +23,7 @@ fn given(name: &str, usual: u64) -> u64 {
 /// `acknowledged`.
 async fn writer(name: String, through: Arc<Mutex<Vec<Store>>>, acknowledged: Arc<Mutex<BTreeMap<String, u64>>>, stop: Arc<AtomicBool>) {
     for n in 1.. {
-        // One changeset, sent again through other nodes until it is accepted.
+        // Build the changeset once, and retry it through one node after another until it is accepted.
         let set = set(&name, n);
         for turn in n.. {
             if stop.load(Ordering::Relaxed) {
@@ -107,7 +107,7 @@ async fn nothing_acknowledged_is_lost_over_many_deaths() {
         } else {
             group.isolate(victim, None);
         }
-        // A node that returns must read everything that was acknowledged before the read began.
+        // A linearizable read on a restarted node must return every write that was acknowledged before the read began.
         let floor = acknowledged.lock().clone();
         let view = wait_read(group.store(victim)).await;
         for (name, n) in floor {

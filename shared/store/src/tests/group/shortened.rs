@@ -1,5 +1,5 @@
-//! Tests of a node whose log was truncated while it was down. Its own `confirmed` file or the other members must keep it out of the group.
-//! The other nodes must not be affected.
+//! Tests of a node whose log was truncated while it was down. The node must be kept out of the group, either by the other members or by its
+//! own `confirmed` file, which records the entries that it has acknowledged. The other nodes must not be affected.
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -33,19 +33,19 @@ fn data_end(folder: &Path) -> (PathBuf, usize) {
     }
 }
 
-/// Removes the last records and the preallocated space.
+/// Truncates the log in `folder`: removes its last records and the preallocated space after them.
 fn cut_tail(folder: &Path) {
     let (file, end) = data_end(folder);
     let file = std::fs::OpenOptions::new().write(true).open(file).unwrap();
     file.set_len(end as u64 - 600).unwrap();
 }
 
-/// Removes the newest file with records.
+/// Truncates the log in `folder`: deletes the newest log file that has records.
 fn cut_file(folder: &Path) {
     std::fs::remove_file(data_end(folder).0).unwrap();
 }
 
-/// Three nodes with small log files. Returns the leader, a follower and the third node.
+/// Starts three nodes with small log files. Returns the group, and the ids of the leader and of the two followers.
 async fn with_follower() -> (Group, u64, u64, u64) {
     let mut group = Group::new(3, patient());
     for node in group.nodes.values_mut() {
@@ -141,7 +141,8 @@ async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     super::misuse::copy(&folder, &aside);
     cut_file(&folder);
     std::fs::remove_file(folder.join("confirmed")).unwrap();
-    // The third node restarts and learns what the truncated node had acknowledged. The third node does not have those entries itself.
+    // Restart the node that missed the writes. It learns which entries the node with the truncated log had acknowledged, although it does
+    // not have those entries itself.
     group.node(leader).config.propose_timeout = Duration::from_millis(1);
     group.node(other).config.propose_timeout = patient().election_max * 9 / 2;
     let members = group.node(other).config.cluster.clone().unwrap().members;
@@ -158,13 +159,13 @@ async fn a_node_whose_log_was_cut_gives_no_vote_to_one_that_was_away() {
     assert!(text.contains("its log was cut"), "{text}");
     write(group.store(other), "a", 1000).await.unwrap_err();
     assert!(!group.store(other).is_leader());
-    // Nothing is lost.
+    // No acknowledged write is lost once the old leader is back.
     group.node(leader).start().await.unwrap();
     assert_eq!(value(&group.store(other).read().await.unwrap(), "b"), Some(7));
 }
 
-/// Here only the leader's Raft core knows what the follower acknowledged. The core assumes that a follower never loses entries, and must
-/// not crash when one does.
+/// A follower returns with a truncated log, and only the leader's Raft core remembers which entries the follower had acknowledged. The core
+/// assumes that followers never lose entries, but it must not crash.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_does_not_stop_over_a_follower_that_was_cut() {
     let (mut group, leader, cut_one, other) = with_follower().await;

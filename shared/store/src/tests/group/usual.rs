@@ -71,7 +71,7 @@ async fn answers_keep_their_types_on_the_way_through_the_leader() {
     let large = changeset(1, (0..40_000).map(|n| crate::tests::put(&format!("m{n}"), n)).collect());
     let error = store.propose(large).await.unwrap_err();
     assert!(matches!(error, Error::TooLarge { .. }), "{error}");
-    // Close to the size limit. It passes through the leader and reaches all nodes.
+    // A changeset that is close to the size limit is accepted, and reaches all nodes through the leader.
     let close = changeset(1, (0..10_000).map(|n| crate::tests::put(&format!("m{n}"), n)).collect());
     store.propose(close).await.unwrap();
     group.level().await;
@@ -103,7 +103,7 @@ async fn a_group_of_one_grows_into_three_and_keeps_what_it_has() {
     let history = group.store(1).status().history;
     group.node(1).kill().await;
     group.node(1).config.cluster = cluster;
-    // Empty nodes start first and must not found a group of their own.
+    // The nodes without data start first. They must not create a Raft group of their own.
     for id in [2, 3] {
         group.node(id).config.first_start = FirstStart::WaitToBeAdded;
         group.node(id).start().await.unwrap();
@@ -236,7 +236,8 @@ async fn an_answer_on_an_append_stream_belongs_to_its_call() {
     let group = Group::of_three().await;
     let peers = group.store(1).peers().unwrap();
     let (mut stream, mut given_up) = (AppendStream::default(), 0);
-    // Address each call to a different node that does not exist. The refusal names that node, which identifies the call.
+    // Address each request to a different node id that does not exist. The rejection contains that id, so the test can tell which request a
+    // response belongs to.
     let call = |to| ursa_proto::peer::Call {
         to,
         ..peers.shared.head(2, bytes::Bytes::new())

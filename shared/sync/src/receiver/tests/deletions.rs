@@ -1,4 +1,5 @@
-//! Tests of pending deletions, for resources that are missing from a peer's first set: when they wait, are cancelled, or are carried out.
+//! Tests of pending deletions, for resources that are missing from a peer's initial sync: when the deletions wait, are cancelled, or are
+//! carried out.
 
 use super::*;
 
@@ -126,7 +127,7 @@ fn cluster_id(id: &str) -> Resource {
     resource(Kind::Config, "kuma-cluster-id", &[(ORIGIN, "global")], json!({ "config": id }))
 }
 
-/// Returns a receiver that has received these first sets from a stock peer.
+/// Returns a receiver that has received `sets` as the initial sync from a Kuma peer.
 fn after_first_sets(memory: &Memory, sets: Vec<(&str, Vec<Resource>)>) -> Receiver {
     let mut receiver = receiver(Site::Zone, false, None);
     receiver.handle(Event::Start, &memory.catalog());
@@ -147,7 +148,7 @@ fn a_few_missing_ones_are_removed_after_the_grace_unless_they_return() {
     stored_addresses(&memory, 0..10);
     let mut receiver = after_first_sets(&memory, vec![("MeshZoneAddress", addresses(2..10))]);
     assert_eq!(receiver.deletions()[&Kind::MeshZoneAddress].wait, Wait::Grace);
-    // One of the resources returns.
+    // The peer sends one of the missing resources again.
     receiver.handle(response("MeshZoneAddress", "2", addresses(0..1), &[]), &memory.catalog());
     let removed = batch(&grace_over(&mut receiver, &memory)).unwrap();
     assert_eq!((delete_keys(&removed), put_keys(&removed).len()), (vec!["a1"], 0));
@@ -269,24 +270,25 @@ fn what_is_held_stays_held_over_streams() {
                     "{history} at {revision}"
                 );
                 assert_eq!(batch.peer, None, "no history is remembered");
-                // The peer stays unproven later in the stream, so a requested complete set deletes nothing at once.
+                // The receiver still assumes that the peer may have lost data. So a later progress marker on this stream does not cause any
+                // deletion.
                 assert!(delete_keys(&next_marker(&mut receiver, &memory, 40)).is_empty());
                 assert_ne!(memory.view().global().map(|g| g.history), Some(at(0).history));
             }
             let (mut receiver, _) = stream(&memory, memory.view().global(), 4..10, 41);
             match ending {
-                // All resources return.
+                // The peer sends all missing resources again.
                 0 => {
                     receiver.handle(response("MeshZoneAddress", "3", addresses(0..4), &[]), &memory.catalog());
                 }
-                // The operator confirms.
+                // The operator confirms the pending deletions.
                 1 => {
                     let removed = batch(&receiver.handle(Event::Confirmed(None), &memory.catalog())).unwrap();
                     assert_eq!(delete_keys(&removed).len(), 4);
                     store(&memory, &removed);
                     receiver.handle(stored(), &memory.catalog());
                 }
-                // The grace period ends, which is not enough for so many deletions.
+                // The grace period ends. This deletes nothing, because so many deletions need the operator's confirmation.
                 2 => {
                     assert!(batch(&grace_over(&mut receiver, &memory)).is_none());
                     next_marker(&mut receiver, &memory, 42);
@@ -370,8 +372,8 @@ mod properties {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
 
-        /// After a first set that lacks resources, random events follow. Nothing is deleted before the grace period ends or the operator
-        /// confirms. A resource that the peer sends again is never deleted.
+        /// The peer's initial sync lacks some stored resources, and random events follow. Nothing is deleted before the grace period ends
+        /// or the operator confirms. A resource that the peer sends again is never deleted.
         #[test]
         fn nothing_goes_early_and_nothing_that_returned_goes(lacking in 1..11_usize, steps in proptest::collection::vec(prop_oneof![
             3 => (0..10_usize).prop_map(Step::Put),

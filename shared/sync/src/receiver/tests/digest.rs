@@ -79,8 +79,8 @@ fn what_differs_is_asked_for_again_once_and_repaired() {
         kind: Kind::MeshZoneAddress,
         repair: true
     })));
-    // A change that was already in flight arrives before the requested complete set, and must not be mistaken for that set. The change adds
-    // a resource that the set lacks, so the resource is deleted again.
+    // An incremental update arrives before the requested complete set, and must not be mistaken for that set. The update adds a resource
+    // that is not in the set, so the resource is deleted when the set arrives.
     step(
         &mut receiver,
         &memory,
@@ -93,7 +93,7 @@ fn what_differs_is_asked_for_again_once_and_repaired() {
     assert!(asks_again(&actions).is_empty());
     let names: Vec<_> = memory.view().list(Kind::MeshZoneAddress).map(|r| r.name().to_owned()).collect();
     assert_eq!(names, ["a", "b"]);
-    // The repair was successful, so the next difference is repaired too.
+    // The resync made the digests match, so the next mismatch triggers a resync again.
     memory.delete(Kind::MeshZoneAddress, "default", "a");
     let actions = step(&mut receiver, &memory, marker_with(6, "7", &["a", "b"]));
     assert_eq!(asks_again(&actions), ["MeshZoneAddress"]);
@@ -110,7 +110,7 @@ fn what_differs_is_asked_for_again_once_and_repaired() {
         &memory,
         response("MeshZoneAddress", "10", vec![address("b", "global")], &[]),
     );
-    // A difference that remains after one repair is reported, and not repaired again.
+    // If the digests still differ after a resync, the mismatch is reported, but no second resync is requested.
     let actions = step(&mut receiver, &memory, marker_with(6, "11", &["a", "b"]));
     assert!(asks_again(&actions).is_empty());
     assert!(actions.contains(&Action::Report(Report::Differs {
@@ -140,7 +140,8 @@ fn sums_of_kinds_with_refusals_or_holds_mean_nothing() {
     );
     let actions = step(&mut refusing, &memory, marker_with(6, "6", &["a"]));
     assert_eq!(asks_again(&actions), ["MeshZoneAddress"]);
-    // The peer has another history id, so its deletions stay pending, and the receiver has more resources than the peer.
+    // The peer has another history id, so the deletions stay pending. The receiver then has more resources than the peer, but must not
+    // request a resync because of that.
     let other = GlobalRevision {
         history: HistoryId(1),
         revision: 1,

@@ -1,4 +1,4 @@
-//! A zone that ran alone joins a global: both have resources of the same names.
+//! Tests of a standalone zone that joins a global, when both have resources with the same names.
 use super::*;
 use crate::scope::KEPT_PREFIX;
 
@@ -13,7 +13,8 @@ fn data(memory: &Memory, name: &str) -> Option<String> {
     Some(secret.spec["data"].as_str()?.to_owned())
 }
 
-/// The resources that every control plane creates at its first start, and a Secret of a user.
+/// Creates the store of a standalone zone. It has the resources that every control plane creates at its first start, and Secrets that a
+/// user created.
 fn alone() -> Memory {
     let memory = Memory::new(Role::Zone, 1);
     let site = WriteSite::Zone("east");
