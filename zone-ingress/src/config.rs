@@ -8,11 +8,11 @@ use ursa_model::ZoneName;
 use ursa_proxy::{ProxyArgs, ProxyConfig};
 use ursa_runtime::config::{Error, Problems};
 
-/// Port of Kuma's zone ingress.
+/// Default port of the ingress. Kuma's zone ingress uses the same port.
 const PORT: u16 = 10001;
-/// Name and workload, when none is given.
+/// Default for both the Dataplane name and the workload name of the ingress.
 const NAME: &str = "zone-ingress";
-/// Longest DNS name.
+/// Maximum length of a DNS name, in bytes.
 const MAX_HOST: usize = 253;
 
 /// Settings of `zone-ingress run`.
@@ -35,7 +35,8 @@ pub struct Config {
     pub advertised_address: Option<String>,
     /// Port at which other zones reach the ingress. Default: `port`.
     pub advertised_port: Option<u16>,
-    /// Name of the zone that relays calls to this one, which then needs no inbound port. Unset: other zones connect directly.
+    /// Name of the zone that relays calls to this zone. With a relay, this zone needs no open inbound port. If unset, other zones connect
+    /// directly.
     pub relay: Option<String>,
     /// Port of a zone egress in the same Envoy, through which this zone's proxies reach external services. If unset, there is no egress.
     pub egress_port: Option<u16>,

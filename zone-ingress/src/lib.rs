@@ -1,9 +1,10 @@
 //! The program `zone-ingress`: runs the Envoy through which other zones reach this one. If configured, the same Envoy also takes traffic to
 //! destinations outside the mesh.
 //!
-//! It makes its Dataplane itself, and tells the zone control plane the address at which other zones reach it. The control plane withdraws that
-//! address when the proxy leaves. A hidden zone has no such address, and opens tunnels to a relay instead (`tunnels`).
-//! Running Envoy is in [`ursa_proxy`]; Envoy's configuration comes from the zone control plane.
+//! The program builds its own Dataplane, and tells the zone control plane the address at which other zones reach the ingress. The control
+//! plane withdraws that address when the proxy leaves. A zone that accepts no inbound connections (a hidden zone) has no such address, and
+//! opens tunnels to a relay zone instead (`tunnels`). The code that runs Envoy is in [`ursa_proxy`]. Envoy's configuration comes from the
+//! zone control plane.
 #![warn(unreachable_pub)]
 #![cfg_attr(
     test,

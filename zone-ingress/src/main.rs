@@ -16,7 +16,7 @@ fn main() -> ExitCode {
             println!("zone-ingress {}", ursa_runtime::version::TEXT);
             return ExitCode::SUCCESS;
         }
-        // Returns only if the process could not become Envoy.
+        // `run_guarded` replaces this process with Envoy, so it returns only if that fails.
         Command::EnvoyGuard(guarded) => run_guarded(&guarded).into(),
     };
     eprintln!("error: {}", Chain(error.as_ref()));

@@ -11,13 +11,13 @@ use ursa_runtime::outbound::Connector;
 
 use crate::Config;
 
-/// Key in the dynamic metadata: host name or IP address at which other zones reach this ingress. The zone control plane makes the
-/// zone's MeshZoneAddress from it as long as this proxy is connected.
+/// Key in Envoy's dynamic metadata for the host name or IP address at which other zones reach this ingress. While this proxy is connected,
+/// the zone control plane builds the zone's MeshZoneAddress from the value.
 pub const ADVERTISED_ADDRESS: &str = "ursa.io/advertised-address";
 /// Key in the dynamic metadata: the port at which other zones reach this ingress, as decimal text.
 pub const ADVERTISED_PORT: &str = "ursa.io/advertised-port";
 
-/// Identity and settings of this zone ingress. The config must have been checked.
+/// Builds the identity and settings with which this zone ingress runs as a proxy. `config` must already be validated.
 pub fn spec(config: &Config) -> ProxySpec {
     let mesh = config.meshes.first().cloned().unwrap_or_default();
     let mut spec = ProxySpec::new(mesh.clone(), &config.name);

@@ -1,7 +1,6 @@
-//! Messages of Envoy's load reporting service (LRS): how many requests it sent to each cluster.
-//! Pure. Source: Envoy, `api/envoy/service/load_stats/v3/lrs.proto` and
-//! `source/common/upstream/load_stats_reporter_impl.cc`. Each message has the counts since the
-//! previous message. Envoy does not report the first interval of a new cluster.
+//! Messages of Envoy's load reporting service (LRS), in which Envoy reports how many requests it sent to each cluster. Each message has the
+//! counts since the previous message. Envoy does not report the first interval of a new cluster. This module does no I/O. Source: Envoy,
+//! `api/envoy/service/load_stats/v3/lrs.proto` and `source/common/upstream/load_stats_reporter_impl.cc`.
 
 use envoy_types::pb::{envoy::config::endpoint::v3::UpstreamLocalityStats, google::protobuf::Duration};
 
@@ -24,12 +23,12 @@ pub struct Load<'a> {
     pub active: u64,
 }
 
-/// The id of the node that sends a message.
+/// Returns the Envoy node ID of the proxy that sent a load report.
 pub fn node_id(message: &Message) -> Option<&str> {
     message.node.as_ref().map(|node| node.id.as_str())
 }
 
-/// The clusters that had requests, by name.
+/// Yields the name and the request counts of each cluster that had requests in a load report.
 pub fn loads(message: &Message) -> impl Iterator<Item = (&str, Vec<Load<'_>>)> {
     fn load(stats: &UpstreamLocalityStats) -> Load<'_> {
         Load {

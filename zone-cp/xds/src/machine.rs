@@ -1,17 +1,19 @@
 //! One Envoy's delta ADS stream as a pure state machine: requests and snapshots in, responses and reports out. No I/O, no clock.
 //!
 //! Invariants:
-//! - at most one unanswered response per type, and no type waits for the ACK of another before it is answered: Envoy subscribes
-//!   to endpoints before it ACKs the clusters that name them;
-//! - make before break: listeners and routes of a snapshot wait until its clusters and endpoints are in place, clusters are
-//!   removed only after the listeners and routes that named them are gone;
-//! - one bad resource does not block the others: a NACKed response is sent again in ever smaller parts, until the bad resource is alone. So each
-//!   content is NACKed at most a logarithmic number of times;
-//! - content that was NACKed alone is not sent again until it changes. The exception is a listener whose socket is in use. It is sent again on
-//!   [`Event::Retry`], and when the proxy's other listeners change, because one of them may have had the socket;
-//! - a resource that was NACKed alone is replaced by its fallbacks, one after the other ([`ProxySnapshot::fallbacks`]);
-//! - nothing is sent that the client is known to hold. The exception is the endpoints of a changed cluster, because it warms up again and waits for
-//!   them.
+//! - each resource type has at most one response that awaits an ACK or NACK. A subscription is served even while a response of another type
+//!   awaits its ACK, because Envoy subscribes to endpoints before it ACKs their clusters;
+//! - make before break: a snapshot's listeners and routes are sent only after the client has accepted its clusters and endpoints. A cluster
+//!   is removed only after the listeners and routes that refer to it are gone;
+//! - one invalid resource does not block the others. The resources of a NACKed response are resent in smaller and smaller groups, until the
+//!   invalid resource is the only one in its response. Each resource version is therefore NACKed at most a logarithmic number of times;
+//! - a resource that was NACKed as the only resource in a response is not sent again until its content changes. The exception is a listener
+//!   whose socket is in use. Such a listener is sent again on [`Event::Retry`]. It is also sent again when the proxy's other listeners
+//!   change, because one of them may have held the socket;
+//! - if a resource is NACKed as the only resource in a response, its fallback versions are sent instead, one at a time until the client
+//!   accepts one ([`ProxySnapshot::fallbacks`]);
+//! - a resource version that the client already has is not sent again. The exception is the endpoints of a changed cluster, because Envoy
+//!   does not use the changed cluster until it receives the endpoints again.
 //!
 //! Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>, "Incremental xDS".
 
@@ -31,12 +33,12 @@ mod state;
 
 /// Maximum number of subscribed names per type. It limits the memory that a broken client can use.
 const MAX_NAMES: usize = 20_000;
-/// Longest name, in bytes.
+/// Maximum length of a resource name, in bytes.
 const MAX_NAME: usize = 2_048;
 /// Maximum stored length of a NACK's reason, in characters.
 const MAX_MESSAGE: usize = 2_048;
-/// Text in Envoy's NACK for a socket in use: `cannot bind '127.0.0.1:80': Address already in use`. With any other text, the listener stays rejected
-/// until it changes.
+/// Text that Envoy's NACK contains if a listener's socket is in use, as in `cannot bind '127.0.0.1:80': Address already in use`. Only such
+/// listeners are retried. A listener that was rejected for another reason is not sent again until it changes.
 const CANNOT_BIND: &str = "cannot bind";
 
 /// An input of the machine.
@@ -73,7 +75,8 @@ pub enum Report {
         names: Vec<String>,
         message: String,
     },
-    /// The client has answered everything in this snapshot. `refused` says whether it rejected any part.
+    /// The client has acknowledged or rejected every resource of the snapshot with these revisions. `refused` says whether it rejected any
+    /// resource.
     Settled {
         zone_revision: u64,
         global: Option<GlobalRevision>,
@@ -215,7 +218,7 @@ impl Machine {
                 state.wildcard = true;
                 state.owes_answer |= state.known.len() == 0;
             } else if state.names.contains(&name) {
-                // A repeated subscription by name means that the client wants the resource again.
+                // If the client subscribes again to a name that it has already subscribed to, it wants the resource to be resent.
                 state.known.remove(&name);
             } else {
                 // Reuse the resource's name string, to save memory.
@@ -266,7 +269,8 @@ impl Machine {
         Ok(())
     }
 
-    /// Sends what each type lacks, in the order of make-before-break, and reports when nothing is left to do.
+    /// For each resource type, sends the resources that the client lacks, in make-before-break order. Emits a `Settled` report when the
+    /// client has responded to everything and nothing is left to send.
     fn respond(&mut self, actions: &mut Vec<Action>) {
         let Some(snapshot) = self.snapshot.clone() else { return };
         for (kind, state) in &mut self.types {
@@ -320,7 +324,7 @@ impl Machine {
         listeners.subscribed
             && self.is_settled(XdsType::Listener, snapshot)
             && self.is_settled(XdsType::Route, snapshot)
-            // A rejected resource keeps running in its older version, which refers to older clusters.
+            // If Envoy rejected a listener or route, it keeps using the previous version, which may still refer to the old clusters.
             && !self.refuses_any(XdsType::Listener, snapshot)
             && !self.refuses_any(XdsType::Route, snapshot)
             && routes.untold(snapshot.of(XdsType::Route)).next().is_none()
@@ -391,8 +395,8 @@ impl Machine {
         self.send(kind, snapshot, Sent { batch, others: sent }, unchanged, actions);
     }
 
-    /// Sends the removals of clusters and listeners that the snapshot no longer has. Clusters wait until the snapshot's listeners and routes are in
-    /// place. Listeners wait for the new listeners of the same snapshot.
+    /// Sends the removals of clusters and listeners that the snapshot no longer has. A cluster is removed only after the client has
+    /// accepted the snapshot's listeners and routes. A listener is not removed before the snapshot's new listeners are sent.
     fn send_removals(&mut self, snapshot: &Arc<ProxySnapshot>, actions: &mut Vec<Action>) {
         for kind in [XdsType::Listener, XdsType::Cluster] {
             let state = &self.types[&kind];
@@ -409,8 +413,8 @@ impl Machine {
             let Some(state) = self.types.get_mut(&kind) else { continue };
             state.has_all = false;
             for name in &gone {
-                // Remove the resource only from `known`, not from `refused`. If a later snapshot adds the resource back with the same
-                // rejected content, that content must not be sent again.
+                // Forget that the client has this resource, but keep any record of its rejection in `refused`. If a later snapshot adds the
+                // resource again with the rejected content, that content must not be sent again.
                 state.known.remove(name);
             }
             let sent = Sent {

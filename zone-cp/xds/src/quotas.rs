@@ -1,4 +1,5 @@
-//! The terms of a rate limit, which a proxy sends with each request. The route holds them as text, so the control plane need not look up the policy.
+//! The parameters of a rate limit, which Envoy sends with each call to the rate limit service. They are stored as text in the route, so the
+//! control plane need not look up the policy.
 
 use std::time::Duration;
 
@@ -8,18 +9,19 @@ pub mod cluster;
 
 /// How long Envoy waits for the rate limit service before it allows the request.
 pub const RATE_LIMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Key of the descriptor entry that holds the terms.
+/// Key of the entry in Envoy's rate limit descriptor that holds the parameters of the limit.
 pub const KEY: &str = "quota";
 /// Longest window that a policy may set: 31 days.
 const MAX_WINDOW_MS: u64 = 31 * 24 * 3600 * 1000;
 
-/// The terms of one rate limit, as a route sends them to the rate limit service.
+/// The parameters of one rate limit. A route holds them, and Envoy sends them to the rate limit service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Terms {
     /// KRI of the policy that sets the rate, and the index of its rule.
     pub policy: String,
     pub rule: usize,
-    /// The caller that is counted, if the rule names one. If it is empty, the counter covers all other callers.
+    /// The caller whose requests this limit counts, if the rule names a caller. If it is empty, one counter covers all callers that no rule
+    /// names.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub caller: String,
     pub requests: u32,

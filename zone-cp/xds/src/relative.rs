@@ -1,6 +1,6 @@
-//! A map keyed by resource name, stored as its difference from the resources that many clients
-//! share. For a client that has all shared resources, the map is a single reference. Finding what a
-//! client lacks takes time in proportion to the difference.
+//! A per-client map that is keyed by resource name. To save memory, it stores only its differences from a base: the set of resources that
+//! many clients share. If a client has exactly the shared resources, its map is only a reference to the base. The time to find what a
+//! client lacks is proportional to the number of differences.
 //!
 //! Invariant: [`Relative::rebase`] does not change the result of any query (property test below).
 
@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, mem, sync::Arc};
 
 use crate::snapshot::{Changes, Common, Name, XdsResource};
 
-/// A value type of a [`Relative`] map. It defines the value that a shared resource has by default.
+/// A value type for a [`Relative`] map. The trait defines the default value that the map has for each resource in its shared base set.
 pub(super) trait SharedValue: Clone + PartialEq {
     fn of(resource: &XdsResource) -> Self;
 
@@ -16,7 +16,7 @@ pub(super) trait SharedValue: Clone + PartialEq {
     fn changed(changes: &Changes) -> impl Iterator<Item = &Name>;
 }
 
-/// As a value, `()` means that the client subscribed to the resource.
+/// A map with `()` values acts as a set: it holds the names that the client has subscribed to.
 impl SharedValue for () {
     fn of(_: &XdsResource) -> Self {}
 
@@ -25,7 +25,7 @@ impl SharedValue for () {
     }
 }
 
-/// As a value, the version means that the client was sent this version of the resource.
+/// A map with these values records which version of each resource was sent to the client.
 impl SharedValue for Option<Arc<str>> {
     fn of(resource: &XdsResource) -> Self {
         Some(resource.version.clone())
@@ -40,7 +40,8 @@ impl SharedValue for Option<Arc<str>> {
 #[derive(Clone, Debug)]
 pub(super) struct Relative<V> {
     common: Arc<Common>,
-    /// The entries that differ from the base. A value of `None` means that the name is absent from this map.
+    /// The entries that differ from the shared resources on which this map is based. A value of `None` means that the name is absent from
+    /// this map.
     own: BTreeMap<Name, Option<V>>,
 }
 
@@ -106,7 +107,7 @@ impl<V: SharedValue> Relative<V> {
         self.own.iter().map(|(name, own)| (name, own.is_some()))
     }
 
-    /// Changes the base and keeps the content.
+    /// Makes `common` the shared set against which the map stores its differences. The map's keys and values stay the same.
     pub(super) fn rebase(&mut self, common: &Arc<Common>) {
         let changes = common.since(&self.common);
         let before = mem::replace(&mut self.common, common.clone());
@@ -119,7 +120,8 @@ impl<V: SharedValue> Relative<V> {
         self.own.retain(|name, own| common.get(name).map(V::of) != *own);
     }
 
-    /// Changes the base, and takes the values of new and changed resources from the new base.
+    /// Makes `common` the shared set against which the map stores its differences. Unlike `rebase`, this updates the map: each new or
+    /// changed resource in `changes` gets its value from `common`.
     pub(super) fn catch_up(&mut self, common: &Arc<Common>, changes: &Changes) {
         self.own.retain(|name, _| !changes.newer.contains(name));
         self.common = common.clone();

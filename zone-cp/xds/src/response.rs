@@ -11,9 +11,9 @@ use crate::snapshot::{Batch, Name, ProxySnapshot, XdsResource, XdsType};
 /// The names and versions of the resources in a response.
 #[derive(Debug, Default)]
 pub struct Sent {
-    /// The shared resources in the response.
+    /// The resources in the response that many proxies share.
     pub(super) batch: Arc<Batch>,
-    /// The other resources with their versions, followed by the removed names, which have no version.
+    /// The resources that are not in `batch`, with their versions. The names of removed resources come last, and have no version.
     pub(super) others: Vec<(Name, Option<Arc<str>>)>,
 }
 

@@ -1,7 +1,8 @@
 //! The complete, encoded configuration of one proxy. A [`crate::Generator`] builds it, and the xDS
 //! state machine serves it.
 //!
-//! Versions are hashes of Ursa's own model. Encoded protobuf is not hashed, because its maps have no fixed order.
+//! A resource's version is a hash of Ursa's own description of the resource. The encoded protobuf is not hashed, because protobuf maps have
+//! no fixed order.
 
 use std::{
     collections::BTreeMap,
@@ -106,9 +107,10 @@ pub struct ProxySnapshot {
     pub chosen: Option<Arc<Chosen>>,
     /// The metrics settings for the sidecar process.
     pub metrics: Arc<Settings>,
-    /// The settings for the tunnels of an ingress.
+    /// The relay tunnel settings, if the proxy is a zone ingress.
     pub tunnels: Arc<Settings>,
-    /// A message for each part that could not be built, for the proxy's insight and the log.
+    /// A message for each part of the configuration that could not be built. The messages appear in the proxy's DataplaneInsight and in the
+    /// log.
     pub warnings: Vec<String>,
     /// Rebuilds only the endpoints. It is `None` if an endpoint change needs a full build, as for
     /// an ingress or a gateway.
@@ -116,7 +118,7 @@ pub struct ProxySnapshot {
 }
 
 impl ProxySnapshot {
-    /// Returns a copy with the endpoints of a newer world, or `None` if a full build is needed. The
+    /// Returns a copy of this configuration with the endpoints from a newer `World` snapshot, or `None` if a full build is needed. The
     /// caller must ensure that only endpoints have changed.
     pub fn with_endpoints_of(&self, world: &World, mesh: &MeshWorld) -> Option<Self> {
         let endpoints = self.endpoint_source.as_ref()?.endpoints(mesh)?;

@@ -8,13 +8,13 @@ use tokio::sync::watch;
 use ursa_runtime::lease::{Deadline, passed};
 
 const MIB: u32 = 1024 * 1024;
-/// The usual window of a stream. It allows 800 Mbit/s at a round trip of 80 ms.
+/// The HTTP/2 flow-control window of a stream when there is no memory pressure. It allows 800 Mbit/s at a round-trip time of 80 ms.
 pub(super) const FULL_WINDOW: u32 = 8 * MIB;
 /// The window of a stream under the greatest memory pressure.
 const SMALLEST_WINDOW: u32 = 64 * 1024;
-/// The window of a whole tunnel. It is large, so that stalled streams do not stall the others.
+/// The HTTP/2 flow-control window of a tunnel's whole connection. It is large, so that stalled streams do not block the other streams.
 pub(super) const TUNNEL_WINDOW: u32 = 1024 * MIB;
-/// Above this many unread bytes, a stream that exceeds the smallest window is reset.
+/// Limit for the total unread bytes of all tunnels. Above this limit, a stream is reset if its own unread bytes exceed `SMALLEST_WINDOW`.
 const MAX_BYTES: i64 = 256 * MIB as i64;
 
 /// Returns the flow-control window for each stream, given the total number of unread bytes.
@@ -45,7 +45,7 @@ impl Backlog {
         Share { all: self, bytes: 0 }
     }
 
-    /// Returns a watch of the window that streams should have.
+    /// Returns a watcher that reports the HTTP/2 flow-control window size that streams should currently use.
     pub(super) fn window(&self) -> WindowWatch {
         WindowWatch {
             wanted: self.window.subscribe(),
@@ -92,7 +92,7 @@ impl Drop for Share<'_> {
     }
 }
 
-/// Tells a tunnel when to change the window of its streams.
+/// Tells a tunnel when to change the HTTP/2 flow-control window size of its streams.
 pub(super) struct WindowWatch {
     wanted: watch::Receiver<u32>,
     retry: Option<Deadline>,
@@ -103,7 +103,7 @@ impl WindowWatch {
         *self.wanted.borrow()
     }
 
-    /// Waits until the window must be set, and returns it. Cancel-safe.
+    /// Waits until the tunnel must apply a flow-control window size to its streams, and returns that size. Cancel-safe.
     pub(super) async fn changed(&mut self) -> u32 {
         tokio::select! {
             _ = self.wanted.changed() => {}
@@ -118,9 +118,10 @@ impl WindowWatch {
     }
 }
 
-/// A timer that makes a stream call `release_capacity` again after the flow-control window has changed. h2 sends a WINDOW_UPDATE only when
-/// the released capacity reaches half of the window, and checks that only in `release_capacity`. The timer is needed because a smaller
-/// window takes effect when the peer acknowledges it, and h2 does not report that moment.
+/// A timer that makes a stream call `release_capacity` again after its flow-control window has changed. The `h2` crate sends a
+/// WINDOW_UPDATE only when the released capacity reaches half of the window, and it checks this only inside `release_capacity`. A smaller
+/// window takes effect only when the peer acknowledges the new setting. `h2` does not report that moment, so the stream repeats the call on
+/// a timer.
 #[derive(Default)]
 pub(super) struct Reminder {
     next: Option<Deadline>,
@@ -129,7 +130,8 @@ pub(super) struct Reminder {
 
 impl Reminder {
     const FIRST_PAUSE: Duration = Duration::from_millis(100);
-    /// Upper limit for the pause between reminders. If the peer has acknowledged nothing for this long, the tunnel is dead anyway.
+    /// Upper limit for the pause between two repeated calls to `release_capacity`. If the peer has not acknowledged the new window size for
+    /// this long, the tunnel is dead anyway.
     const LAST_PAUSE: Duration = Duration::from_secs(30);
 
     pub(super) fn start() -> Self {
@@ -139,7 +141,7 @@ impl Reminder {
         }
     }
 
-    /// Waits for the next reminder. Each pause is twice as long as the one before. Cancel-safe.
+    /// Waits until the stream should call `release_capacity` again. Each pause is twice as long as the previous one. Cancel-safe.
     pub(super) async fn due(&mut self) {
         passed(self.next.as_ref()).await;
         self.pause *= 2;

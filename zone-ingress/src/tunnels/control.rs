@@ -1,4 +1,5 @@
-//! The first stream of a tunnel. Both ends send heartbeats on it, and say when they stop. Each byte is one message, and unknown bytes are ignored.
+//! The control stream, which is the first HTTP/2 stream of a tunnel. Both ends use it to send heartbeats and to announce their shutdown.
+//! Each byte is one message, and unknown bytes are ignored.
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use super::Error;
 /// The path of the control stream's request.
 pub(super) const PATH: &str = "/control";
 const HEARTBEAT: Duration = Duration::from_secs(2);
-/// A tunnel from which nothing has arrived for this long is dead. A NAT that forgets a connection tells neither end.
+/// A tunnel is considered dead if it has received no bytes for this long. The timeout is needed because a NAT device that drops a
+/// connection notifies neither end.
 pub(super) const MAX_SILENCE: Duration = Duration::from_secs(6);
 
 /// A message on the control stream.
@@ -23,13 +25,15 @@ pub(super) const MAX_SILENCE: Duration = Duration::from_secs(6);
 #[repr(u8)]
 pub(super) enum Message {
     Heartbeat = b'.',
-    /// The sender will close the tunnel. A hidden zone then dials a replacement, and a relay prefers other tunnels.
+    /// The sender will close the tunnel soon. If the receiver is the zone that opened the tunnel, it opens a replacement. If the receiver
+    /// is the relay, it prefers other tunnels for new calls.
     Stopping = b'S',
-    /// The hidden zone has a replacement for this tunnel.
+    /// The zone that opened this tunnel has opened another tunnel to replace it.
     Replaced = b'R',
 }
 
-/// The time at which a tunnel last delivered bytes on any stream. On a slow link, heartbeats wait behind the bytes of calls.
+/// The time at which a tunnel last received bytes on any of its streams. Any received bytes prove that the tunnel is alive. Heartbeats
+/// alone are not enough, because on a slow link they are queued behind call data.
 #[derive(Clone)]
 pub(super) struct LastHeard(Arc<Mutex<Instant>>);
 

@@ -5,7 +5,8 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 pub(super) const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
-/// A header without addresses. Envoy's listeners at Unix sockets expect a header too.
+/// A PROXY protocol header without addresses. This program sends it when it connects to one of Envoy's Unix socket listeners, because those
+/// listeners expect a header.
 pub(super) const EMPTY: &[u8; 16] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
 /// The type of the PROXY protocol TLV that holds the connection's `Purpose`. It is the first type that the protocol reserves for
 /// applications.
@@ -14,13 +15,14 @@ pub(super) const PURPOSE: u8 = 0xE0;
 /// The reason why Envoy passes a connection to this program. Its text is `kind:value`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// A tunnel of this hidden zone. Envoy checks that the peer is that zone's ingress.
+    /// The connection is a tunnel that the named zone opens to this relay. Envoy checks that the peer is that zone's ingress.
     Tunnel(String),
-    /// A call with this SNI. The SNI matches no service of this zone, so the call may be for a hidden zone.
+    /// The connection is a call with this SNI. The SNI matches no service of the local zone, so the call may be for a zone that uses the
+    /// local zone as its relay.
     Call(String),
     /// A call from this zone to the ingress at this `host:port`.
     Forward(String),
-    /// A probe of this hidden zone.
+    /// The connection is a probe that checks whether the local zone is reachable through its relay.
     Probe,
 }
 

@@ -1,6 +1,8 @@
-//! The hidden zone's end of tunnels: keeps them open, and passes their streams to this zone's ingress.
+//! The end of the tunnels that runs in a hidden zone, which is a zone that accepts no inbound connections. It keeps tunnels to the relay
+//! open, and passes their streams to this zone's ingress.
 //!
-//! This program opens the TCP connection itself, because Envoy cannot give an HTTP proxy a password. Envoy adds TLS between two Unix sockets:
+//! This program opens the TCP connection to the relay itself, because Envoy cannot send a password to an HTTP proxy. Envoy only adds TLS,
+//! between two Unix sockets:
 //!
 //! ```text
 //! HTTP/2 server ─▶ dial.sock (Envoy) ─▶ TLS ─▶ uplink.sock (this program) ─▶ HTTP proxy, if any ─▶ relay
@@ -30,7 +32,7 @@ use super::siblings::connect_near;
 use super::stream::{MAX_STREAMS, splice};
 use super::{Context, Error, HANDSHAKE_TIMEOUT, LOCAL_TIMEOUT, QUEUE, connect_out, header, limit_queue, listen, spawn};
 
-/// Number of tunnels of one ingress. With two, the death of one relay ingress usually leaves one open.
+/// Number of tunnels that each ingress opens to the relay. With two, one tunnel usually stays open if one of the relay's ingresses fails.
 const TUNNELS: usize = 2;
 /// Names of the two Unix sockets through which Envoy adds TLS to a tunnel. Envoy accepts the plaintext at `DIAL`, and sends the encrypted
 /// bytes to `UPLINK`.
@@ -38,7 +40,8 @@ pub(super) const DIAL: &str = "dial.sock";
 pub(super) const UPLINK: &str = "uplink.sock";
 /// Minimum and maximum pause before the next attempt to open a tunnel.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-/// Failed attempts to open a tunnel are logged as a warning only after this long. Failures during a normal start or handover end sooner.
+/// Failures to open a tunnel are logged as warnings only after they have lasted this long. Failures during a normal start or restart end
+/// sooner.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// Why no tunnel is open.
@@ -59,7 +62,8 @@ enum DialError {
 /// Opens the tunnels of this ingress.
 struct Dialer {
     context: Arc<Context>,
-    /// The address at which this ingress takes calls. The relay cannot choose another.
+    /// The address of this zone's ingress listener. Every call from a tunnel is sent there, so the relay cannot reach any other address in
+    /// this zone.
     ingress: SocketAddr,
     work_dir: PathBuf,
     /// Held while a new tunnel is connected through Envoy, so that the plaintext socket of one tunnel is never paired with the TLS socket
@@ -89,7 +93,8 @@ pub(super) fn start(context: &Arc<Context>, ingress: SocketAddr, work_dir: &Path
 }
 
 impl Dialer {
-    /// Keeps one tunnel open. `turn` chooses among the relay's addresses.
+    /// Keeps one tunnel open, and reopens it whenever it closes. `turn` is a counter that selects which of the relay's addresses to connect
+    /// to.
     async fn keep_open(&self, mut turn: usize) {
         let (mut backoff, never) = (Backoff::new(PAUSE.0, PAUSE.1), CancellationToken::new());
         let mut previous_is_replaced = CancellationToken::new();
@@ -143,7 +148,8 @@ impl Dialer {
             .map_err(|error| DialError::Handshake(address.clone(), error))
     }
 
-    /// Returns both ends of a connection through Envoy: the plain one, and the one that carries TLS.
+    /// Opens a local connection through Envoy, which adds TLS. Returns both ends: the plaintext socket, and the socket that carries the
+    /// encrypted bytes.
     async fn through_envoy(&self) -> Result<(UnixStream, UnixStream), Error> {
         let _turn = self.envoy.lock().await;
         // Create a new listener each time, so that its accept queue has no connection from an earlier attempt.
@@ -212,7 +218,7 @@ impl Tunnel {
         let Err(error) = self.supervise(&needs_successor, &is_replaced).await;
         if needs_successor.is_cancelled() {
             info!(relay = self.address, "the tunnel to a stopping relay has ended");
-            // The last bytes of calls may follow the end of the control stream.
+            // Wait for the connection to close, because the last bytes of calls may arrive after the control stream has ended.
             let _ = within(MAX_SILENCE, std::future::poll_fn(|cx| self.connection.poll_closed(cx))).await;
         } else {
             warn!(relay = self.address, error = %Chain(&error), "a tunnel to the relay is lost; opening another");
@@ -266,7 +272,8 @@ impl Tunnel {
     }
 }
 
-/// Copies a stream to this zone's ingress, whatever address its request names.
+/// Connects a tunnel stream to this zone's ingress listener, and copies bytes in both directions. The target address in the stream's
+/// request is ignored.
 async fn pass_to_ingress(
     context: &Context,
     heard: &LastHeard,

@@ -40,7 +40,7 @@ impl Metrics {
     }
 }
 
-/// Adds one to a gauge until it is dropped.
+/// A guard that increments a gauge, and decrements it again when the guard is dropped.
 pub(super) struct Counted(Gauge);
 
 impl Counted {

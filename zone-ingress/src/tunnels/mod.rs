@@ -1,11 +1,13 @@
-//! The tunnels through which a hidden zone is called. Envoy does all TLS, so this program holds no key and reads no call.
+//! The tunnels through which a hidden zone is called. A hidden zone accepts no inbound connections, so it opens tunnels to another zone,
+//! its relay. Envoy does all TLS, so this program holds no private key and cannot read the calls.
 //!
 //! ```text
 //! caller ─▶ relay's Envoy ─▶ [`relay`] ═▶ relay's Envoy ══ tunnel ══ hidden Envoy ═▶ [`hidden`] ─▶ hidden ingress ─▶ sidecar
 //! ```
-//! The hidden zone dials a tunnel, and is then its HTTP/2 server. Each connection of a caller is one stream, which always ends at the zone's own ingress.
-//! Envoy passes connections to this program at one Unix socket, each with a [`header`] that says what it is. `zone-cp/envoy/src/zone_ingress/tunnels.rs`
-//! builds Envoy's side, and `chaos-tests/tests/it/clouds/hidden.rs` tests both.
+//! The hidden zone opens the tunnel's connection to the relay, and then acts as the HTTP/2 server on it. Each caller's connection becomes
+//! one HTTP/2 stream, which always ends at the hidden zone's own ingress. Envoy passes connections to this program through one Unix socket.
+//! Each connection starts with a [`header`] that states its purpose. `zone-cp/envoy/src/zone_ingress/tunnels.rs` builds Envoy's side, and
+//! `chaos-tests/tests/it/clouds/hidden.rs` tests both sides.
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -48,9 +50,10 @@ use settings::Settings;
 const SOCKET: &str = "relay.sock";
 /// Maximum number of connections from Envoy at one time: tunnels, calls and calls through an HTTP proxy.
 const MAX_CONNECTIONS: usize = 50_000;
-/// Bytes that the kernel may queue for a socket on a call's path. Queued bytes of a download delay every other call in the tunnel.
+/// Maximum number of bytes that the kernel may queue for each socket that carries tunnel traffic. It is small, because the queued bytes of
+/// a large download delay every other call in the same tunnel.
 const QUEUE: u32 = 16 * 1024;
-/// Timeout for a step that stays on this machine or in this zone.
+/// Timeout for an operation whose peer is on this machine or in this zone, such as a local connect.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for the handshakes of a new tunnel.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -117,13 +120,15 @@ struct Context {
 }
 
 impl Context {
-    /// Counts and logs a refusal. Other errors are the usual ends of connections.
+    /// If `error` is a rejected connection, counts it and may log a warning. Other errors are normal ways for a connection to end, and are
+    /// logged only at debug level.
     fn report(&self, what: &str, error: &Error) {
         let Error::Refused(refusal) = error else {
             return debug!(what, error = %Chain(error), "a connection has ended");
         };
         self.metrics.refused(*refusal);
-        // Anybody can send an unknown name, and a stopping ingress refuses tunnels on purpose.
+        // These two rejections need no warning: any client can send an unknown SNI, and an ingress that is shutting down rejects tunnels on
+        // purpose.
         let is_usual = matches!(refusal, Refusal::UnknownName | Refusal::Stopping);
         if let Some(repeated) = self.log_limit.pass(refusal.text()).filter(|_| !is_usual) {
             warn!(what, repeated, "a connection is refused: {error}");
@@ -131,7 +136,8 @@ impl Context {
     }
 }
 
-/// Returns the part of the program that runs beside Envoy. `hidden` is the address of this ingress, if its zone is hidden.
+/// Returns the tunnel service, which runs alongside Envoy. `hidden` is the listen address of this ingress if its zone is reachable only
+/// through a relay, and `None` otherwise.
 pub(crate) fn companion(hidden: Option<SocketAddr>) -> Companion {
     Box::new(move |beside| Box::pin(async move { start(beside, hidden) }))
 }
@@ -169,7 +175,8 @@ fn start(beside: CompanionContext, hidden: Option<SocketAddr>) -> Result<(), Sta
     });
     let mut phases = beside.phases;
     spawn(&tasks, "tunnel-settings", async move {
-        // The control plane knows a proxy only after its Envoy has connected.
+        // Wait for Envoy to start before requesting the tunnel settings. The control plane knows a proxy only after the proxy's Envoy has
+        // connected.
         if phases.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_ok() {
             let changed = |settings: Settings| drop(newest.send_replace(Some(Arc::new(settings))));
             names.follow_tunnels(changed, &CancellationToken::new()).await;
@@ -269,12 +276,14 @@ async fn connect_out(context: &Context, address: &str) -> Result<TcpStream, Erro
 /// Answers a probe with one byte. The probe has passed through the relay, a tunnel and this zone's Envoy.
 async fn answer_probe(mut socket: UnixStream) -> Result<(), Error> {
     socket.write_all(b"+").await?;
-    // Closing a socket with unread bytes resets it, and the answer could be lost.
+    // Read and discard the remaining bytes before closing. Closing a socket with unread bytes resets the connection, and the probe response
+    // could be lost.
     within(HANDSHAKE_TIMEOUT, tokio::io::copy(&mut socket, &mut tokio::io::sink())).await??;
     Ok(())
 }
 
-/// Shortens the send queue of a Unix socket. If that fails, calls only wait longer behind downloads.
+/// Reduces the send buffer of a Unix socket, so that a large download delays other calls less. A failure is ignored, because it affects
+/// only latency.
 fn limit_queue(socket: &UnixStream) {
     let _ = SockRef::from(socket).set_send_buffer_size(QUEUE as usize);
 }

@@ -1,4 +1,5 @@
-//! The relay's end of tunnels: holds them, and passes each call into a tunnel of its zone.
+//! The relay's end of the tunnels. It keeps the tunnels that other zones open, and sends each incoming call through a tunnel to the call's
+//! target zone.
 use std::collections::HashMap;
 use std::future::pending;
 use std::pin::pin;
@@ -30,17 +31,17 @@ use super::{Context, Error, HANDSHAKE_TIMEOUT, LOCAL_TIMEOUT, QUEUE, Refusal};
 pub(super) const MAX_TUNNELS: usize = 32;
 /// A tunnel is replaced after this many calls. HTTP/2 has stream ids for twice as many (RFC 9113, section 5.1.1).
 const MAX_CALLS: u32 = 1 << 29;
-/// How long a replaced tunnel is still offered as a last resort. Another ingress of this relay may be asking for the tunnel while its
-/// replacement opens.
+/// How long a tunnel stays available for calls after its replacement has opened. Another ingress of this relay may have started to look for
+/// a tunnel before the replacement was open, and can then still use the old tunnel.
 const LINGER: Duration = Duration::from_secs(2);
 
 /// An open tunnel of a hidden zone.
 struct Tunnel {
     requests: SendRequest<Bytes>,
     heard: LastHeard,
-    /// The number of calls in it.
+    /// The number of calls that currently use this tunnel.
     streams: watch::Sender<u32>,
-    /// The tunnel will close soon, so it gets a call only if no other is left.
+    /// Whether the tunnel will close soon. A closing tunnel gets a new call only if no other tunnel is available.
     is_closing: AtomicBool,
     /// Cancelled when this ingress drains, or the tunnel has carried [`MAX_CALLS`].
     needs_replacement: CancellationToken,
@@ -64,7 +65,7 @@ impl Drop for Slot {
     }
 }
 
-/// Keeps a tunnel available for calls until it is dropped.
+/// A guard that keeps a tunnel in the relay's list of usable tunnels. Dropping the guard removes the tunnel from the list.
 struct Registration<'a> {
     relay: &'a Relay,
     zone: &'a str,
@@ -96,7 +97,7 @@ impl Relay {
         }
     }
 
-    /// Holds a tunnel of `zone` until it is dead or replaced.
+    /// Runs the relay's end of a tunnel that `zone` has opened, until the tunnel fails or is replaced.
     pub(super) async fn hold(&self, zone: &str, socket: UnixStream) -> Result<(), Error> {
         if self.context.stopping.is_cancelled() {
             return Err(Error::Refused(Refusal::Stopping));
@@ -115,7 +116,8 @@ impl Relay {
             tokio::select! {
                 biased;
                 ended = &mut session => break ended?,
-                // If the connection ends first, drop it and wait for the session, which then fails with the reason.
+                // If the HTTP/2 connection ends before the `session` future, drop the connection and await `session`. It then fails with
+                // the error that explains why the tunnel ended.
                 ended = &mut connection => {
                     drop(connection);
                     return session.await.and(ended.map_err(Error::Http2));
@@ -124,14 +126,14 @@ impl Relay {
             }
         }
         drop(session);
-        // The connection ends when it has sent the last bytes of its streams.
+        // Wait for the HTTP/2 connection to finish, so that the last bytes of its streams are sent.
         Ok(within(MAX_SILENCE, connection).await??)
     }
 
-    /// Opens the control stream, and offers the tunnel to calls for as long as it lives.
+    /// Opens the tunnel's control stream, and makes the tunnel available for calls until the tunnel ends.
     async fn session(&self, zone: &str, mut requests: SendRequest<Bytes>) -> Result<(), Error> {
         let (response, sender) = requests.send_request(request(Method::POST, "https://hidden/control"), false)?;
-        // Only a peer that Envoy has authenticated can answer.
+        // Register the tunnel only after this response has arrived. Only a peer that Envoy has authenticated can send the response.
         let receiver = within(HANDSHAKE_TIMEOUT, response).await??.into_body();
         let tunnel = Arc::new(Tunnel {
             requests,
@@ -162,7 +164,7 @@ impl Relay {
         Ok(Registration { relay: self, zone, tunnel })
     }
 
-    /// Follows the control stream. Returns `Ok` when the tunnel is replaced and its last call has ended.
+    /// Handles the messages on the tunnel's control stream. Returns `Ok` when the tunnel has been replaced and its last call has ended.
     async fn supervise(&self, mut control: Control, registration: Registration<'_>) -> Result<(), Error> {
         let tunnel = registration.tunnel.clone();
         // The first message tells the hidden zone that calls can use the tunnel.
@@ -231,7 +233,8 @@ impl Relay {
                 Ok(Offer::Open) => None,
                 _ => siblings::ask(&settings.siblings, zone).await,
             };
-            // A tunnel may have opened here while the siblings answered.
+            // Check this ingress's own tunnels again, because one may have opened while it waited for the relay's other ingresses to
+            // respond.
             match (own.or_else(|_| self.reserve(zone)), sibling) {
                 (Ok(slot), None | Some((Offer::Closing, _))) => return self.carry(slot, socket).await,
                 (own, Some((_, mut sibling))) => {

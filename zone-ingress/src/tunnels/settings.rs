@@ -5,19 +5,19 @@ use std::net::SocketAddr;
 use serde::Deserialize;
 use ursa_model::relay::zone_of_sni;
 
-/// The settings of an ingress of a relay or of a hidden zone. They are empty in other zones.
+/// The tunnel settings of an ingress. They are empty unless the ingress's zone is a relay or is called through a relay.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Settings {
     /// The hidden zones that use this zone as their relay.
     pub(super) hidden_zones: BTreeSet<String>,
-    /// For each SNI that does not contain a zone name, the hidden zones that serve it.
+    /// For each SNI that contains no zone name, the zones behind this relay that serve that SNI.
     pub(super) shared_names: BTreeMap<String, Vec<String>>,
     /// The other ingresses of this relay.
     pub(super) siblings: Vec<SocketAddr>,
-    /// The `host:port` of each ingress of this hidden zone's relay.
+    /// If this zone is called through a relay: the `host:port` of each of the relay's ingresses.
     pub(super) relay_addresses: Vec<String>,
-    /// Why this hidden zone cannot open a tunnel.
+    /// The reason why this zone cannot open a tunnel to its relay, as the control plane reports it.
     pub(super) problem: Option<String>,
 }
 

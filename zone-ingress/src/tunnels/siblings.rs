@@ -1,8 +1,9 @@
-//! Passes a call to another ingress of the relay. A load balancer may send a zone's tunnels to one ingress, and its callers to another.
+//! Passes a call to another ingress of the same relay zone. This is needed because a load balancer may send a hidden zone's tunnels to one
+//! ingress, and the calls for that zone to a different ingress.
 //!
-//! The request goes to the usual port of the other ingress (the "sibling"), as a ClientHello with the SNI `sibling.ZONE.via`. A sibling
-//! that has a tunnel answers with one byte, and the call's bytes follow. The request needs no authentication, because it leads only to the
-//! hidden zone's ingress, like any other call.
+//! To ask another ingress (a "sibling") for a tunnel, an ingress connects to the sibling's normal port and sends a TLS ClientHello with the
+//! SNI `sibling.ZONE.via`. A sibling that has a tunnel to that zone responds with one byte, and the call's bytes follow. The request needs
+//! no authentication, because it leads only to the hidden zone's ingress, like any other call.
 use std::net::SocketAddr;
 
 use futures::StreamExt;
@@ -27,13 +28,14 @@ pub(super) enum Offer {
     Closing = b'C',
 }
 
-/// Returns the zone that a sibling asks for with this SNI.
+/// If this SNI is a tunnel request from another ingress of this relay, returns the name of the requested zone.
 pub(super) fn asked_zone(sni: &str) -> Option<&str> {
     let zone = sni.strip_prefix(PREFIX)?.strip_prefix('.')?.strip_suffix(".via")?;
     (!zone.contains('.')).then_some(zone)
 }
 
-/// Asks all siblings at once for a tunnel of `zone`. Returns the connection to the first with an open tunnel, or else to one with a closing tunnel.
+/// Asks all other ingresses of this relay in parallel for a tunnel to `zone`. Returns the connection to the first ingress that has an open
+/// tunnel. If there is none, returns a connection to an ingress whose tunnel is closing.
 pub(super) async fn ask(siblings: &[SocketAddr], zone: &str) -> Option<(Offer, TcpStream)> {
     if siblings.is_empty() {
         return None;
@@ -56,7 +58,7 @@ pub(super) async fn ask(siblings: &[SocketAddr], zone: &str) -> Option<(Offer, T
     closing
 }
 
-/// Skips the ClientHello of a sibling, and offers it a tunnel.
+/// Responds to a tunnel request from another ingress of this relay: discards the request's ClientHello, and sends `offer` as one byte.
 pub(super) async fn answer(socket: &mut UnixStream, offer: Offer) -> Result<(), Error> {
     let skip_record = async {
         // A TLS record begins with its type, its version and its length (RFC 8446, section 5.1).
@@ -68,7 +70,7 @@ pub(super) async fn answer(socket: &mut UnixStream, offer: Offer) -> Result<(), 
     Ok(socket.write_u8(offer as u8).await?)
 }
 
-/// Connects to an ingress of this zone, with short queues in both directions.
+/// Connects to an ingress of this zone. The socket gets small send and receive buffers, so that little data queues up in the kernel.
 pub(super) async fn connect_near(ingress: SocketAddr) -> std::io::Result<TcpStream> {
     let socket = if ingress.is_ipv4() {
         TcpSocket::new_v4()

@@ -12,12 +12,12 @@ use super::control::LastHeard;
 use super::metrics::Counted;
 use super::{Context, Error, Refusal};
 
-/// Maximum number of calls' streams in one tunnel.
+/// Maximum number of concurrent calls in one tunnel. Each call uses one HTTP/2 stream.
 pub(super) const MAX_STREAMS: u32 = 4096;
 /// Bytes that are read from a socket at once: one HTTP/2 frame.
 const CHUNK: usize = 16 * 1024;
-/// A stream with more unread bytes than this gets a smaller flow-control window. One stream may carry many requests, and all of them wait
-/// behind the unread bytes.
+/// A stream with more unread bytes than this gets a smaller flow-control window. That limits latency: one stream may carry many application
+/// requests, and all of them wait behind the unread bytes.
 const STANDING_QUEUE: usize = 256 * 1024;
 
 /// Copies until both directions have ended. Sending begins before `receiver` is ready, which saves a round trip.
@@ -72,7 +72,8 @@ async fn send(mut socket: impl AsyncRead + Unpin, mut stream: SendStream<Bytes>)
 
 async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, mut socket: impl AsyncWrite + Unpin) -> Result<(), Error> {
     let (mut queue, mut unread) = (Queue::default(), context.backlog.share());
-    // `withheld` is the flow-control capacity that is not returned to the sender, because the socket's reader is slower than the tunnel.
+    // `withheld` counts the flow-control capacity that this end keeps back from the sender. That slows the sender down when the socket's
+    // reader is slower than the tunnel.
     let (mut withheld, mut window) = (0, context.backlog.window());
     let mut reminder = if window.now() < FULL_WINDOW {
         Reminder::start()
@@ -123,7 +124,8 @@ async fn receive(context: &Context, heard: &LastHeard, mut stream: RecvStream, m
     Ok(())
 }
 
-/// Bytes that wait for a socket. They are copied, because a small frame would keep h2's whole read buffer in memory.
+/// A queue of bytes that were received from a tunnel stream and not yet written to the socket. The bytes are copied into the queue, because
+/// a reference to a small frame would keep the whole read buffer of `h2` in memory.
 #[derive(Default)]
 struct Queue(VecDeque<BytesMut>);
 
@@ -144,7 +146,7 @@ impl Queue {
         }
     }
 
-    /// Removes bytes of [`Self::front`].
+    /// Removes the first `bytes` bytes from the queue. `bytes` must not exceed the length of [`Self::front`].
     fn advance(&mut self, bytes: usize) {
         self.0.front_mut().into_iter().for_each(|block| block.advance(bytes));
         self.0.pop_front_if(|block| block.is_empty());

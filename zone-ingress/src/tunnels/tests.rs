@@ -41,8 +41,8 @@ async fn connect(relay: &Arc<Relay>, purpose: &str) -> UnixStream {
     envoy
 }
 
-/// A hidden zone. Its ingress sends the zone's name, and then echoes. After the byte `!` it sends zeros without end, and after `?` it sends one MiB and
-/// closes.
+/// A test zone that is called through a relay. Its mock ingress sends the zone's name on each connection, and then echoes its input. After
+/// receiving the byte `!`, it sends zeros forever. After receiving `?`, it sends one MiB and closes the connection.
 struct HiddenZone {
     context: Arc<Context>,
     _work_dir: tempfile::TempDir,
@@ -167,12 +167,13 @@ async fn stalled_readers_use_limited_memory_lose_nothing_and_stall_no_other_call
     let relay = relay_of(&["shop".to_owned()], &[]);
     let zone = hidden_zone(&relay, "shop").await;
     has_tunnels(&relay.context, 2).await;
-    // This stream has used more flow-control capacity than the smallest window has, and the receiver has not returned that capacity yet.
+    // Open a stream before the windows shrink, and send 1 MiB through it. That is more than the smallest flow-control window, and the
+    // receiver has not returned this capacity yet.
     let mut older = connect(&relay, "call:a.shop.via").await;
     older.write_all(b" ").await.unwrap();
     older.read_exact(&mut [0; 4]).await.unwrap();
     echo(&mut older, MIB).await;
-    // With full windows, these streams would hold 1,600 MiB.
+    // Open 200 streams that nobody reads. If their flow-control windows did not shrink, they would buffer 1,600 MiB.
     let mut stalled = join_all((0..200).map(|_| connect(&relay, "call:a.shop.via"))).await;
     for socket in &mut stalled {
         socket.write_all(b"!").await.unwrap();

@@ -26,18 +26,20 @@ pub(super) struct TypeState {
     /// The version last sent to the client, by resource name. The value is `None` if the client was
     /// told that the resource does not exist, or if a NACK left its version unknown.
     pub(super) known: Relative<Option<Arc<str>>>,
-    /// The changes in the shared resources that `known` does not include yet.
+    /// Changes to the resources that many proxies share, which have not been applied to this client's `known` map yet.
     ahead: Arc<Changes>,
-    /// The versions that the client rejected when they were sent alone, by resource name.
+    /// By resource name, the version that the client rejected while it was the only resource in a response.
     pub(super) refused: BTreeMap<Name, Arc<str>>,
     /// The rejected listeners whose only problem is a socket in use.
     pub(super) unbound: BTreeSet<Name>,
-    /// The versions that were part of a rejected response and must be sent again to find the bad one, by resource name.
+    /// The resources of a NACKed response, with their versions. It is not known which of them the client rejected, so they are resent in
+    /// smaller groups to find out.
     pub(super) suspects: BTreeMap<Name, Arc<str>>,
-    /// The suspects, split into one part per response. Names that are no longer suspects are ignored.
+    /// The names in `suspects`, split into groups that are each resent in one response. A name that has since been removed from `suspects`
+    /// is skipped.
     parts: VecDeque<Vec<Name>>,
-    /// Whether the last response resent resources from `suspects`. If so, the next response carries new resources, so that neither group
-    /// starves the other.
+    /// Whether the last response resent resources of a NACKed response. If so, the next response carries new resources first, so that
+    /// resent and new resources take turns.
     probed: bool,
     pub(super) in_flight: Option<InFlight>,
     /// Whether a response is due even if it is empty. A starting Envoy waits for the first response to a wildcard subscription.
@@ -46,22 +48,23 @@ pub(super) struct TypeState {
     pub(super) again: BTreeSet<Name>,
     /// A batch of changed clusters whose endpoints must all be sent again.
     pub(super) again_with: Arc<Batch>,
-    /// Whether the client is known to have all resources of this type. Reset it on any event that
-    /// may change this. It saves work, because most events affect only one type.
+    /// Whether the client is known to have all resources of this type. While it is `true`, the search for missing resources is skipped. Set
+    /// it to `false` on any event that may leave the client without a resource of this type.
     pub(super) has_all: bool,
 }
 
 impl TypeState {
-    /// Handles a NACK. If the response had one resource, that resource is marked as rejected. If it had several, it is not known which one
-    /// is bad. Envoy may have accepted all resources that its error message does not name, or none at all if one could not be decoded.
+    /// Handles a NACK. If the response had one resource, that resource is marked as rejected. If the response had several resources, the
+    /// invalid one is unknown. Envoy may have accepted every resource that its error message does not name. But if Envoy could not decode
+    /// one resource, it accepted none.
     ///
-    /// The resources are then sent again in parts: first those that the error does not name, then
-    /// each named one alone. If the error names none or all of them, the set is split in half.
-    /// Every part is smaller than the whole, so the search ends.
+    /// The resources of a NACKed response are resent in smaller groups. The resources that the error message does not name form the first
+    /// group. Each resource that the message names is then sent in its own response. If the message names none or all of the resources,
+    /// they are split into two halves. The groups always shrink, so the search ends.
     pub(super) fn refuse(&mut self, kind: XdsType, sent: &Sent, message: &str) {
         let resources: Vec<(Name, Arc<str>)> = sent.iter().filter_map(|(n, v)| Some((n.clone(), v?.clone()))).collect();
         for (name, _) in &resources {
-            // The client may hold this version, an older one, or none.
+            // After a NACK, the client's version of the resource is unknown: it may have the new version, an older version, or none.
             self.known.insert(name.clone(), None);
         }
         if !resources.is_empty() {
@@ -103,15 +106,16 @@ impl TypeState {
         }
     }
 
-    /// Records the changes in the shared resources. A client that holds the previous shared set later gets them as one batch.
+    /// Compares the client's state with the resources of a new snapshot. Changes to the resources that many proxies share are saved in
+    /// `ahead`, so that they can be sent later as one batch.
     pub(super) fn compare(&mut self, available: &Resources) {
         let common = available.common();
         self.ahead = common.since(self.known.common());
         if self.ahead.is_empty() {
             self.known.rebase(common);
         }
-        // Rebase `names` only for a subscription by name. In other cases the set is almost empty,
-        // so its difference from the shared set would list nearly every resource.
+        // `names` is stored as a difference from the resources that many proxies share. Update its base only if the client subscribes by
+        // name. Otherwise `names` is almost empty, and the difference would list nearly every shared resource.
         if self.subscribed && !self.wildcard {
             self.names.rebase(common);
         }
@@ -120,13 +124,14 @@ impl TypeState {
         self.has_all = has_all;
     }
 
-    /// Whether there is nothing to send or to record.
+    /// Whether this resource type needs no work: no response is due, and no change is waiting to be applied to the client's state.
     pub(super) fn is_idle(&self) -> bool {
         self.has_all && !self.owes_answer && self.ahead.is_empty() && self.again_with.is_empty() && self.suspects.is_empty()
     }
 
-    /// Returns the shared batch of resources that this client needs: all changed shared resources, or the endpoints of all changed shared
-    /// clusters. Returns an empty batch if this client cannot use the batch as a whole. The caller then checks each resource separately.
+    /// Returns the next resources to send as one batch, which is built once for all proxies that need it. The batch holds either all
+    /// changed shared resources, or the endpoints of all changed shared clusters. Returns an empty batch if this client cannot use the
+    /// whole batch. The caller then checks each resource separately.
     pub(super) fn batch(&mut self, available: &Resources) -> Arc<Batch> {
         let (ahead, clusters) = (mem::take(&mut self.ahead), mem::take(&mut self.again_with));
         let common = available.common();
@@ -158,7 +163,7 @@ impl TypeState {
         self.suspects.is_empty() && self.refused.is_empty() && !special.any(|name| batch.contains(name))
     }
 
-    /// Marks the endpoints of these clusters to be sent again, if the client has them.
+    /// Marks the endpoints of these clusters to be sent again. Clusters whose endpoints the client has not received before are skipped.
     pub(super) fn send_again<'a>(&mut self, clusters: impl Iterator<Item = &'a Name>) {
         let held = clusters.filter(|cluster| self.known.get(cluster).flatten().is_some());
         self.again.extend(held.cloned());
@@ -176,13 +181,14 @@ impl TypeState {
         }
     }
 
-    /// Picks the names for the next response from `missing`. The flag is `true` if they are being resent to find the bad resource of a
-    /// NACKed response.
+    /// Picks the resource names for the next response from `missing`. The returned `bool` is `true` if these resources belong to a NACKed
+    /// response, and are resent to find the invalid one.
     pub(super) fn next_part(&mut self, missing: Vec<Name>, newest: &Resources) -> (Vec<Name>, bool) {
         if self.suspects.is_empty() {
             return (missing, false);
         }
-        // A resource that changed or was removed since the NACK is no longer a suspect.
+        // Separate the resources that are unchanged since their response was NACKed from all others. Only the unchanged ones stay in the
+        // search for the invalid resource.
         let (current, new): (BTreeSet<Name>, BTreeSet<Name>) = missing.into_iter().partition(|name| {
             self.suspects
                 .get(name)
@@ -204,9 +210,10 @@ impl TypeState {
         (new.into_iter().chain(current).collect(), false)
     }
 
-    /// Names that the client holds and that are not available any more.
+    /// Returns the names of the resources that the client has, but that are no longer in `available`.
     pub(super) fn gone(&self, available: &Resources) -> Vec<Name> {
-        // Only these names need a check. Every other known name is in the shared set, so it is available.
+        // Check only the names at which `known` differs from the shared resources, and the shared resources that were just removed. Every
+        // other name in `known` is a shared resource that still exists.
         let names = self.known.differing().map(|(name, _)| name).chain(&self.ahead.gone);
         let held = names.filter(|name| self.known.contains(name) && !available.contains_key(name));
         held.collect::<BTreeSet<&Name>>().into_iter().cloned().collect()
@@ -219,9 +226,9 @@ impl TypeState {
         names.filter(|name| !self.known.contains(name) && available.contains_key(name))
     }
 
-    /// Returns the sorted names whose newest version the client lacks and has not rejected.
-    /// Removals are not included: the client unsubscribes from unused named resources, and the
-    /// machine removes wildcard resources separately.
+    /// Returns the sorted names of the resources whose newest version the client lacks and has not rejected. Removed resources are not
+    /// included. For types that are subscribed by name, the client unsubscribes from them itself. For wildcard types, removals are sent in
+    /// a separate step.
     pub(super) fn missing(&self, available: &Resources) -> Vec<Name> {
         let names: BTreeSet<&Name> = self.lacking(available).collect();
         names.into_iter().cloned().collect()
@@ -233,7 +240,8 @@ impl TypeState {
     }
 
     fn find_lacking<'a>(&'a self, available: &'a Resources) -> impl Iterator<Item = &'a Name> {
-        // Only these names need a check. The client has subscribed to all other shared resources and has them.
+        // Check only the resources that changed, that are specific to this client, or for which the client's state differs from the shared
+        // resources. The client has subscribed to all other resources and already has them.
         let known = self.known.differing().map(|(name, _)| name).chain(self.ahead.newer.names());
         let asked = self.names.differing().map(|(name, _)| name);
         let names = known.chain(asked).chain(available.own().keys()).chain(&self.again);

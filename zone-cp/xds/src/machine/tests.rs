@@ -29,7 +29,7 @@ fn ask(kind: XdsType, names: usize) -> Event {
     })
 }
 
-/// Accepts a response.
+/// Builds the event for the client's ACK of a response.
 fn answer(kind: XdsType, response: &Response) -> Event {
     Event::Request(DeltaDiscoveryRequest {
         type_url: kind.type_url().into(),

@@ -1,11 +1,11 @@
-//! The Envoy cluster for rate limit calls to the control plane. If a call gets no response, Envoy
-//! stops calling for a few seconds and allows all requests immediately. ADS must keep retrying
-//! during that time, so it needs a different cluster.
+//! The Envoy cluster for rate limit calls to the control plane. If a rate limit call gets no response, Envoy stops making such calls for a
+//! few seconds and allows all requests immediately. The ADS connection must keep retrying during that time, so ADS and rate limit calls use
+//! separate clusters.
 //!
-//! Invariant: each Envoy uses exactly one cluster for rate limit calls. An Envoy with an older
-//! bootstrap lacks this cluster and uses the ADS cluster. Every listener has one filter per
-//! cluster, and runtime keys in the bootstrap enable one of the two. Source: Envoy, "Outlier
-//! detection" and `extensions/filters/http/ratelimit/v3/rate_limit.proto` (`filter_enabled`).
+//! Invariant: each Envoy uses exactly one cluster for rate limit calls. That is the dedicated rate limit cluster, or the ADS cluster if an
+//! older bootstrap lacks the dedicated one. Every listener has a rate limit filter for each of the two clusters, and runtime keys in the
+//! bootstrap enable one filter. Source: Envoy, "Outlier detection" and `extensions/filters/http/ratelimit/v3/rate_limit.proto`
+//! (`filter_enabled`).
 
 use serde_json::{Value, json};
 

@@ -14,9 +14,9 @@ use super::{Name, XdsResource};
 #[derive(Debug, Default)]
 pub struct Common {
     resources: BTreeMap<Name, XdsResource>,
-    /// The last argument and result of [`Self::since`].
+    /// A cache that holds the argument and the result of the last call to [`Self::since`].
     changes: Mutex<Option<(Weak<Self>, Arc<Changes>)>>,
-    /// The last argument and result of [`Self::among`].
+    /// A cache that holds the argument and the result of the last call to [`Self::among`].
     named: Mutex<Option<(Weak<Batch>, Arc<Batch>)>>,
 }
 
@@ -31,7 +31,7 @@ pub struct Changes {
     pub gone: Vec<Name>,
 }
 
-/// Shared resources, sorted by name. All proxies that get them share one list.
+/// A list of xDS resources, sorted by name. It is built once and shared by all proxies that are sent these resources.
 #[derive(Debug, Default)]
 pub struct Batch(Vec<(Name, XdsResource)>);
 

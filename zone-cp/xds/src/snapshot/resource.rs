@@ -27,7 +27,7 @@ impl Deref for XdsResource {
 #[derive(PartialEq, Eq)]
 pub struct Encoded {
     pub name: Name,
-    /// Hash of the resource's plan, as 16 hexadecimal digits.
+    /// Hash of Ursa's own description of the resource (not of the encoded protobuf), as 16 hexadecimal digits.
     pub version: Arc<str>,
     /// The encoded protobuf message inside the `Any`. It is a slice of `as_sent`.
     pub bytes: Bytes,
@@ -53,7 +53,8 @@ impl XdsResource {
             ..DeltaDiscoveryResponse::default()
         };
         let as_sent = Bytes::from(response.encode_to_vec());
-        // Fields are encoded in the order of their numbers: only the name comes after the message.
+        // Find where the resource's inner message ends in `as_sent`. Protobuf encodes fields in the order of their numbers, so only the
+        // name field follows that message.
         let end = as_sent.len() - name_length;
         Self(Arc::new(Encoded {
             name: name.into(),
@@ -70,15 +71,16 @@ impl XdsResource {
         &self.as_sent
     }
 
-    /// Yields the strings in the message, at any depth, that begin like a KRI. They include the clusters of a listener or route. Each string is
-    /// preceded by its length, here of one or two bytes: <https://protobuf.dev/programming-guides/encoding/#length-types>
+    /// Yields every string in the encoded message, at any depth, that begins like a Kuma resource identifier (KRI). This includes the names
+    /// of the clusters that a listener or route refers to. The end of each string is found from its protobuf length prefix, which here has
+    /// one or two bytes: <https://protobuf.dev/programming-guides/encoding/#length-types>
     pub fn kris(&self) -> impl Iterator<Item = &str> {
         let bytes = &self.bytes[..];
         let begins = (2..bytes.len()).filter(|at| bytes[*at..].starts_with(b"kri_"));
         begins.filter_map(|at| {
             let length = match (usize::from(bytes[at - 2]), usize::from(bytes[at - 1])) {
-                // A KRI has between 4 and 511 bytes. So if the byte just before it is below 4, that byte must be the second byte of a
-                // two-byte length.
+                // Decode the protobuf length prefix of the KRI. A KRI has 4 to 511 bytes, so a one-byte prefix is at least 4. If the byte
+                // just before the KRI is below 4, it is therefore the second byte of a two-byte prefix.
                 (low @ 128.., high @ ..4) => low - 128 + high * 128,
                 (_, length) => length,
             };

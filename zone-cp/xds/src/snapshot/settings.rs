@@ -23,7 +23,7 @@ impl Settings {
         }
     }
 
-    /// Returns the fields of the settings, and the version beside them.
+    /// Returns one JSON object with the fields of the settings and an additional field `version`.
     pub fn flat_json(&self) -> Value {
         let mut fields = self.content.as_object().cloned().unwrap_or_default();
         fields.insert("version".into(), json!(self.version));
