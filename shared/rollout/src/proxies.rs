@@ -83,7 +83,7 @@ impl Proxies {
             (true, _) => None,
             (_, true) => Some(Step::RollBack(format!("{refused}; {see}"))),
             _ => (status.phase == Phase::Running)
-                .then(|| Step::Pause(format!("{refused}, and without the changes that of {}; {see}", names(&without)))),
+                .then(|| Step::Pause(format!("{refused}, but also of {}, without the changes; {see}", names(&without)))),
         }
     }
 }
