@@ -71,8 +71,8 @@ fn changes_one(request: &Request) -> bool {
     matches!(*request.method(), Method::PUT | Method::DELETE)
 }
 
-/// Builds the error for a write that is rejected because this node cannot write to its disk. The caller is first authenticated against this
-/// node's local view.
+/// Builds the error for a write that this node rejects because it cannot write to its disk. A client without valid credentials gets an
+/// authentication error instead, so that it learns nothing about the disk.
 fn refuse_write(shared: &Shared, request: &Request, catalog: &Catalog, why: String) -> Error {
     match admit(shared, request, catalog) {
         Ok(context) => {

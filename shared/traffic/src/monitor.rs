@@ -1,4 +1,4 @@
-//! Watches a zone's traffic for edges that degrade, and records which edges each configuration change affected.
+//! Watches a zone's traffic for edges (pairs of caller and service) that degrade, and records which edges each configuration change affected.
 //!
 //! Input: each edge's counts since the last pass, and the changes sent to proxies. Output: [`Findings`], from which [`crate::alarms`] are built.
 //! Memory: see [`crate::detector`] for the cost per edge. A touch records that one change affected one edge or workload. At most [`MAX_TOUCHES`]

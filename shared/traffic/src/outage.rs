@@ -39,8 +39,8 @@ const RECOVERED_RISE: f64 = 0.05;
 /// Decides how many consecutive good calls show a recovery. There must be enough good calls that, at the failure rate of the outage, this
 /// many of them would have been bad.
 const EXPECTED_BAD: f64 = 5.0;
-/// After a partial outage has lasted this many seconds, it is compared with the edge's current baseline instead of the one from before the
-/// outage. So a permanent change ends the outage.
+/// Seconds after which the failures of a partial outage begin to count as normal. The baseline then learns the higher failure rate, so a
+/// permanent rise is not reported as an outage forever.
 const ACCEPTED: u64 = 3600;
 
 /// An edge's ongoing outage of one kind.

@@ -113,7 +113,7 @@ impl From<String> for Reason {
     }
 }
 
-/// The number of calls with one reason, for display.
+/// The number of calls that failed for the same reason, and a description of that reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReasonCount {
     pub reason: Reason,

@@ -71,7 +71,7 @@ const PAUSE_REFUSED: (Duration, Duration) = (Duration::from_secs(10), Duration::
 /// A warning is logged only when requests have failed for this long. Failures during a proxy's start, a control plane's restart or a
 /// failover end sooner.
 const WARN_AFTER: Duration = Duration::from_secs(10);
-/// Maximum response size. One DNS name takes less than 100 bytes in the response.
+/// Maximum size of the control plane's list of hostnames. A hostname takes less than 100 bytes, so over 600,000 fit.
 const MAX_ANSWER: usize = 64 * 1024 * 1024;
 
 /// The DNS table of a proxy: the hostnames that its applications can call, and their IP addresses.

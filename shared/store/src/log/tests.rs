@@ -80,7 +80,7 @@ struct Model {
     entries: BTreeMap<u64, Text>,
 }
 
-/// One change that a job makes to the log once it is durable.
+/// The change that an operation makes to the Raft log, once the operation has been synced to disk.
 #[derive(Clone, Debug)]
 enum Effect {
     Entry(Text),

@@ -50,9 +50,9 @@ fn phase_of(world: &World, proxy: &ProxyId) -> Option<Phase> {
 
 /// Returns the ops that move Dataplanes into the phase Serving. A starting proxy moves there once its Envoy has accepted its listeners.
 ///
-/// A draining proxy also returns to the phase Serving if an earlier sidecar process requested the drain. That happens when the old process'
-/// drain request arrives while the restarted sidecar connects. If the connected process requested the drain, the proxy stays draining. For
-/// an unmodified `kuma-dp`, Envoy's health check decides when a drain ends.
+/// When a sidecar restarts, the old process' drain request can arrive while the new process connects. The proxy then returns to Serving
+/// too. If the new process requested the drain, the proxy stays draining. This function does not end the drain of an unmodified `kuma-dp`:
+/// Envoy's health check does that.
 pub(crate) fn served<'a>(world: &World, connected: impl Iterator<Item = (&'a ProxyId, &'a Connection)>) -> Vec<Op> {
     let mut ops = Vec::new();
     for (proxy, connection) in connected.filter(|(_, c)| c.is_serving()) {
