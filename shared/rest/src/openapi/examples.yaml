@@ -3,10 +3,13 @@
 type: AccessRole
 name: shop-team
 rules:
-  - mesh: default                                   # '*': in every mesh; left out: also what is in no mesh
-    types: [MeshTimeout, MeshRetry, MeshHTTPRoute]  # left out: all but secrets, roles and enrolments
+  # '*' means every mesh. If you omit mesh, the rule covers every mesh, and also resources that belong to no mesh, such as Zones.
+  - mesh: default
+    # If you omit types, the rule covers all kinds except the protected ones.
+    types: [MeshTimeout, MeshRetry, MeshHTTPRoute]
     access: [CREATE, UPDATE, DELETE]
-    when:                                           # one of these has to fit
+    # A policy must meet at least one of these conditions.
+    when:
       - targetRef: {kind: Dataplane, labels: {kuma.io/workload: shop}}
       - to: {targetRef: {kind: MeshService, labels: {kuma.io/display-name: shop}}}
   - mesh: default
@@ -24,11 +27,11 @@ roles: [shop-team]
 type: Dataplane
 mesh: default
 name: shop-1
-labels: {kuma.io/workload: shop}                                  # callers know it as MeshService shop
+labels: {kuma.io/workload: shop}                                  # callers know this workload as the MeshService shop
 networking:
   address: 10.0.0.7
   inbound:
-    - {port: 8080, name: http, protocol: http}                    # where the application listens
+    - {port: 8080, name: http, protocol: http}                    # the application listens on this port
   outbound:
     - port: 10001                                                 # the application calls http://127.0.0.1:10001
       backendRef: {kind: MeshService, labels: {kuma.io/display-name: backend, kuma.io/zone: west}, port: 8080}
@@ -37,8 +40,10 @@ type: HostnameGenerator
 name: shop
 spec:
   selector:
-    meshService: {matchLabels: {team: shop}}          # or meshMultiZoneService, meshExternalService
-  template: "{{ .DisplayName }}.shop.example"          # also .Name .Namespace .Mesh .Zone, and label "key"
+    # To select another kind of service, write meshMultiZoneService or meshExternalService instead of meshService.
+    meshService: {matchLabels: {team: shop}}
+  # A template can also use .Name, .Namespace, .Mesh and .Zone. {{ label "key" }} inserts the value of a label.
+  template: "{{ .DisplayName }}.shop.example"
 ---
 type: Mesh
 name: default
@@ -54,8 +59,8 @@ spec:
         backends:
           - type: File
             file:
-              path: /dev/stdout                                  # Envoy's own log
-              format:                                            # without it: a line in Kuma's format
+              path: /dev/stdout                                  # writes to Envoy's standard output
+              format:                                            # if you omit format, each entry is a line in Kuma's format
                 type: Json
                 json:
                   - {key: start, value: "%START_TIME%"}
@@ -79,7 +84,7 @@ spec:
   match: {port: 80, protocol: http}               # the application calls http://api.extsvc.mesh.local
   endpoints:
     - {address: api.example.com, port: 443}
-  tls: {enabled: true}                            # from the egress on; the application speaks plain HTTP
+  tls: {enabled: true}                            # the application sends plain HTTP, and the egress uses TLS to the server
 ---
 type: MeshFaultInjection
 mesh: default
@@ -91,9 +96,9 @@ spec:
         http:
           - abort: {httpStatus: 503, percentage: 10}
           - delay: {value: 2s, percentage: "2.5"}
-          - responseBandwidth: {limit: 50kbps, percentage: 5}    # KiB a second; also Mbps and Gbps
+          - responseBandwidth: {limit: 50kbps, percentage: 5}    # kbps means KiB per second; the other units are Mbps and Gbps
     - matches: [{spiffeID: {type: Exact, value: spiffe://default.east.mesh.local/workload/reports}}]
-      default: {http: []}                                        # no faults for this caller
+      default: {http: []}                                        # this caller gets no faults
 ---
 type: MeshGateway
 mesh: default
@@ -120,7 +125,8 @@ spec:
   rules:
     - default:
         http:
-          requestRate: {num: 1000, interval: 1m}                 # 1 s to 31 days; each interval starts at 0, by the clock of the global's leader
+          # The interval can be 1 s to 31 days. The count restarts at 0 in each interval. The clock of the global control plane's leader times the intervals.
+          requestRate: {num: 1000, interval: 1m}
           onRateLimit: {headers: {set: [{name: x-plan, value: free}]}}
 ---
 type: MeshHTTPRoute
@@ -143,9 +149,9 @@ spec:
   to:
     - targetRef: {kind: MeshService, labels: {kuma.io/display-name: backend}}
       default:
-        interval: 10s               # default 1m
-        timeout: 2s                 # default 15s, at most 1m
-        unhealthyThreshold: 3       # default 5; an HTTP answer with another status counts at once
+        interval: 10s               # the default is 1m
+        timeout: 2s                 # the default is 15s, and the maximum is 1m
+        unhealthyThreshold: 3       # the default is 5; but one HTTP response with an unexpected status makes the endpoint unhealthy at once
         http: {path: /health, expectedStatuses: [200, 204]}
         tcp: {}
 ---
@@ -153,13 +159,13 @@ type: MeshIdentity
 mesh: default
 name: identity
 spec:
-  selector: {dataplane: {matchLabels: {}}}            # every proxy; without the selector: none
+  selector: {dataplane: {matchLabels: {}}}            # selects every proxy; if you omit selector, no proxy is selected
   provider:
     type: Bundled
     bundled:
       insecureAllowSelfSigned: true
       autogenerate: {enabled: true}                   # each zone makes its own CA
-      certificateParameters: {expiry: 24h}            # default
+      certificateParameters: {expiry: 24h}            # a proxy's certificate is valid for 24h, which is the default
 ---
 type: MeshJWT
 mesh: default
@@ -170,13 +176,15 @@ spec:
     - default:
         providers:
           - name: customers
-            issuer: https://login.example.com          # `iss` of the tokens
-            audiences: [shop]                          # `aud` has one of these; without the list any will do
+            issuer: https://login.example.com          # the token's claim `iss` must have this value
+            audiences: [shop]                          # the claim `aud` must have one of these values; if you omit the list, any audience is accepted
             jwks: {uri: https://login.example.com/.well-known/jwks.json}
             claimsToHeaders: [{claim: sub, header: x-user}]
-        requirements:                                  # the first match decides; all other requests need a token
+        # The first entry that matches a request decides. A request that matches no entry needs a token.
+        requirements:
           - matches: [{path: {type: PathPrefix, value: /public}}]
-            token: Ignored                             # or Required; or Optional: a valid token or none
+            # The other values are Required and Optional. Optional accepts a valid token or no token.
+            token: Ignored
 ---
 type: MeshLoadBalancingStrategy
 mesh: default
@@ -185,7 +193,7 @@ spec:
   to:
     - targetRef: {kind: MeshMultiZoneService, labels: {kuma.io/display-name: cart}}
       default:
-        loadBalancer: {type: RingHash}        # or Maglev, LeastRequest, Random, RoundRobin
+        loadBalancer: {type: RingHash}        # the other types are Maglev, LeastRequest, Random and RoundRobin
         hashPolicies:
           - {type: Header, header: {name: x-user}, terminal: true}
           - {type: Cookie, cookie: {name: cart, ttl: 1h}}
@@ -207,7 +215,7 @@ spec:
         appendProfiles: [{name: Basic}]
         exclude: [{type: Contains, match: health_check}]
     applications:
-      - {name: app, port: 8080}                                  # GET /metrics
+      - {name: app, port: 8080}                                  # the proxy reads the application's metrics with GET /metrics
     backends:
       - type: Prometheus
         prometheus: {port: 5670, path: /metrics}
@@ -226,8 +234,9 @@ type: MeshOpenTelemetryBackend
 mesh: default
 name: collector
 spec:
-  endpoint: {address: otel.example.com, port: 4317}              # without an address: 127.0.0.1, the proxy's own machine
-  protocol: grpc                                                 # or http, then with a path before /v1/traces and /v1/metrics
+  endpoint: {address: otel.example.com, port: 4317}              # if you omit address, the proxy uses 127.0.0.1, its own machine
+  # The other protocol is http. With http, endpoint.path can set a prefix for the paths /v1/traces and /v1/metrics.
+  protocol: grpc
 ---
 type: MeshPassthrough
 mesh: default
@@ -235,12 +244,12 @@ name: only-known-servers
 spec:
   targetRef: {kind: Dataplane, labels: {kuma.io/workload: backend}}
   default:
-    passthroughMode: Matched                                                 # default; or None, or All
+    passthroughMode: Matched                                                 # Matched is the default; the other modes are None and All
     appendMatch:
-      - {type: Domain, value: "*.example.com", protocol: tls, port: 443}     # by SNI
-      - {type: Domain, value: api.example.org, protocol: http, port: 80}     # by the request's host; also http2, grpc
-      - {type: CIDR, value: 10.1.0.0/16}                                     # tcp: any protocol
-      - {type: IP, value: 10.2.0.7, protocol: mysql, port: 3306}             # tcp where the server speaks first
+      - {type: Domain, value: "*.example.com", protocol: tls, port: 443}     # matches the SNI of the connection
+      - {type: Domain, value: api.example.org, protocol: http, port: 80}     # matches the request's host; http2 and grpc work the same way
+      - {type: CIDR, value: 10.1.0.0/16}                                     # the default protocol is tcp, which allows any traffic
+      - {type: IP, value: 10.2.0.7, protocol: mysql, port: 3306}             # mysql is like tcp, but the server sends the first bytes
 ---
 type: MeshProxyPatch
 mesh: default
@@ -267,7 +276,7 @@ mesh: default
 name: spare-backend
 spec:
   targetRef: {kind: Dataplane, labels: {kuma.io/workload: backend}}
-  rules:                                                         # need a targetRef of kind Dataplane
+  rules:                                                         # to use rules, the policy needs a targetRef of kind Dataplane
     - default:
         local:
           http:
@@ -308,9 +317,11 @@ type: MeshTimeout
 mesh: default
 name: patient-frontend
 spec:
-  targetRef: {kind: Dataplane, labels: {kuma.io/workload: frontend}}                   # these proxies; without it: all of the mesh
+  # The policy configures these proxies. If you omit targetRef, it configures all proxies of the mesh.
+  targetRef: {kind: Dataplane, labels: {kuma.io/workload: frontend}}
   to:
-    - targetRef: {kind: MeshService, labels: {kuma.io/display-name: backend}}          # their requests to this service
+    # The timeout applies to their requests to this service.
+    - targetRef: {kind: MeshService, labels: {kuma.io/display-name: backend}}
       default: {http: {requestTimeout: 30s}}
 ---
 type: MeshTrace
@@ -318,11 +329,11 @@ mesh: default
 name: all-requests
 spec:
   default:
-    backends:                                                    # or Datadog, or OpenTelemetry
+    backends:                                                    # the other backend types are Datadog and OpenTelemetry
       - type: Zipkin
         zipkin: {url: "http://jaeger.example.com:9411/api/v2/spans"}
-    sampling: {random: 10}                                       # in percent; a missing value is 100
-    tags:                                                        # beside kuma.mesh, kuma.zone and kuma.workload
+    sampling: {random: 10}                                       # the values are percentages; an omitted value is 100
+    tags:                                                        # these tags are added to kuma.mesh, kuma.zone and kuma.workload
       - {name: team, literal: core}
       - {name: client, header: {name: x-client, default: unknown}}
 ---
