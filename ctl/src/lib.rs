@@ -70,7 +70,7 @@ pub(crate) struct Early {
 pub enum Command {
     /// Show resources as a table, YAML or JSON
     Get(get::Get),
-    /// Show the details of a resource, and why it does not work
+    /// Show the details of a resource and, if it does not work, the reason
     Describe(describe::Describe),
     /// Create or update resources from files
     Apply(apply::Apply),
@@ -87,7 +87,7 @@ pub enum Command {
     Traffic(traffic::Traffic),
     /// Like `traffic`, refreshed every 2 seconds
     Top(traffic::Top),
-    /// Suggest permissions, timeouts or lists of services based on the last week's calls
+    /// Suggest permissions, timeouts, or the services that each workload needs to reach, based on the last week's calls
     Suggest(suggest::Suggest),
     /// Show or follow events
     Events(events::Events),
@@ -99,7 +99,7 @@ pub enum Command {
     /// Enroll, drain or undrain a zone, or handle its pending deletions
     #[command(subcommand)]
     Zone(zones::Zone),
-    /// Show the proxies: whether they are connected, and why not
+    /// Show whether each proxy is connected and, if it is not, the reason
     #[command(aliases = ["dataplanes", "proxy-status", "ps"])]
     Proxies(get::Proxies),
     /// Check whether a proxy can call a service; if not, show where the call fails and how to fix it

@@ -22,13 +22,13 @@ const GUARDED: [&str; 2] = ["Mesh", "MeshIdentity"];
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Pruning")]
 pub(crate) struct Set {
-    /// Label the resources as members of this set
+    /// Label the resources with this set name, so that a later --prune can find them
     #[arg(long = "set", id = "set", value_name = "NAME", value_parser = name)]
     name: Option<String>,
     /// Delete the members of the set that are not in the files
     #[arg(long, requires = "set")]
     prune: bool,
-    /// Let --prune delete these types too
+    /// Let --prune also delete these types, which it otherwise keeps
     #[arg(long, value_name = "TYPE,TYPE", value_delimiter = ',', requires = "prune", ignore_case = true, value_parser = GUARDED)]
     prune_also: Vec<String>,
 }

@@ -13,7 +13,7 @@ pub struct Invite {
     /// The mesh
     #[arg(short, long, value_name = "NAME", default_value = "default")]
     pub mesh: String,
-    /// How long the token is valid, at most 720h, or 8760h for several machines
+    /// How long the token is valid: at most 720h, or at most 8760h if --machines is more than 1
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub valid_for: String,
     /// How many machines may join with the token, such as those of an autoscaling group

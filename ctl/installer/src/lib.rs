@@ -37,13 +37,14 @@ Exit codes: 0 done, or nothing to do; 1 failed and rolled back; 2 usage error; 3
 
 #[derive(Subcommand)]
 pub enum Command {
-    /// Set this machine up as a global control plane or, with an administrator's token, as a zone, a further node or a service host
+    /// Set up this machine as a global control plane (--global). Or, with a token from an administrator, set it up as a zone, as another
+    /// node of a control plane, or as the host of a service
     #[command(after_help = EXITS)]
     Install(Box<setup::Install>),
     /// Add a sidecar to a service on this machine; the machine must be a zone
     #[command(after_help = EXITS)]
     AddWorkload(workload::Add),
-    /// Remove a service's sidecar, so that the service is reached directly
+    /// Remove a service's sidecar; callers then connect directly to the service
     RemoveWorkload(workload::Remove),
     /// Create a token with which a service on another machine joins the mesh
     Invite(invite::Invite),
@@ -53,12 +54,12 @@ pub enum Command {
     Renew(renew::Renew),
     /// Diagnose problems on this machine, and suggest fixes
     Doctor(doctor::Doctor),
-    /// Upgrade to the version in a bundle, and roll back if it does not work
+    /// Upgrade this machine from a bundle (the archive of a release), and roll back if the new version does not work
     #[command(after_help = EXITS)]
     Upgrade(upgrade::Upgrade),
     /// Roll back to the previous version
     Rollback,
-    /// Remove Ursa from this machine; its services are reached directly again
+    /// Remove Ursa from this machine; callers then connect directly to the machine's services
     Uninstall(uninstall::Uninstall),
 }
 

@@ -24,15 +24,16 @@ pub struct Install {
     /// IP address at which other machines reach this one [default: the address it uses to reach the control plane]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
-    /// Public host name of this machine, such as a load balancer's; zones use it to reach this zone or global control plane
+    /// Public host name of this machine or of its load balancer; zones use it to reach the zone or global control plane that you install
     #[arg(long, value_name = "HOST", value_parser = host)]
     pub advertised_address: Option<String>,
-    /// Hide this zone: other zones call it through the ingress of ZONE, so it needs no inbound port. An empty name undoes this
+    /// Hide this zone, so that it needs no inbound port: other zones call it through the ingress of ZONE. To stop hiding it, pass an empty
+    /// ZONE
     #[arg(long, value_name = "ZONE", value_parser = relay, conflicts_with_all = ["global", "advertised_address"])]
     pub relay: Option<String>,
     #[command(flatten, next_help_heading = "For the token of a workload")]
     pub service: Service,
-    /// Unpacked bundle to install the package from, if it is missing; install.sh sets this
+    /// Folder of an unpacked bundle. If the package `ursa` is not installed yet, it is installed from there; install.sh sets this flag
     #[arg(long, value_name = "DIR", help_heading = "How")]
     pub bundle: Option<PathBuf>,
     /// Print what would be done, and change nothing

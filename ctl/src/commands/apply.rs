@@ -22,11 +22,12 @@ use crate::wait::Wait;
 pub struct Apply {
     #[command(flatten)]
     files: Files,
-    /// Only show what would change
+    /// Only show what would change. The value `client` is accepted as in kubectl, and makes no difference
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "client", value_name = "client", hide_possible_values = true,
         value_parser = ["client", "none"])]
     dry_run: Option<String>,
-    /// Show which proxies would change in each zone, and how. With the printed HASH: apply only if the plan is still the same
+    /// Only print a plan and its hash: which proxies would change in each zone, and how. With that HASH: apply the files if the plan is
+    /// still the same
     #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "HASH", conflicts_with = "dry_run")]
     plan: Option<String>,
     /// Print one line per resource, without the differences

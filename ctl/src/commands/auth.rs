@@ -25,7 +25,7 @@ pub struct Whoami {
 
 #[derive(Args, Clone, Debug)]
 pub struct CanI {
-    /// get, create, update, delete, or another access of an AccessRole, such as generate-zone-token
+    /// The action: get, create, update, delete, or another right that an AccessRole can grant, such as generate-zone-token
     #[arg(value_name = "VERB")]
     verb: String,
     /// The type of the resource

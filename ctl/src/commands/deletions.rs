@@ -13,13 +13,13 @@ use crate::terminal::{Paint, note, print, width};
 
 #[derive(Args, Clone, Debug)]
 pub struct Deletions {
-    /// Only this zone; at a zone control plane, use `global`
+    /// The zone whose resources are missing. At a zone control plane, write `global`, because its copies come from the global control plane
     #[arg(value_name = "ZONE", required_if_eq_any([("confirm", "true"), ("keep", "true")]))]
     zone: Option<String>,
-    /// Delete the resources now, because the zone has really deleted them
+    /// Delete the copies now; use it if the originals were deleted on purpose
     #[arg(long, conflicts_with = "keep")]
     confirm: bool,
-    /// Keep the resources until someone confirms their deletion
+    /// Keep the copies until someone confirms their deletion
     #[arg(long)]
     keep: bool,
     /// With --confirm: only this type, such as MeshService

@@ -24,10 +24,10 @@ const MAX_UNREACHABLE: u32 = 30;
 
 #[derive(Args, Clone, Debug)]
 pub struct Drain {
-    /// Make it a drill: bring the calls back after the zone has been drained for this time, and print a report
+    /// Run a drill: keep the zone drained for this time, then undrain it and print a report
     #[arg(long = "for", value_name = "TIME", value_parser = duration)]
     drill: Option<Duration>,
-    /// Only list what stays in the zone, and what the other zones would carry
+    /// Only list the calls that would stay in the zone, and the load that the other zones would get
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -39,22 +39,23 @@ pub struct Drain {
 pub struct Steps {
     /// The zone's name
     zone: String,
-    /// How long each of the three steps is watched [default: 1m]
+    /// How long to watch each of the three steps, which move 10%, 50% and 100% of the calls [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = duration)]
     bake: Option<Duration>,
-    /// How much longer a call may take before it counts as slow [default: 200ms]
+    /// Extra time that a call may take before it counts as slow, to allow for the distance between zones [default: 200ms]
     #[arg(long, value_name = "TIME")]
     extra_latency: Option<GoDuration>,
-    /// Gates that must not roll the calls back
+    /// Turn off these gates (checks that undo the move if more calls than before fail, are refused or are slow)
     #[arg(long, value_name = "GATE,GATE", value_delimiter = ',', value_parser = ["failed", "refused", "slow"])]
     ignore: Option<Vec<String>>,
     /// Move all calls at once, without steps and gates
     #[arg(long)]
     now: bool,
-    /// Continue although a zone is offline or cannot follow, or no other zone can take a service's calls
+    /// Continue even if a zone is offline, a zone does not support drains (Kuma or an older Ursa), or no other zone can take a service's
+    /// calls
     #[arg(long)]
     force: bool,
-    /// Return after the first step has begun; the control plane continues
+    /// Return when the first step has begun; the control plane runs the remaining steps
     #[arg(long)]
     detach: bool,
     #[command(flatten)]

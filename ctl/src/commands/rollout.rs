@@ -26,16 +26,18 @@ const PAUSE: Duration = Duration::from_secs(1);
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Rollout")]
 pub(crate) struct InWaves {
-    /// Roll the change out in waves, such as "east 10%; east; west,north; env=prod; rest", and roll it back if calls get worse
+    /// Roll the change out in waves, such as "east 10%; east; rest", and roll it back if calls get worse. A wave is a share of a zone's
+    /// proxies (east 10%), one or more zones (west,north), the zones with a label (env=prod), or all remaining zones (rest)
     #[arg(long, value_name = "WAVES", conflicts_with_all = ["wait", "force"])]
     pub rollout: Option<String>,
-    /// How long each wave is watched [default: 5m]
+    /// How long to watch the calls of a wave before the next wave starts [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = duration, requires = "rollout")]
     bake: Option<Duration>,
     /// Minimum number of calls per wave; with fewer the rollout pauses [default: 100]
     #[arg(long, value_name = "N", requires = "rollout")]
     min_calls: Option<u64>,
-    /// Gates that must not stop the rollout
+    /// Turn off these gates (checks that stop a rollout). The gates detect: more `failed`, `refused` or `slow` calls; a drop in call
+    /// `volume`; an Envoy that rejects its `config`; disconnected `proxies`
     #[arg(long, value_name = "GATE,GATE", value_delimiter = ',', requires = "rollout", ignore_case = true,
         value_parser = ["failed", "refused", "slow", "volume", "config", "proxies"])]
     ignore: Vec<String>,
@@ -45,7 +47,8 @@ pub(crate) struct InWaves {
     /// Wait until the rollout ends or pauses; exit with 0 only if it succeeded
     #[arg(long, requires = "rollout")]
     follow: bool,
-    /// Write even if a cluster owns one of the resources, and abort a rollout that is changing one
+    /// Write a resource even if a Kubernetes cluster manages it (label `ursa.io/cluster`), or if a rollout is changing it; that rollout is
+    /// aborted
     #[arg(long)]
     pub force: bool,
 }
@@ -83,7 +86,7 @@ pub enum Rollout {
     Pause(One),
     /// Watch the current wave again, then continue
     Resume(One),
-    /// Start the next wave now, without waiting for the gates
+    /// Start the next wave now, without waiting for the checks (gates) of the current wave
     Promote(Promote),
     /// Roll the changes back in all zones
     Abort(One),
@@ -99,7 +102,7 @@ pub struct One {
 
 #[derive(Args, Clone, Debug)]
 pub struct Promote {
-    /// Skip all remaining waves, and store the changes
+    /// Skip all remaining waves, and apply the change to all zones now
     #[arg(long)]
     all: bool,
     #[command(flatten)]

@@ -31,15 +31,16 @@ pub struct Zones {
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Zone {
-    /// Print a single-use token with which `ursactl vm install` joins a machine as a zone
+    /// Print a single-use token. With it, `ursactl vm install` sets up a machine as a zone
     Enroll(Enroll),
-    /// Move a zone's calls to other zones in steps, and move them back if they get worse
+    /// Move the calls that a zone serves to other zones, in steps; roll back if the calls get worse
     Drain(Drain),
-    /// Bring a drained zone's calls back in steps
+    /// Let a drained zone serve calls again, in steps
     Undrain(Steps),
-    /// Show how far a zone's drain is, and its report
+    /// Show the progress and the report of a zone's drain
     DrainStatus(DrainStatus),
-    /// Show, confirm or cancel pending deletions: resources that were missing when a zone reconnected
+    /// Show, confirm or cancel pending deletions. If a zone or the global control plane reconnects without some of its resources, the other
+    /// side waits before it deletes its copies
     Deletions(Deletions),
 }
 
@@ -53,7 +54,7 @@ pub struct Enroll {
     /// Replace an existing zone of this name whose machine is gone
     #[arg(long)]
     replace: bool,
-    /// URL at which the machine reaches the control plane, if it differs from the address used here; may be repeated
+    /// URL at which the new machine reaches the control plane, if it differs from the address that this command uses; may be repeated
     #[arg(long, value_name = "URL")]
     reached_at: Vec<String>,
     #[command(flatten)]
