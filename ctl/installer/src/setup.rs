@@ -34,13 +34,13 @@ pub struct Install {
     #[command(flatten, next_help_heading = "For the token of a workload")]
     pub service: Service,
     /// Folder of an unpacked bundle. If the package `ursa` is not installed yet, it is installed from there; install.sh sets this flag
-    #[arg(long, value_name = "DIR", help_heading = "How")]
+    #[arg(long, value_name = "DIR", help_heading = "Installation")]
     pub bundle: Option<PathBuf>,
     /// Print what would be done, and change nothing
-    #[arg(long, help_heading = "How")]
+    #[arg(long, help_heading = "Installation")]
     pub dry_run: bool,
     /// Overwrite files that were edited by hand
-    #[arg(long, help_heading = "How")]
+    #[arg(long, help_heading = "Installation")]
     pub force: bool,
 }
 

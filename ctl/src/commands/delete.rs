@@ -120,7 +120,9 @@ impl Delete {
         match ask(&format!("Delete {titles}, and with it {others}?"))? {
             Some(answer) => Ok(answer),
             None => {
-                warn(&format!("deleting {titles} also deletes {others}; pass --yes to confirm this"));
+                warn(&format!(
+                    "deleting {titles} also deletes {others}; deleting now without asking, because there is no terminal"
+                ));
                 Ok(true)
             }
         }
