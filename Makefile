@@ -168,11 +168,11 @@ bench-cost: prerequisites envoy ## bench: what two zones cost their control plan
 	@ulimit -Sn hard; exec $(TARGET)/release/bench scale cost --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(KUMA),--kuma "$(KUMA)") $(if $(ROUNDS),--rounds $(ROUNDS)) \
 	  $(if $(CHANGES),--changes $(CHANGES)) $(if $(PROXIES),--proxies $(PROXIES)) $(if $(filter-out 0,$(THREE_NODES)),--three-nodes)
 
-# SERVICES=20,1000 PROXIES=100,10000 COUNTED=600
+# SERVICES=20,1000 PROXIES=100,10000 COUNTED=600 SECONDS_EACH=60
 bench-traffic: prerequisites envoy ## bench: the cost of counting calls, for a real sidecar and for a zone with 10,000 simulated ones; 25 minutes
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
 	@ulimit -Sn hard; exec $(TARGET)/release/bench scale traffic --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(SERVICES),--services $(SERVICES)) \
-	  $(if $(PROXIES),--proxies $(PROXIES)) $(if $(COUNTED),--counted $(COUNTED))
+	  $(if $(PROXIES),--proxies $(PROXIES)) $(if $(COUNTED),--counted $(COUNTED)) $(if $(SECONDS_EACH),--seconds $(SECONDS_EACH))
 
 bench-rollouts: prerequisites envoy ## bench: roll out 60 bad and 60 good policies to real Envoys in three zones; 11 minutes | BAD=n GOOD=n BAKE=seconds
 	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench

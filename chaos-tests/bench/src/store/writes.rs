@@ -318,8 +318,7 @@ impl RowOf {
         }
     }
 
-    /// Checks the results against the targets in `docs/reference/benchmarks.md`. Skips the checks if the disk's speed changed during the
-    /// run.
+    /// Checks the results against the benchmark's thresholds. Skips the checks if the disk's speed changed during the run.
     fn judge(&self, report: &mut Report) {
         let clients = self.clients;
         let Some(ours) = self.of(System::Ursa) else { return };
