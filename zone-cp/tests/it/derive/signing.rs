@@ -169,7 +169,7 @@ impl Bed {
 
     fn warnings(&self, days: i64) -> usize {
         Aging::default()
-            .run_pass(&self.zone.world, OffsetDateTime::now_utc() + Duration::days(days))
+            .due_warnings(&self.zone.world, OffsetDateTime::now_utc() + Duration::days(days))
             .len()
     }
 }
