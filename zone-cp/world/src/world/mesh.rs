@@ -111,7 +111,7 @@ pub struct MeshWorld {
     /// A change marker. Its pointer changes whenever anything changes that proxies depend on.
     pub as_of: Arc<()>,
     /// A change marker that is compared by pointer. Unlike `as_of`, it is not replaced when this zone's proxies or the policies change.
-    /// Those changes are detected separately.
+    /// Changes of proxies and policies are detected separately.
     pub surroundings_as_of: Arc<()>,
     /// One change marker for each topic (a part of the mesh that configurations depend on). A marker is replaced when its topic changes.
     pub stamps: Stamps,

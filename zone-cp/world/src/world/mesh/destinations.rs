@@ -20,7 +20,7 @@ fn only_in<T>(list: &[Arc<Parsed<T>>], other: &[Arc<Parsed<T>>]) -> Vec<Arc<Pars
 }
 
 /// Whether two versions of a service give the same proxy configuration, apart from their `state` and the labels that list their instances.
-/// Those two are ignored because, like the counts in the status, they change whenever endpoints come and go.
+/// The state and these labels are ignored, because they change whenever endpoints come and go, like the counts in the status.
 fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) -> bool {
     let in_same_state = MeshService {
         state: a.spec.state,
