@@ -24,6 +24,7 @@ pub mod enrolment;
 pub mod external_auth;
 pub mod function;
 pub mod hostname_generator;
+mod literal;
 pub mod mesh;
 pub mod mesh_access_log;
 pub mod mesh_circuit_breaker;

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     common::validate_len,
+    literal::Patterns,
     mesh_http_route::{BackendRef, validate::validate_header_name},
 };
 use crate::{duration::GoDuration, validate::Violations};
@@ -62,6 +63,23 @@ impl ExternalAuth {
         self.timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.0)
     }
 
+    /// Returns the lists of header names, each with its field name.
+    fn header_lists(&self) -> [(&'static str, &[String]); 2] {
+        [
+            ("requestHeaders", &self.request_headers),
+            ("responseHeaders", &self.response_headers),
+        ]
+    }
+
+    /// Adds the header names that are written as patterns to `found`.
+    pub(crate) fn find_patterns(&self, at: &str, found: &mut Patterns) {
+        for (field, names) in self.header_lists() {
+            for (i, name) in names.iter().enumerate().filter(|(_, name)| *name != ALL_HEADERS) {
+                found.header(format!("{at}.{field}[{i}]"), name);
+            }
+        }
+    }
+
     /// Validates the settings. Set `at_gateway` for a gateway's route, which may also refer to the gateway's own backends.
     pub(crate) fn validate(&self, at: &str, at_gateway: bool, out: &mut Violations) {
         self.backend_ref.validate(&format!("{at}.backendRef"), at_gateway, out);
@@ -75,10 +93,7 @@ impl ExternalAuth {
         } else if !prefix.is_empty() && !is_path {
             out.add(format!("{at}.pathPrefix"), "must be a path such as /check");
         }
-        for (field, names) in [
-            ("requestHeaders", &self.request_headers),
-            ("responseHeaders", &self.response_headers),
-        ] {
+        for (field, names) in self.header_lists() {
             validate_len(&format!("{at}.{field}"), names, MAX_HEADERS, out);
             for (i, name) in names.iter().enumerate() {
                 validate_header_name(&format!("{at}.{field}[{i}]"), &name.to_ascii_lowercase(), out);

@@ -11,6 +11,7 @@ use super::{
     Spec,
     caller::{Rule, validate_rules},
     common::{SecureDataSource, TargetKind, TargetRef, validate_len, validate_target_ref},
+    literal::Patterns,
     mesh_http_route::{Match, validate::validate_header_name},
 };
 use crate::{url::HttpsUrl, validate::Violations};
@@ -364,6 +365,30 @@ pub fn has_key(set: &str) -> bool {
     })
 }
 
+impl MeshJwt {
+    /// Finds the paths and header names that are written as patterns.
+    fn patterns(&self) -> Patterns {
+        let mut found = Patterns::default();
+        for (i, rule) in self.rules.iter().enumerate() {
+            for (j, provider) in rule.default.providers.iter().flatten().enumerate() {
+                let at = format!("rules[{i}].default.providers[{j}]");
+                for (k, header) in provider.from.iter().flat_map(|from| &from.headers).enumerate() {
+                    found.header(format!("{at}.from.headers[{k}].name"), &header.name);
+                }
+                for (k, claim) in provider.claims_to_headers.iter().enumerate() {
+                    found.header(format!("{at}.claimsToHeaders[{k}].header"), &claim.header);
+                }
+            }
+            for (j, requirement) in rule.default.requirements.iter().flatten().enumerate() {
+                for (k, request) in requirement.matches.iter().enumerate() {
+                    found.request(&format!("rules[{i}].default.requirements[{j}].matches[{k}]"), request);
+                }
+            }
+        }
+        found
+    }
+}
+
 impl Spec for MeshJwt {
     fn validate(&self, out: &mut Violations) {
         if let Some(target) = &self.target_ref {
@@ -379,6 +404,14 @@ impl Spec for MeshJwt {
                 "must be left out: MeshJWT applies to all callers; use a MeshTrafficPermission to restrict them",
             );
         }
+    }
+
+    fn validate_new(&self, out: &mut Violations) {
+        out.0.extend(self.patterns().refused.0);
+    }
+
+    fn warn(&self, out: &mut Vec<String>) {
+        out.extend(self.patterns().warnings);
     }
 
     fn validate_written(&self, _: &Value, out: &mut Violations) {

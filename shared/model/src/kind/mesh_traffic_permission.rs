@@ -10,6 +10,7 @@ use super::{
     caller::warn_of_callers,
     common::{TargetKind, TargetRef, validate_len, validate_target_ref},
     external_auth::ExternalAuth,
+    literal::Patterns,
 };
 use crate::validate::Violations;
 
@@ -67,6 +68,26 @@ impl RuleConf {
     }
 }
 
+impl MeshTrafficPermission {
+    /// Finds the paths and header names that are written as patterns.
+    fn patterns(&self) -> Patterns {
+        let mut found = Patterns::default();
+        for (i, Rule { default: conf }) in self.rules.iter().enumerate() {
+            for (field, list) in conf.lists() {
+                let paths = list.iter().enumerate().filter_map(|(j, entry)| Some((j, entry.path.as_ref()?)));
+                // Skip a path that `validate` refuses, so that it is reported once.
+                for (j, path) in paths.filter(|(_, path)| path.check().is_ok()) {
+                    found.path(format!("rules[{i}].default.{field}[{j}].path.value"), &path.value, "Prefix");
+                }
+            }
+            if let Some(auth) = &conf.external_auth {
+                auth.find_patterns(&format!("rules[{i}].default.externalAuth"), &mut found);
+            }
+        }
+        found
+    }
+}
+
 impl Spec for MeshTrafficPermission {
     fn validate(&self, out: &mut Violations) {
         if let Some(target) = &self.target_ref {
@@ -100,7 +121,12 @@ impl Spec for MeshTrafficPermission {
         }
     }
 
+    fn validate_new(&self, out: &mut Violations) {
+        out.0.extend(self.patterns().refused.0);
+    }
+
     fn warn(&self, out: &mut Vec<String>) {
+        out.extend(self.patterns().warnings);
         for (i, Rule { default: conf }) in self.rules.iter().enumerate() {
             for (field, list) in conf.lists() {
                 let callers: Vec<Match> = list.iter().map(Access::caller).collect();

@@ -19,6 +19,7 @@ use crate::{
     kind::{
         Spec,
         common::{TargetKind, TargetRef, validate_len, validate_port, validate_target_ref},
+        literal::Patterns,
     },
     name::is_dns1123_subdomain,
     re2,
@@ -345,6 +346,27 @@ fn items<'a>(document: &'a Value, list: &str) -> &'a [Value] {
     document.get(list).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
+impl MeshHTTPRoute {
+    /// Finds the paths and header names that are written as patterns, in rules with external authorization. Requests that such a rule does not
+    /// match go to other rules, unchecked.
+    fn patterns(&self) -> Patterns {
+        let mut found = Patterns::default();
+        for (i, to) in self.to.iter().enumerate() {
+            let rules = to.rules.iter().enumerate();
+            for (j, rule) in rules.filter(|(_, rule)| rule.default.external_auth().next().is_some()) {
+                for (k, request) in rule.matches.iter().enumerate() {
+                    found.request(&format!("to[{i}].rules[{j}].matches[{k}]"), request);
+                }
+                let filters = rule.default.filters.iter().flatten().enumerate();
+                for (k, auth) in filters.filter_map(|(k, filter)| Some((k, filter.external_auth.as_ref()?))) {
+                    auth.find_patterns(&format!("to[{i}].rules[{j}].default.filters[{k}].externalAuth"), &mut found);
+                }
+            }
+        }
+        found
+    }
+}
+
 impl Spec for MeshHTTPRoute {
     fn validate(&self, out: &mut Violations) {
         if let Some(target) = &self.target_ref {
@@ -385,6 +407,14 @@ impl Spec for MeshHTTPRoute {
                 }
             }
         }
+    }
+
+    fn validate_new(&self, out: &mut Violations) {
+        out.0.extend(self.patterns().refused.0);
+    }
+
+    fn warn(&self, out: &mut Vec<String>) {
+        out.extend(self.patterns().warnings);
     }
 
     /// Requires `rules` and `default` in a route that a user writes, as Kuma's schema does. A stored route may lack these fields, but such

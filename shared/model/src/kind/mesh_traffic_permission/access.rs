@@ -134,7 +134,7 @@ impl Access {
 
 impl RequestPath {
     /// Rejects a value that no normalized path can match, because a deny entry with that value would have no effect.
-    fn check(&self) -> Result<(), &'static str> {
+    pub(super) fn check(&self) -> Result<(), &'static str> {
         let value = &self.value;
         if !value.starts_with('/') {
             Err("must begin with a slash")
