@@ -6,9 +6,7 @@ spec:
   selector:
     dataplane:
       matchLabels: {} # empty: all proxies; absent would be none
-  spiffeID:
-    trustDomain: "{{ .Mesh }}.{{ .Zone }}.mesh.local"
-    path: "/workload/{{ .Workload }}"
+  # Without `spiffeID`, an ID is spiffe://MESH.ZONE.mesh.local/workload/NAME on a machine, and ends with /ns/NAMESPACE/sa/ACCOUNT for a Pod.
   provider:
     type: Bundled
     bundled:
