@@ -18,7 +18,7 @@ use ursa_model::{
     kind::{
         config::{CLUSTER_ID, Config},
         hostname_generator,
-        mesh::{Destinations, Mesh},
+        mesh::{Mesh, complete_labels},
     },
     resource::InvalidKey,
 };
@@ -208,7 +208,7 @@ async fn missing(catalog: &Catalog, site: &Site, options: &Options) -> Result<Ve
         if options.default_mesh && catalog.get(&default).is_none() {
             let mut mesh = create(site, default, serde_json::json!({}), None);
             if let Op::Put(put) = &mut mesh {
-                Destinations::complete(&mut put.labels, None);
+                complete_labels(&mut put.labels, None);
             }
             ops.push(mesh);
             ops.extend(defaults::of_mesh(site, catalog, "default", &[]).await?);

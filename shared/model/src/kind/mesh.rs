@@ -14,6 +14,25 @@ pub const OFFLINE_ZONES: &str = "ursa.io/offline-zones";
 pub const DESTINATIONS: &str = "ursa.io/destinations";
 /// Label of a Mesh: `open`, the default, or `closed`. See [`is_closed`].
 pub const OUTBOUND: &str = "ursa.io/outbound";
+/// Label of a Mesh: `closed`, which a new Mesh gets, or `open`. See [`closes_guards`].
+pub const GUARDS: &str = "ursa.io/guards";
+/// The labels that a new Mesh gets if it is written without them, with their values.
+pub const INITIAL_LABELS: [(&str, &str); 2] = [(DESTINATIONS, Destinations::ON_DEMAND), (GUARDS, "closed")];
+
+/// Adds the [`INITIAL_LABELS`] to a Mesh that is written without them. A Mesh that exists keeps its `stored` values instead.
+pub fn complete_labels(labels: &mut Labels, stored: Option<&Labels>) {
+    for (key, initial) in INITIAL_LABELS {
+        if let Some(value) = stored.map_or(Some(initial), |stored| stored.get(key).map(String::as_str)) {
+            labels.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+        }
+    }
+}
+
+/// Whether a port that is not HTTP refuses every connection if a policy asks it to check requests, as a MeshJWT does. Otherwise the
+/// connections pass unchecked. A Mesh without the label [`GUARDS`] is open. An unknown value counts as `closed`.
+pub fn closes_guards(labels: &Labels) -> bool {
+    labels.get(GUARDS).is_some_and(|value| value != "open")
+}
 
 /// Whether a Mesh is closed, which is the default of Kuma 3.0. In a closed mesh, a sidecar can call only the services that its Dataplane lists, and needs a
 /// MeshPassthrough to call anything outside the mesh. An unknown label value counts as `closed`.
@@ -102,14 +121,6 @@ impl Destinations {
             None | Some("all") => Ok(Self::All),
             Some(Self::ON_DEMAND) => Ok(Self::OnDemand),
             Some(_) => Err(UnknownDestinations),
-        }
-    }
-
-    /// Adds the label [`DESTINATIONS`] to a Mesh that is written without it. A new Mesh gets `on-demand`. An existing Mesh keeps its `stored` value.
-    pub fn complete(labels: &mut Labels, stored: Option<&Labels>) {
-        let value = stored.map_or(Some(Self::ON_DEMAND), |stored| stored.get(DESTINATIONS).map(String::as_str));
-        if let Some(value) = value {
-            labels.entry(DESTINATIONS.to_owned()).or_insert_with(|| value.to_owned());
         }
     }
 }

@@ -5,7 +5,7 @@ use axum::body::Body;
 use http::{HeaderName, StatusCode, header};
 use ursa_model::{
     Kind, Origin, Resource, ResourceKey, Scope, Violations,
-    kind::mesh::{Destinations, Mesh},
+    kind::mesh::{Mesh, complete_labels},
     labels, ownership,
 };
 use ursa_state::{Catalog, Expect, Op, Put};
@@ -218,7 +218,7 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
         .map_err(|refused| Error::invalid(refused.title, refused.found))?;
     ownership::keep_owner(&mut labels, existing.as_ref().map(|stored| &stored.labels));
     if kind == Kind::Mesh {
-        Destinations::complete(&mut labels, existing.as_ref().map(|stored| &stored.labels));
+        complete_labels(&mut labels, existing.as_ref().map(|stored| &stored.labels));
     }
     let subject = ResourceKey::new(kind, mesh, name).map_err(|why| Error::invalid_field(rules::PROCESS, "name", why.to_string()))?;
 

@@ -10,7 +10,7 @@ use ursa_model::{
     hash::hashed,
     kind::{
         Encoding,
-        mesh::DESTINATIONS,
+        mesh::INITIAL_LABELS,
         rollout::{Gate, can_change},
     },
     labels, ownership,
@@ -136,8 +136,8 @@ impl Desired {
     /// Whether a resource has the object's content.
     pub(super) fn equals(&self, labels: &Labels, spec: &Value) -> bool {
         let mut labels = chosen(labels);
-        // Ignore this label unless the object sets it, because the global control plane adds it to a Mesh.
-        labels.retain(|key, _| key != DESTINATIONS || self.labels.contains_key(key));
+        // Ignore these labels unless the object sets them, because the global control plane adds them to a Mesh.
+        labels.retain(|key, _| INITIAL_LABELS.iter().all(|(initial, _)| key != initial) || self.labels.contains_key(key));
         *spec == self.spec && labels == self.labels
     }
 
