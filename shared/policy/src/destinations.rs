@@ -16,11 +16,16 @@ use ursa_model::{
     sni::sni,
 };
 
-pub use self::references::{
-    callable, labels_of_backend, name_of_outbound, names_of_callable, reachable, resolve_backend, resolve_outbound,
+pub use self::{
+    guards::{Unresolved, guard_service, resolve_guard},
+    references::{
+        callable, labels_of_backend, name_of_outbound, names_of_callable, reachable, resolve_backend, resolve_backend_near,
+        resolve_outbound,
+    },
 };
 use crate::parsed::Parsed;
 
+mod guards;
 mod references;
 
 /// A destination of requests.
@@ -217,11 +222,24 @@ impl Backend<'_> {
     /// Returns the SNI that a caller sends. A service that is part of a multi-zone service uses the SNI of the MeshMultiZoneService, which every zone's
     /// ingress knows.
     pub fn sent_sni(&self) -> Option<String> {
-        let Destination::Service(_, Some(multi)) = self.destination else {
+        if !self.destination.is_joined() {
             return self.sni();
+        }
+        let (multi, port) = self.joined_port()?;
+        sni(multi, &port.section())
+    }
+
+    /// For a service that is part of a multi-zone service, returns the KRI of the MeshMultiZoneService's port with the same number.
+    pub fn multi_zone_kri(&self) -> Option<Kri> {
+        let (multi, port) = self.joined_port()?;
+        Some(Kri::of(multi)?.with_section(port.section()))
+    }
+
+    fn joined_port(&self) -> Option<(&Resource, &Port)> {
+        let Destination::Service(_, Some(multi)) = self.destination else {
+            return None;
         };
-        let port = multi.ports.iter().find(|port| port.port == self.port.port)?;
-        sni(&multi.resource, &port.section())
+        Some((&multi.resource, multi.ports.iter().find(|port| port.port == self.port.port)?))
     }
 }
 
@@ -423,13 +441,16 @@ impl Destinations {
             .filter(move |d| d.resource().kind() == kind && d.resource().matches_labels(wanted))
     }
 
-    /// Finds the oldest destination that has the labels `wanted`, and returns its port `section`. Empty labels select nothing. If that
-    /// destination lacks the port, returns `None`, even if a newer destination has the port.
-    fn resolve(&self, kind: Kind, wanted: &Labels, section: &str) -> Option<Backend<'_>> {
+    /// Finds the oldest destination that has the labels `wanted`, and returns its port `section`. Destinations in the namespace `near` come
+    /// first, so that a service of the same name in another namespace takes no calls. Empty labels select nothing. If that destination
+    /// lacks the port, returns `None`, even if a newer destination has the port.
+    fn resolve(&self, kind: Kind, wanted: &Labels, section: &str, near: &str) -> Option<Backend<'_>> {
         if wanted.is_empty() {
             return None;
         }
-        let destination = self.with_labels(kind, wanted).next()?;
+        let is_near = |found: &&Destination| found.resource().label(labels::K8S_NAMESPACE).unwrap_or_default() == near;
+        let all = || self.with_labels(kind, wanted);
+        let destination = all().find(is_near).or_else(|| all().next())?;
         Some(Backend {
             destination,
             port: find_port(destination, section)?,

@@ -12,7 +12,10 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use ursa_model::kind::caller::{Match, SpiffeIdMatchType};
+use ursa_model::{
+    Kri,
+    kind::caller::{Match, SpiffeIdMatchType},
+};
 
 use crate::{
     merge::merge_confs,
@@ -47,14 +50,19 @@ pub struct InboundRules {
     /// Cache of the merged configuration for all traffic.
     #[serde(skip)]
     for_all: ParsedConfCache,
+    #[serde(skip)]
+    unreadable: Option<Kri>,
 }
 
 impl InboundRules {
     /// Builds the rules from policies of one kind, given in rising precedence.
     pub(crate) fn new<'a>(policies: impl IntoIterator<Item = &'a Policy>) -> Self {
-        let mut rules = Vec::new();
+        let (mut rules, mut unreadable) = (Vec::new(), None);
         for policy in policies {
             let kri = policy.kri();
+            if policy.unreadable.is_some() {
+                unreadable = Some(kri.clone());
+            }
             for (index, item) in policy.rules.iter().enumerate() {
                 let all_traffic = item.matches.is_empty().then_some(None);
                 rules.extend(
@@ -76,7 +84,13 @@ impl InboundRules {
         Self {
             rules,
             for_all: ParsedConfCache::default(),
+            unreadable,
         }
+    }
+
+    /// Returns a policy that selects the inbound, but whose rules cannot be read ([`Policy::unreadable`]).
+    pub fn unreadable(&self) -> Option<&Kri> {
+        self.unreadable.as_ref()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &InboundRule> {
@@ -124,6 +138,7 @@ impl InboundRules {
         Arc::new(Self {
             rules: rules.into_iter().map(|(_, rule)| rule).collect(),
             for_all: ParsedConfCache::default(),
+            unreadable: self.unreadable.clone(),
         })
     }
 

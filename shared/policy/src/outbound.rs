@@ -12,11 +12,12 @@ use std::{
 use serde::Serialize;
 use serde_json::{Value, json};
 use ursa_model::{
-    Kind, Kri,
+    Kind, Kri, Resource,
     kind::{
         common::{TargetKind, TargetRef},
         mesh_gateway::ROUTE_ORDER,
     },
+    labels::K8S_NAMESPACE,
 };
 
 use crate::{
@@ -25,6 +26,7 @@ use crate::{
     merge::{merge_confs, merge_patch, merge_rules},
     order::Rank,
     policy::{Policies, Policy, ToItem},
+    select::Role,
     text,
     typed::{self, Conf, ParsedConfCache},
 };
@@ -117,9 +119,13 @@ fn mesh_kri(mesh: &str) -> Kri {
 impl Resolver<'_> {
     /// Returns the KRIs of the resources that a `to` item targets, including the section if the target has one. The section must be a
     /// port's name, or the number of an unnamed port. Otherwise the item targets nothing.
-    fn resolve(&self, target: &TargetRef) -> BTreeSet<Kri> {
+    ///
+    /// A producer policy configures the proxies of all namespaces and zones, so it targets only resources of its own namespace.
+    fn resolve(&self, policy: &Resource, target: &TargetRef) -> BTreeSet<Kri> {
+        let home = policy.label(K8S_NAMESPACE).filter(|_| Role::of(policy) == Role::Producer);
+        let may_target = |resource: &Resource| home.is_none() || resource.label(K8S_NAMESPACE) == home;
         if target.kind == TargetKind::Mesh {
-            return BTreeSet::from([mesh_kri(self.mesh)]);
+            return home.is_none().then(|| mesh_kri(self.mesh)).into_iter().collect();
         }
         let (Some(kind), Some(wanted)) = (target.kind.kind(), target.labels.as_ref()) else {
             return BTreeSet::new();
@@ -129,11 +135,12 @@ impl Resolver<'_> {
             .policies
             .of(kind)
             .iter()
-            .filter(|p| p.resource.matches_labels(wanted))
+            .filter(|p| p.resource.matches_labels(wanted) && may_target(&p.resource))
             .map(|p| p.kri().with_section(if kind == Kind::MeshGateway { section } else { "" }));
         let destinations = self
             .destinations
             .with_labels(kind, wanted)
+            .filter(|d| may_target(d.resource()))
             .filter(|d| section.is_empty() || d.ports().iter().any(|p| p.section() == section))
             .map(|d| d.kri().with_section(section));
         policies.chain(destinations).collect()
@@ -167,7 +174,7 @@ pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Polic
     let mut items: Vec<Item<'a>> = policies.into_iter().flat_map(of_policy).collect();
     items.sort_by(|a, b| a.rank().cmp(&b.rank()));
 
-    let resolved: Vec<BTreeSet<Kri>> = items.iter().map(|i| resolver.resolve(&i.item.target)).collect();
+    let resolved: Vec<BTreeSet<Kri>> = items.iter().map(|i| resolver.resolve(&i.policy.resource, &i.item.target)).collect();
     let mut named: BTreeMap<&Kri, Vec<usize>> = BTreeMap::new();
     for (i, kris) in resolved.iter().enumerate() {
         for kri in kris {

@@ -22,7 +22,12 @@ pub struct Policy {
     pub rules: Vec<RuleItem>,
     /// The configuration for the proxy as a whole.
     pub conf: Option<Arc<Value>>,
+    /// Why the spec cannot be read. Only a policy that guards ports is kept in this state. It has no rules, and its ports refuse everybody.
+    pub unreadable: Option<String>,
 }
+
+/// The kinds of policy that decide who gets in. To skip one of them could let a denied caller in.
+pub const GUARD_KINDS: [Kind; 2] = [Kind::MeshTrafficPermission, Kind::MeshJWT];
 
 /// An item of `to`: the configuration for requests to a destination.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,7 +65,25 @@ impl Policy {
             rules,
             conf,
             resource,
+            unreadable: None,
         })
+    }
+
+    /// Stands in for a stored policy that [`Self::parse`] refuses. If its target cannot be read either, it selects all proxies.
+    fn unreadable(resource: Arc<Resource>, why: String) -> Self {
+        let target = resource
+            .spec
+            .value()
+            .get("targetRef")
+            .and_then(|target| TargetRef::deserialize(target).ok());
+        Self {
+            resource,
+            target,
+            to: Vec::new(),
+            rules: Vec::new(),
+            conf: None,
+            unreadable: Some(why),
+        }
     }
 
     pub fn kind(&self) -> Kind {
@@ -121,7 +144,7 @@ pub struct Policies(BTreeMap<Kind, Arc<Vec<Arc<Policy>>>>);
 
 impl Policies {
     /// Builds the next set of policies, reusing the unchanged ones from `self`. `list` returns the resources of a kind in key order. An unreadable
-    /// policy is skipped and added to `problems`, so that it does not affect the others.
+    /// policy is added to `problems`. It is skipped, so that it does not affect the others, unless it is one of the [`GUARD_KINDS`].
     pub fn next<L>(&self, list: impl Fn(Kind) -> L, problems: &mut Vec<String>) -> Self
     where
         L: IntoIterator<Item: Borrow<Arc<Resource>>>,
@@ -149,10 +172,17 @@ impl Policies {
                 Some(known) => next.push(known.clone()),
                 None => match Policy::parse(resource.clone()) {
                     Ok(policy) => next.push(Arc::new(policy)),
+                    Err(err) if GUARD_KINDS.contains(&kind) => next.push(Arc::new(Policy::unreadable(resource.clone(), err.to_string()))),
                     Err(err) => problems.push(format!("{} is left out: {err}", resource.key)),
                 },
             }
         }
+        problems.extend(next.iter().filter_map(|policy| {
+            let (key, why) = (&policy.resource.key, policy.unreadable.as_ref()?);
+            Some(format!(
+                "{key} cannot be read, so the ports that it selects refuse everybody: {why}"
+            ))
+        }));
         next
     }
 

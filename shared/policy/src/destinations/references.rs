@@ -39,8 +39,18 @@ pub fn labels_of_backend<'b>(backend: &'b BackendRef, namespace: &str, destinati
 
 /// Resolves a route's backend to a port, or to `None` if there is none. `namespace` is the route's namespace, or empty outside Kubernetes.
 pub fn resolve_backend<'a>(backend: &BackendRef, namespace: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
+    resolve_backend_near(backend, namespace, namespace, destinations)
+}
+
+/// Like [`resolve_backend`], but if services of several namespaces match, prefers those in the namespace `near`.
+pub fn resolve_backend_near<'a>(backend: &BackendRef, namespace: &str, near: &str, destinations: &'a Destinations) -> Option<Backend<'a>> {
     let wanted = labels_of_backend(backend, namespace, destinations)?;
-    destinations.resolve(backend.kind.kind()?, &wanted, backend.section().as_deref().unwrap_or_default())
+    destinations.resolve(
+        backend.kind.kind()?,
+        &wanted,
+        backend.section().as_deref().unwrap_or_default(),
+        near,
+    )
 }
 
 /// Returns the display name of an outbound's destination, or `None` if the outbound selects only by other labels.
@@ -54,7 +64,7 @@ pub fn resolve_outbound<'a>(outbound: &OutboundRef, namespace: &str, destination
     let kind = outbound.kind.parse().ok()?;
     let home = destinations.namespace_for(kind, &outbound.name, namespace);
     let wanted = BackendSelector::new(&outbound.labels, &outbound.name, "", outbound.port, home)?;
-    destinations.resolve(kind, &wanted.labels, &wanted.section)
+    destinations.resolve(kind, &wanted.labels, &wanted.section, namespace)
 }
 
 /// A Dataplane's reference to a backend, normalized to labels and a port. If the reference has labels, its name is ignored. The name may have the form of

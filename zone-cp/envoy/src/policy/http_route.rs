@@ -14,7 +14,7 @@ use ursa_model::{
     kind::mesh_http_route::{BackendRef, Filter, FilterType, Match, NO_MATCHING_RULE, PathMatch, PathMatchType, Rule, UNRESOLVED},
     labels,
 };
-use ursa_policy::{Backend, Destinations, ResourceRules, RuleOrigin, resolve_backend};
+use ursa_policy::{Backend, Destinations, ResourceRules, RuleOrigin, resolve_backend_near};
 
 /// Name of the default catch-all route. As in Kuma, it is the hash of the route's matches.
 pub const DEFAULT_ROUTE: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
@@ -101,7 +101,7 @@ pub fn routes(rules: Option<&ResourceRules>, to: &Backend<'_>, destinations: &De
         .zip(origins)
         .flat_map(|(rule, origin)| {
             routes_of(rule, origin, |backend| {
-                let found = resolve_backend(backend, &origin.policy.namespace, destinations)?;
+                let found = resolve_backend_near(backend, &origin.policy.namespace, &whole.destination.namespace, destinations)?;
                 found.port.is_http_like().then(|| found.kri())
             })
         })

@@ -12,7 +12,7 @@ use ursa_model::{
         mesh_tcp_route::{Rule, RuleConf},
     },
 };
-use ursa_policy::{Backend, Destinations, Matched, resolve_backend};
+use ursa_policy::{Backend, Destinations, Matched, resolve_backend_near};
 
 use super::http_route::RouteBackend;
 
@@ -41,7 +41,8 @@ pub(crate) fn split(matched: &Matched, to: &Backend<'_>, destinations: &Destinat
     }
     let said: RuleConf = merged.conf::<Rules>()?.rules.into_iter().next()?.default;
     let namespace = merged.of_rules.first().map(|origin| origin.policy.namespace.as_str());
-    let resolve = |backend: &BackendRef| Some(resolve_backend(backend, namespace.unwrap_or_default(), destinations)?.kri());
+    let resolve =
+        |backend: &BackendRef| Some(resolve_backend_near(backend, namespace.unwrap_or_default(), &own.namespace, destinations)?.kri());
     Some(Split::of(&said.backend_refs?, resolve))
 }
 
