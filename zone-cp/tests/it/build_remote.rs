@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use ursa_model::{Kind, Labels, hash::hashed, labels};
+use ursa_model::{Kind, Labels, hash::hashed, labels, service_labels::Group};
 use ursa_zone_envoy::plan::Plan;
 
 use crate::{
-    demo::BACKEND_WEST,
+    demo::{BACKEND_EAST, BACKEND_WEST},
     support::{Addresses, MESH, Zone, east, labels as label_map, spiffe_id},
 };
 
@@ -76,6 +76,46 @@ fn every_instance_gets_the_same_share_whatever_the_number_of_ingresses() {
         weights(&zone.plan("frontend-1"), ALL_ZONES),
         instances.map(|name| (name.to_owned(), 6)).into()
     );
+}
+
+#[test]
+fn the_ordinary_name_of_a_joined_service_never_fails_over_to_an_excluded_zone() {
+    let mut zone = east(&Addresses::default());
+    put_zone(&mut zone, "west", None, &[]);
+    put_zone(&mut zone, "lab", None, &["127.0.3.1"]);
+    let group = Group {
+        name: "backend",
+        namespace: "default",
+    };
+    for name in [
+        "backend".to_owned(),
+        hashed(MESH, "backend", &["west"]),
+        hashed(MESH, "backend", &["lab"]),
+    ] {
+        add_labels(&mut zone, Kind::MeshService, &name, group.selector());
+    }
+    let generated = label_map([
+        (labels::MANAGED_BY, labels::MULTI_ZONE_GENERATOR),
+        (labels::MULTI_ZONE_SERVICE, group.name),
+        (labels::MULTI_ZONE_NAMESPACE, group.namespace),
+    ]);
+    let ports = json!([{"name": "web", "port": 8080, "appProtocol": "http"}]);
+    let service = json!({"selector": {"meshService": {"matchLabels": group.selector()}}, "ports": ports});
+    zone.put(Kind::MeshMultiZoneService, &group.resource_name(), generated, service);
+    let own = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: "backend", labels::ZONE: "east"}, "port": 8080});
+    let networking = json!({"address": "127.0.1.10", "outbound": [{"port": 20002, "backendRef": own}]});
+    zone.put_dataplane("frontend-1", "frontend", networking);
+    let others = |zone: &mut Zone| Vec::from_iter(weights(&zone.plan("frontend-1"), BACKEND_EAST).into_keys());
+    assert_eq!(others(&mut zone), ["lab any", "west any"]);
+
+    let target = json!({"kind": "MeshMultiZoneService", "labels": {labels::MULTI_ZONE_SERVICE: "backend"}});
+    let conf = json!({"localityAwareness": {"crossZone": {"failover": [{"to": {"type": "AnyExcept", "zones": ["lab"]}}]}}});
+    zone.put_policy(
+        Kind::MeshLoadBalancingStrategy,
+        "no-lab",
+        json!({"to": [{"targetRef": target, "default": conf}]}),
+    );
+    assert_eq!(others(&mut zone), ["west any"]);
 }
 
 #[test]

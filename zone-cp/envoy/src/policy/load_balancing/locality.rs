@@ -99,7 +99,13 @@ impl Order {
 
     fn of_policy(matched: &Matched, to: &Backend<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
         let rules = matched.outbound.get(&Kind::MeshLoadBalancingStrategy)?;
-        let conf: Conf = rules.get(&to.kri())?.conf()?;
+        let mut conf: Conf = rules.get(&to.kri()).and_then(|rule| rule.conf()).unwrap_or_default();
+        // Calls to the ordinary name of a joined service fail over as its MeshMultiZoneService does. A rule for a MeshService cannot have
+        // `crossZone`.
+        let of_all_zones = to.multi_zone_kri().and_then(|kri| rules.exactly(&kri)?.conf::<Conf>());
+        if let Some(cross) = of_all_zones.and_then(|conf| conf.locality_awareness?.cross_zone) {
+            conf.locality_awareness.get_or_insert_default().cross_zone = Some(cross);
+        }
         let locality = conf.locality_awareness.as_ref().filter(|_| to.destination.outside().is_none())?;
         let cross = locality.cross_zone.as_ref();
         let holds = |rule: &&Failover| rule.from.as_ref().is_none_or(|from| from.zones.iter().any(|z| **z == **zone));
