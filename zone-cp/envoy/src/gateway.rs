@@ -34,9 +34,9 @@ use super::{
 mod backends;
 mod filters;
 mod http;
-mod login;
 mod routes;
 mod tls;
+mod upgrades;
 
 /// The listeners of one port, the most specific host name first.
 struct Port<'a> {
@@ -210,7 +210,7 @@ fn for_http3(mut chain: FilterChain) -> FilterChain {
 fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &ModelListener) -> Result<Vec<String>, String> {
     let (mut names, mut problems) = (Vec::new(), Vec::new());
     for secret in listener.secrets() {
-        check_token(builder, gateway)?;
+        builder.check_token(gateway)?;
         if let Some(why) = builder.mesh.gateway_secrets.refused_renewal(secret) {
             builder
                 .plan
@@ -235,17 +235,6 @@ fn certificates(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listen
         builder.plan.warn(format!("listener {} lacks a certificate: {why}", listener.name));
     }
     Ok(names)
-}
-
-/// Checks that the proxy's token allows it to have the gateway's secrets. Labels prove nothing, because a proxy sets its own.
-fn check_token(builder: &Builder<'_>, gateway: &Parsed<MeshGateway>) -> Result<(), String> {
-    let workload = gateway.spec.workload().unwrap_or_default();
-    match builder.token_workload == Some(workload) {
-        true => Ok(()),
-        false => Err(format!(
-            "the proxy is not connected with a token for workload {workload}: make its token with --workload {workload}"
-        )),
-    }
 }
 
 /// Applies the `rules` of policies to a listener. The result has no routes yet.

@@ -15,9 +15,9 @@ use ursa_policy::{Matched, Parsed, callers};
 use ursa_zone_world::phase;
 
 use super::{
-    Builder, CONNECT_TIMEOUT,
-    authorization::{self, Entrance},
-    endpoints, names,
+    Builder, CONNECT_TIMEOUT, endpoints,
+    guard::{self, Entrance},
+    names,
     plan::{
         Cluster, Listener, RouteConfig, Socket, Target,
         cluster::{Leg, Members, UpstreamHttp},
@@ -77,9 +77,9 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     let mut made = made(builder.matched, &section, HttpProtocol::parse(inbound.protocol()), tls, application);
     made.cluster.source = to_application;
     made.cluster.leg = HttpProtocol::parse(inbound.protocol()).map(|_| Leg::ToApplication);
-    let problems = policy::jwt::require(builder.matched, &builder.mesh.key_sets, &section, &mut made);
-    problems.into_iter().for_each(|problem| builder.plan.warn(problem));
-    authorization::require(builder, &section, Entrance::Inbound(inbound), &mut made);
+    guard::protect(builder, &section, Entrance::Inbound(inbound), &mut made);
+    let tls_inspector = made.is_open || asks_for_sni(&made);
+    let routes = made.take_routes();
     let listener = Listener {
         socket,
         source: if builder.redirected.inbound.is_some() {
@@ -88,7 +88,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
             Source::OwnSocket
         },
         direction: Direction::Inbound,
-        tls_inspector: made.is_open || asks_for_sni(&made),
+        tls_inspector,
         crosses_zones: true,
         first_bytes: None,
         pipe: None,
@@ -99,7 +99,7 @@ fn build_one(builder: &mut Builder<'_>, inbound: &Inbound) {
     if !builder.listen(&name, listener) {
         return;
     }
-    builder.plan.routes.extend(made.routes.map(|routes| (name.clone(), routes)));
+    builder.plan.routes.extend(routes);
     builder.plan.clusters.insert(name, made.cluster);
 }
 
@@ -298,6 +298,6 @@ fn routes(name: &str, callers: &[&Match]) -> RouteConfig {
     RouteConfig {
         routes: of_callers.chain([route(None)]).collect(),
         strip_request_headers: vec![TAGS_HEADER.into()],
-        hosts: Vec::new(),
+        ..RouteConfig::default()
     }
 }

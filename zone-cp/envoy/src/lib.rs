@@ -5,15 +5,15 @@
 //! ```text
 //! World ── match policies ──> Plan (our model, hashed) ── encode ──> ProxySnapshot (Envoy's messages)
 //! ```
-//! Routes and HTTP permissions travel over RDS, so a change of them closes no connection. Kuma inlines them in the listener. Each policy kind has
+//! Routes and HTTP guards travel over RDS, so a change of them closes no connection. Kuma inlines them in the listener. Each policy kind has
 //! one file in [`policy`]. [`ursa_zone_xds`] delivers snapshots to Envoy.
 //!
-//! Modules depend on each other in one direction: `encoder`, the builders of listeners (`inbound`, `outbound`, `gateway` and others), `policy`,
-//! `encode`, [`plan`].
+//! Modules depend on each other in one direction: `encoder`, the builders of listeners (`inbound`, `outbound`, `gateway` and others), `guard`,
+//! `policy`, `encode`, [`plan`].
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
-use ursa_model::kind::dataplane::Dataplane;
+use ursa_model::kind::{dataplane::Dataplane, mesh_gateway::MeshGateway};
 use ursa_policy::{Destinations, Matched, Mesh, Parsed, Shadow};
 use ursa_zone_world::{
     demand::Demand,
@@ -23,12 +23,12 @@ use ursa_zone_world::{
 };
 use ursa_zone_xds::{Generator, quotas};
 
-mod authorization;
 mod encode;
 mod encoder;
 mod endpoints;
 mod function;
 mod gateway;
+mod guard;
 mod inbound;
 pub mod names;
 mod on_demand;
@@ -171,6 +171,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
         has_socket_options: stream.is_some_and(|stream| stream.has_socket_options),
         delays_tcp_routes: stream.is_some_and(|stream| stream.delays_tcp_routes),
+        lacks_route_filters: stream.is_some_and(|stream| stream.lacks_route_filters),
         counts_outcomes: stream.is_some_and(|stream| stream.counts_outcomes),
         has_ipv6: stream.is_some_and(|stream| stream.has_ipv6),
         demand,
@@ -235,6 +236,8 @@ struct Builder<'a> {
     counts_outcomes: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     delays_tcp_routes: bool,
+    /// Whether the proxy's Envoy is too old to run HTTP filters that a route configuration brings.
+    lacks_route_filters: bool,
     /// Whether the proxy's machine is known to have IPv6.
     has_ipv6: bool,
     /// Tracing settings, if the proxy's requests are traced.
@@ -251,7 +254,7 @@ impl Builder<'_> {
     /// Adds the clusters and settings for access logs and traces.
     fn observe(&mut self) {
         let system_ca = self.system_ca.as_deref();
-        let (clusters, problems) = collectors::for_logs(self.matched, self.mesh, system_ca);
+        let (clusters, problems) = collectors::for_logs(self.matched, self.mesh, &self.dataplane.resource, system_ca);
         self.plan.clusters.extend(clusters);
         problems.into_iter().for_each(|problem| self.plan.warn(problem));
         if let Some(tracer) = &self.tracer {
@@ -259,6 +262,17 @@ impl Builder<'_> {
             tracer.trace(&mut self.plan);
         }
         policy::metric::build(self);
+    }
+
+    /// Checks that the proxy's token allows it to have the gateway's secrets. Labels prove nothing, because a proxy sets its own.
+    fn check_token(&self, gateway: &Parsed<MeshGateway>) -> Result<(), String> {
+        let workload = gateway.spec.workload().unwrap_or_default();
+        match self.token_workload == Some(workload) {
+            true => Ok(()),
+            false => Err(format!(
+                "the proxy is not connected with a token for workload {workload}: make its token with --workload {workload}"
+            )),
+        }
     }
 
     /// Makes these chains count the outcome of each call, if the proxy reads such counters. `listener` names the destination of the calls.

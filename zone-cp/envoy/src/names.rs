@@ -93,8 +93,18 @@ pub fn socket(workdir: &str, name: &str) -> String {
     path + ".sock"
 }
 
-/// The cluster of an authorization service that does not exist.
-pub(crate) const NO_AUTHORIZATION: &str = "system_authorization_missing";
+/// Returns the name of a variant of a route configuration. Listeners that must not share routes use different variants.
+pub fn variant(routes: &str, variant: &str) -> String {
+    format!("{routes}@{variant}")
+}
+
+/// Returns the name of a route configuration without its [`variant`]. MeshProxyPatch uses this name.
+pub fn without_variant(routes: &str) -> &str {
+    routes.split_once('@').map_or(routes, |(name, _)| name)
+}
+
+/// The cluster without hosts that refuses calls in place of a guard that cannot be built.
+pub(crate) const GUARD_REFUSAL: &str = "system_guard_refusal";
 
 /// The cluster through which a proxy asks an authorization service.
 pub(crate) fn authorization(service: &ursa_model::Kri, is_http1: bool) -> String {

@@ -19,9 +19,8 @@ use ursa_zone_world::{
 };
 
 use super::{
-    Builder, CONNECT_TIMEOUT,
-    authorization::{self, Entrance},
-    function,
+    Builder, CONNECT_TIMEOUT, function,
+    guard::{self, Entrance},
     inbound::{self, InboundTarget},
     names, outside,
     plan::{
@@ -143,7 +142,15 @@ fn chain(
     };
     let mut made = inbound::made_for(builder.matched, section, way);
     policy::outside(builder.matched, to, &mut made);
-    authorization::require(builder, section, Entrance::Egress(&to.kri()), &mut made);
+    // Policies can select one listener of an egress, so each listener needs its own routes.
+    let mut listeners = builder.dataplane.spec.networking.listeners.iter();
+    let is_first = listeners
+        .find(|l| l.kind == ListenerType::ZoneEgress)
+        .is_some_and(|first| first.section() == section);
+    if let (Handler::Http(http), false) = (&mut made.chain.handler, is_first) {
+        http.routes = names::variant(name, section);
+    }
+    guard::protect(builder, section, Entrance::Egress(&to.kri()), &mut made);
     if let Err(reason) = function::authenticate(builder, service, name, &mut made) {
         builder.plan.warn(format!("{name} has no endpoints: {reason}"));
         made.cluster = Cluster::new(Members::Nobody, CONNECT_TIMEOUT);
@@ -157,7 +164,7 @@ fn chain(
         let tries = u32::try_from(servers).unwrap_or(u32::MAX).min(MAX_CONNECT_ATTEMPTS);
         tcp.max_connect_attempts = Some(tries);
     }
-    builder.plan.routes.extend(made.routes.map(|routes| (name.to_owned(), routes)));
+    builder.plan.routes.extend(made.take_routes());
     builder.plan.clusters.insert(name.to_owned(), made.cluster);
     FilterChain {
         name: Some(name.to_owned()),

@@ -108,7 +108,7 @@ fn ten_times_the_hosts_give_ten_times_the_routes() {
             .map(|host| host.routes.len())
             .sum::<usize>()
     };
-    assert_eq!((routes(100), routes(1000)), (201, 2001));
+    assert_eq!((routes(100), routes(1000)), (302, 3002));
 }
 
 #[test]

@@ -113,6 +113,17 @@ proptest! {
         }
     }
 
+    #[test]
+    fn a_shared_encoder_gives_what_a_fresh_one_gives(zone in any_zone(), order in Just(PROXIES).prop_shuffle()) {
+        let mut zone = zone;
+        let (world, encoder) = (zone.world(), Encoder::default());
+        for proxy in order {
+            let built = |encoder| Some(content(&[(proxy, build(&world, &ProxyId::new(MESH, proxy), encoder)?)].into()));
+            let fresh = Encoder::default();
+            prop_assert_eq!(built(&encoder), built(&fresh));
+        }
+    }
+
     /// No configuration depends on a service's `state`, so a change of that field needs no rebuild. Services that scale from zero are the
     /// exception, and the generated zones have none.
     #[test]

@@ -13,11 +13,13 @@ mod build_cost;
 mod build_demo;
 mod build_external;
 mod build_gateway;
+mod build_guards;
 mod build_metrics;
 mod build_on_demand;
 mod build_relay;
 mod build_remote;
 mod build_security;
+mod build_tenants;
 mod build_transparent;
 mod build_worlds;
 mod common;
@@ -41,6 +43,7 @@ mod envoy_life;
 mod envoy_login;
 mod envoy_metrics;
 mod envoy_names;
+mod envoy_open_connections;
 mod envoy_permissions;
 mod envoy_policies;
 mod envoy_questions;
@@ -52,6 +55,8 @@ mod envoy_traffic;
 mod events;
 #[path = "build_support/gateway.rs"]
 mod gateway;
+#[path = "build_support/guards.rs"]
+mod guards;
 #[path = "build_support/hostile.rs"]
 mod hostile;
 #[path = "build_support/https.rs"]

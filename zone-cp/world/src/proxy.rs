@@ -135,6 +135,8 @@ pub struct NewStream {
     pub counts_outcomes: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.
     pub delays_tcp_routes: bool,
+    /// Whether the proxy's Envoy is too old to run HTTP filters that a route configuration brings.
+    pub lacks_route_filters: bool,
     /// Whether the proxy's machine has IPv6, and its Envoy may use it.
     pub has_ipv6: bool,
 }

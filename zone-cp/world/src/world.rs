@@ -8,7 +8,7 @@ use ursa_model::{
     Kind, Origin, Resource, ResourceKey, ZoneName, drain,
     kind::{
         hostname_generator::{self, HostnameGenerator},
-        mesh::{Destinations, OFFLINE_ZONES, OfflineZones, is_closed},
+        mesh::{Destinations, OFFLINE_ZONES, OfflineZones, closes_guards, is_closed},
         mesh_identity::MeshIdentity,
     },
     labels,
@@ -146,8 +146,9 @@ impl World {
                 OfflineZones::default()
             });
             let is_on_demand = Destinations::of(&mesh.labels) == Ok(Destinations::OnDemand);
-            let is_closed = is_closed(&mesh.labels);
-            let has_same_labels = |old: &MeshWorld| (old.offline, old.is_on_demand, old.is_closed) == (offline, is_on_demand, is_closed);
+            let settings = (offline, is_closed(&mesh.labels), closes_guards(&mesh.labels));
+            let settings_of = |mesh: &MeshWorld| (mesh.offline, mesh.is_closed, mesh.closes_guards);
+            let has_same_labels = |old: &MeshWorld| settings_of(old) == settings && old.is_on_demand == is_on_demand;
             let has_same_inputs = |old: &MeshWorld| old.has_inputs(&inputs, &generators) && Arc::ptr_eq(&old.drains, &drains);
             let next = match (old, of_mesh) {
                 (Some(old), Some(touched)) if touched.is_empty() && has_same_labels(old) && has_same_inputs(old) => old.clone(),
@@ -156,8 +157,8 @@ impl World {
                     next.mesh = name.clone();
                     next.zone = self.zone.as_str().into();
                     let mut found = next.follow(&inputs, &generators, view, of_mesh.filter(|_| old.is_some()));
-                    if (next.offline, next.is_closed) != (offline, is_closed) {
-                        (next.offline, next.is_closed) = (offline, is_closed);
+                    if settings_of(&next) != settings {
+                        (next.offline, next.is_closed, next.closes_guards) = settings;
                         found.topics.insert(Topic::Everything);
                     }
                     if std::mem::replace(&mut next.drains, drains.clone()) != drains {

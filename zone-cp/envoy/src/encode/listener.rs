@@ -57,7 +57,7 @@ use super::{
     caller, choice,
     cluster::ALPN,
     common::{address, ads, boolean, duration, mesh_tls, metadata, range, text, uint},
-    gateway, handshake, on_demand, outcomes, rbac,
+    gateway, guard_slot, handshake, on_demand, outcomes, rbac,
     route::header_options,
 };
 use crate::plan::{
@@ -210,11 +210,18 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
         filters.push(http_filter("envoy.filters.http.rbac", rbac::deny_all()));
     }
     // These filters come after RBAC, so that a denied request uses no quota.
+    let mut slot = http.has_guard_slot.then(|| HttpFilter {
+        disabled: true,
+        ..http_filter(guard_slot::GUARDS, guard_slot::empty(guard_slot::GUARDS).message())
+    });
+    // A gateway answers CORS preflights and limits rates before its guards run.
+    filters.extend(slot.take_if(|_| http.public.is_none()));
     filters.extend(http.guards.iter().map(|of_policy| http_filter(of_policy.name, of_policy.message())));
     filters.extend(http.filters.iter().map(|of_policy| HttpFilter {
         disabled: true,
         ..http_filter(of_policy.name, of_policy.message())
     }));
+    filters.extend(slot);
     filters.extend(
         http.public
             .iter()

@@ -23,6 +23,7 @@ mod common;
 pub(crate) mod crossing;
 mod endpoint;
 mod gateway;
+pub(crate) mod guard_slot;
 pub(crate) mod handshake;
 mod health_check;
 mod listener;
@@ -39,7 +40,7 @@ mod secret;
 
 pub(super) use common::{boolean, duration, fraction, inline_text, regex, sds, text, uint};
 pub(super) use names::add_documents;
-pub(super) use rbac::denials;
+pub(super) use rbac::{denials, request_check};
 pub(super) use request_patterns::UNCLEAR_PATH;
 pub(super) use route::{header_options, matcher as route_matcher};
 
@@ -214,7 +215,7 @@ impl Cache {
 /// Encodes the endpoints of a plan. Each endpoint set caches its own encoding, so the shared cache is not used.
 pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)> {
     plan.endpoints.iter().map(|(name, endpoints)| {
-        let resource = endpoints.encoded(|endpoints| {
+        let resource = endpoints.encoded(name, |endpoints| {
             let hash = digest(XdsType::Endpoint, name, endpoints);
             fresh(XdsType::Endpoint, name, &hash, endpoint::encode(name, endpoints))
         });
@@ -236,6 +237,11 @@ fn fresh(kind: XdsType, name: &str, hash: &[u8; 32], message: impl Message) -> X
 /// `because`, which must cover everything that the content depends on.
 pub(super) fn changed(kind: XdsType, name: &str, because: &impl Serialize, bytes: Vec<u8>) -> XdsResource {
     XdsResource::new(kind, name, version(&digest(kind, name, because)), bytes)
+}
+
+/// Returns a short hash of a part of a plan, for use in the name of a route configuration.
+pub(super) fn fingerprint(part: &impl Serialize) -> Arc<str> {
+    version(&digest(XdsType::Route, "", part))
 }
 
 /// Returns a resource version: the first 16 hexadecimal digits of the hash, enough to tell successive contents apart.

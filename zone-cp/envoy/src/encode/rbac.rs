@@ -31,9 +31,9 @@ use ursa_model::kind::{caller::SpiffeIdMatchType, mesh_traffic_permission::Acces
 
 use super::{
     predicate::{act, join, single},
-    request_patterns::{self, Spelling, UNCLEAR_PATH},
+    request_patterns::{self, ASCII_PATH, Spelling, UNCLEAR_PATH, UNNORMALIZED_PATH},
 };
-use crate::plan::permission::{Permission, Permissions};
+use crate::plan::permission::{Permission, Permissions, RequestCheck};
 
 /// Name of the RBAC action for a caller that matches no allow list and no deny list.
 const DEFAULT: &str = "default";
@@ -72,6 +72,30 @@ pub(super) fn network(permissions: &Permissions, stat_prefix: &str) -> Any {
 pub(crate) fn denials(permissions: &Permissions) -> Any {
     pack_any(HttpRbac {
         matcher: Some(decisions(permissions, &[], Verdict::Allow)),
+        ..HttpRbac::default()
+    })
+}
+
+/// Builds the RBAC filter that refuses requests which the application would read differently from the guards.
+pub(crate) fn request_check(check: &RequestCheck) -> Any {
+    let not = |predicate| Predicate {
+        match_type: Some(MatchType::NotMatcher(Box::new(predicate))),
+    };
+    let path = || vec![not(header(":path", ASCII_PATH.into())), header(":path", UNNORMALIZED_PATH.into())];
+    let upgrade = || vec![header("upgrade", r"\C*".into()), not(header(":method", "GET".into()))];
+    let refused = [
+        (UNCLEAR, check.paths.then(|| join(path(), MatchType::OrMatcher))),
+        ("upgrade_method", check.upgrades.then(|| join(upgrade(), MatchType::AndMatcher))),
+    ];
+    let refused = refused.into_iter().filter_map(|(name, predicate)| {
+        Some(FieldMatcher {
+            predicate: Some(predicate.flatten()?),
+            on_match: Some(action(name, Verdict::Deny)),
+        })
+    });
+    pack_any(HttpRbac {
+        matcher: Some(matcher(refused.collect(), Verdict::Allow)),
+        rules_stat_prefix: "request_check".into(),
         ..HttpRbac::default()
     })
 }

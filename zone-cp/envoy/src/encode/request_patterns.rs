@@ -10,6 +10,12 @@ use ursa_model::kind::{
 /// Matches paths that servers interpret differently. Java servers drop what follows a semicolon, so they read `/public/..;/admin` and `/;/admin` as
 /// `/admin`.
 pub(crate) const UNCLEAR_PATH: &str = r"[^?]*/(?:\.\.?;|;[^/?]*/)\C*";
+/// Matches a request target whose path has only ASCII characters. Envoy's normalization escapes all other bytes.
+pub(super) const ASCII_PATH: &str = r"[\x00-\x3e\x40-\x7f]*(?:\?\C*)?";
+/// Matches an ASCII path that Envoy's normalization would change or refuse. It has a dot segment, a repeated slash or a backslash, or it
+/// escapes a slash, a backslash or an unreserved character. Source: RFC 3986, 6.2.2, and Envoy, `normalize_path`.
+pub(super) const UNNORMALIZED_PATH: &str =
+    r"(?i)[^?]*(?:/\.\.?(?:[/?]\C*)?|(?://|\\|%(?:2[d-f]|3[0-9]|[46][1-9a-f]|[57][0-9a]|5[cf]|7e))\C*)";
 
 /// How strictly an allow or deny entry of a permission matches the method and path of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -44,10 +44,11 @@ use ursa_model::{
 use super::{
     balancer, caller,
     common::{boolean, duration, fraction, inline_text, metadata, regex, text, uint},
-    rbac,
+    guard_slot, rbac,
 };
+use crate::names;
 use crate::plan::{
-    RouteConfig, Target, TextMatch, gateway,
+    Extension, RouteConfig, Target, TextMatch, gateway,
     retry::{HostPredicate, IDEMPOTENT_METHODS, RetryPolicy, UNDELIVERED_HEADER},
     route::{Action, Forward, HeaderEdits, PathMatch, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
 };
@@ -62,8 +63,9 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
         response_headers_to_remove: vec![UNDELIVERED_HEADER.into()],
         virtual_hosts: match config.hosts.as_slice() {
             [] => vec![VirtualHost {
-                name: name.into(),
+                name: names::without_variant(name).into(),
                 domains: vec!["*".into()],
+                typed_per_filter_config: guards(&config.guards).collect(),
                 routes: config.routes.iter().flat_map(routes).collect(),
                 ..VirtualHost::default()
             }],
@@ -74,6 +76,12 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
     }
 }
 
+/// Encodes the setting by which a virtual host runs its guards.
+fn guards(filters: &[Extension]) -> impl Iterator<Item = (String, Any)> + use<> {
+    let slot = guard_slot::filled(guard_slot::GUARDS, filters.to_vec());
+    slot.into_iter().map(|slot| (slot.name.to_owned(), slot.message()))
+}
+
 fn host(plan: &gateway::VirtualHost) -> VirtualHost {
     // An empty configuration switches a filter on. Source: Envoy, `FilterConfig` in `config/route/v3/route_components.proto`.
     let on = pack_any(FilterConfig {
@@ -81,11 +89,14 @@ fn host(plan: &gateway::VirtualHost) -> VirtualHost {
         ..FilterConfig::default()
     });
     let filters = plan.filters.iter().map(|filter| (filter.name.to_owned(), filter.message()));
+    let filters = filters.chain(guards(&plan.guards));
     VirtualHost {
         name: plan.domain.clone(),
         domains: vec![plan.domain.clone()],
         routes: plan.routes.iter().flat_map(routes).collect(),
-        typed_per_filter_config: filters.chain(plan.guards.iter().map(|name| (name.clone(), on.clone()))).collect(),
+        typed_per_filter_config: filters
+            .chain(plan.listener_guards.iter().map(|name| (name.clone(), on.clone())))
+            .collect(),
         request_headers_to_add: header_options(&plan.request_headers),
         request_headers_to_remove: plan.request_headers.remove.clone(),
         response_headers_to_add: header_options(&plan.response_headers),

@@ -18,11 +18,13 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{Backend, Destination, Destinations, Parsed, resolve_backend};
+use ursa_policy::{Backend, Destination, Destinations, Parsed, Unresolved, resolve_backend};
 use ursa_zone_world::changes::Topic;
 
 use crate::{
-    Builder, CONNECT_TIMEOUT, authorization, names, outbound, outside,
+    Builder, CONNECT_TIMEOUT,
+    guard::authorization,
+    names, outbound, outside,
     plan::{
         Cluster,
         cluster::{HttpVersion, Members, UpstreamHttp, UpstreamTls},
@@ -90,23 +92,26 @@ impl<'a> Backends<'a> {
     }
 
     /// Puts the cluster of a route's authorization service into the plan, and returns its name.
-    pub(super) fn authorization_cluster(&mut self, builder: &mut Builder<'_>, auth: &ExternalAuth, route: &Kri) -> String {
+    pub(super) fn authorization_cluster(
+        &mut self,
+        builder: &mut Builder<'_>,
+        auth: &ExternalAuth,
+        route: &Kri,
+    ) -> Result<String, Unresolved> {
         if auth.backend_ref.kind != TargetKind::GatewayBackend {
             return authorization::connect(builder, auth, route);
         }
         let kri = self.cluster(builder, &auth.backend_ref, route);
         let found = kri.and_then(|kri| Some((builder.plan.clusters.get(&kri.to_string())?.clone(), kri)));
-        let Some((mut cluster, kri)) = found else {
-            return authorization::missing(builder, auth, route);
-        };
+        let (mut cluster, kri) = found.ok_or(Unresolved::Missing)?;
         if auth.protocol == AuthProtocol::Http {
-            return kri.to_string();
+            return Ok(kri.to_string());
         }
         // gRPC needs HTTP/2, whatever the backend declares.
         cluster.http = Some(UpstreamHttp::plain(HttpVersion::Http2));
         let name = names::authorization(&kri, false);
         builder.plan.clusters.insert(name.clone(), cluster);
-        name
+        Ok(name)
     }
 
     /// Returns the destination of a cluster, which is needed to look up its policies.

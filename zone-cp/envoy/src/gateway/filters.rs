@@ -8,7 +8,7 @@ use envoy_types::{
             extensions::filters::http::{
                 body_size_limit::v3::BodySizeLimit,
                 cors::v3::{Cors as CorsFilter, CorsPolicy},
-                filter_chain::v3::{FilterChain, FilterChainConfig, FilterChainConfigPerRoute},
+                filter_chain::v3::{FilterChain, FilterChainConfigPerRoute},
                 lua::v3::{Lua, LuaPerRoute, lua_per_route::Override},
             },
         },
@@ -22,14 +22,14 @@ use ursa_model::kind::mesh_http_route::{
 };
 
 use crate::{
-    encode::{boolean, inline_text, text},
+    encode::{boolean, guard_slot, inline_text, text},
     plan::{Extension, TextMatch},
 };
 
 const CORS: &str = "envoy.filters.http.cors";
 /// Name of the filter that wraps `body_size_limit`. A route cannot configure that filter directly.
 const CHAIN: &str = "envoy.filters.http.filter_chain";
-/// Name of the HTTP filter that wraps the external authorization filters of a route. It runs after authentication.
+/// Name of the slot for the external authorization filters of a route. It runs after authentication.
 pub(super) const AUTHORIZATION: &str = "ursa.route_authorization";
 /// Name of the filter that removes the default port from a redirect, and of its Lua script.
 pub(super) const USUAL_PORT: &str = "ursa.redirect_port";
@@ -48,10 +48,7 @@ const MAX_AGE: u32 = 5;
 /// Returns the listener's filters, which are disabled until a route configures them. CORS comes
 /// first, so that error responses of later filters get CORS headers and browsers can read them.
 pub(super) fn of_listener() -> [Extension; 2] {
-    [
-        Extension::new(CORS, (), |()| pack_any(CorsFilter {})),
-        Extension::new(CHAIN, (), |()| pack_any(FilterChainConfig::default())),
-    ]
+    [Extension::new(CORS, (), |()| pack_any(CorsFilter {})), guard_slot::empty(CHAIN)]
 }
 
 pub(super) fn of_rule(conf: &RuleConf) -> Vec<Extension> {
@@ -61,31 +58,13 @@ pub(super) fn of_rule(conf: &RuleConf) -> Vec<Extension> {
     cors.map(|conf| Extension::new(CORS, conf, cors_policy)).chain(size).collect()
 }
 
-/// Returns the filters that a listener has only if one of its routes uses them. They come after authentication.
-pub(super) fn optional() -> [Extension; 2] {
-    let script = |(): &()| {
+/// Returns the filter that shortens redirects. A listener has it only if one of its routes uses it.
+pub(super) fn redirect_script() -> Extension {
+    Extension::new(USUAL_PORT, (), |()| {
         pack_any(Lua {
             source_codes: [(USUAL_PORT.to_owned(), inline_text(REMOVE_USUAL_PORT))].into(),
             clear_route_cache: Some(boolean(false)),
             ..Lua::default()
-        })
-    };
-    [
-        Extension::new(AUTHORIZATION, (), |()| pack_any(FilterChainConfig::default())),
-        Extension::new(USUAL_PORT, (), script),
-    ]
-}
-
-/// Makes a route run these filters of external authorization.
-pub(super) fn authorize(checks: Vec<Extension>) -> Extension {
-    Extension::new(AUTHORIZATION, checks, |checks| {
-        let filter = |check: &Extension| TypedExtensionConfig {
-            name: check.name.into(),
-            typed_config: Some(check.message()),
-        };
-        let filters = checks.iter().map(filter).collect();
-        pack_any(FilterChainConfigPerRoute {
-            filter_chain: Some(FilterChain { filters }),
         })
     })
 }

@@ -2,19 +2,26 @@
 
 use ursa_model::kind::mesh_gateway::{AddressSource, Listener, PathHandling};
 
-use super::{Port, backends::Backends, filters, login, routes, with_policies};
+use super::{
+    Port,
+    backends::Backends,
+    filters,
+    routes::{self, HostRoutes},
+    upgrades, with_policies,
+};
 use crate::{
     Builder,
-    authorization::{self, Entrance},
-    encode::UNCLEAR_PATH,
+    encode::{UNCLEAR_PATH, guard_slot},
+    guard::{self, Entrance},
     inbound::TAGS_HEADER,
     plan::{
-        RouteConfig,
+        Extension, RouteConfig,
         gateway::{PublicHttp, VirtualHost},
         listener::{FilterChain, Handler},
+        permission::RequestCheck,
         route::{Action, HeaderEdits, PathMatch, Route, RouteMatch},
     },
-    policy::holds,
+    policy::{external_auth, forged_headers, holds},
 };
 
 /// Format command for the client's address, which Envoy derives from the sources that it trusts.
@@ -27,6 +34,15 @@ const FORWARDED: [&str; 5] = [
     "x-forwarded-prefix",
     "x-forwarded-server",
 ];
+/// Headers that describe the original request to an authorization service. Load balancers do not set them, so they are never trusted.
+const ORIGINAL_REQUEST: [&str; 6] = [
+    "x-forwarded-method",
+    "x-forwarded-uri",
+    "x-original-method",
+    "x-original-uri",
+    "x-original-url",
+    "x-rewrite-url",
+];
 /// The protocols to which a client may always upgrade: WebSocket, and those of `kubectl exec`, `docker attach` and Tailscale. Envoy answers 403 to
 /// an upgrade that is not listed, and has no wildcard.
 const UPGRADES: [&str; 5] = ["websocket", "spdy/3.1", "tcp", "tailscale-control-protocol", "derp"];
@@ -35,7 +51,7 @@ const HTTP3_KNOWN_FOR: u32 = 86_400;
 
 /// Builds one filter chain for `listeners`: either one HTTPS listener, or all HTTP listeners of a
 /// port. The access logs and connection limits of the first listener apply. The routes are added to
-/// the plan under `name`.
+/// the plan under `name`, or a variant of it.
 pub(super) fn chain(
     builder: &mut Builder<'_>,
     backends: &mut Backends<'_>,
@@ -44,47 +60,53 @@ pub(super) fn chain(
     name: &str,
 ) -> Option<FilterChain> {
     let address = port.gateway.spec.client_address.unwrap_or_default();
-    let (mut hosts, mut guards, mut clear_paths_only) = (Vec::new(), Vec::new(), false);
+    let (mut hosts, mut guards, mut clear_paths_only, mut matches_paths) = (Vec::new(), Vec::new(), false, false);
     let mut first = None;
     for listener in listeners {
         let mut inbound = with_policies(builder, listener, name);
-        login::require(builder, port.gateway, listener, &mut inbound);
-        authorization::require(builder, &listener.name, Entrance::Gateway, &mut inbound);
-        let Handler::Http(http) = &mut inbound.chain.handler else {
+        guard::protect(builder, &listener.name, Entrance::Gateway(port.gateway, listener), &mut inbound);
+        let (Handler::Http(http), Some(mut config)) = (&mut inbound.chain.handler, inbound.routes) else {
             continue;
         };
         clear_paths_only |= http.clear_paths_only;
+        let has_check = http
+            .guards
+            .iter()
+            .chain(&config.guards)
+            .any(|guard| guard.name == external_auth::FILTER);
         let own: Vec<_> = http
             .guards
             .drain(..)
             .map(|guard| (format!("{}.{}", guard.name, listener.name), guard))
             .collect();
         let template = VirtualHost {
-            filters: inbound
-                .routes
-                .and_then(|mut config| config.routes.pop())
-                .map(|route| route.filters)
-                .unwrap_or_default(),
-            guards: own.iter().map(|(name, _)| name.clone()).collect(),
+            filters: config.routes.pop().map(|route| route.filters).unwrap_or_default(),
+            guards: config.guards,
+            listener_guards: own.iter().map(|(name, _)| name.clone()).collect(),
             request_headers: request_headers(address.from),
             response_headers: response_headers(listener),
             ..answering("", Vec::new())
         };
-        for (domain, mut routes) in routes::by_host(builder, backends, port, listener) {
+        for (domain, of_host) in routes::by_host(builder, backends, port, listener) {
+            clear_paths_only |= of_host.has_checks;
+            matches_paths |= of_host.routes.iter().any(depends_on_path);
+            let mut host = VirtualHost {
+                domain,
+                ..template.clone()
+            };
+            if has_check || of_host.has_checks {
+                host.guards.splice(0..0, before_checks(&of_host, address.from));
+            }
+            host.routes = upgrades::refuse_changed_methods(of_host.routes, &builder.plan);
             // Add a final route that returns 404, so that rate limits and authentication also apply to requests that match no other route.
-            routes.push(respond(404));
+            host.routes.push(respond(404));
             // Reject ambiguous paths. Otherwise a request could match an unprotected route, while
             // the backend reads it as a protected path.
-            if uses(&routes, filters::AUTHORIZATION) {
-                clear_paths_only = true;
+            if of_host.has_checks {
                 let matcher = RouteMatch::all(PathMatch::Regex(UNCLEAR_PATH.into()));
-                routes.insert(0, Route { matcher, ..respond(400) });
+                host.routes.insert(0, Route { matcher, ..respond(400) });
             }
-            hosts.push(VirtualHost {
-                domain,
-                routes,
-                ..template.clone()
-            });
+            hosts.push(host);
         }
         guards.extend(own);
         first.get_or_insert(inbound.chain);
@@ -96,16 +118,18 @@ pub(super) fn chain(
         .iter()
         .filter(|other| listeners.iter().all(|own| own.name != other.name));
     hosts.extend(others.map(|other| answering(other.host(), vec![respond(421)])));
-    let optional = filters::optional().into_iter();
-    let optional = optional.filter(|filter| hosts.iter().any(|host| uses(&host.routes, filter.name)));
-    guards.extend(optional.map(|filter| (filter.name.to_owned(), filter)));
+    let routes_name = guard::routes_name(name, &guards);
+    let redirects = hosts.iter().any(|host| uses(&host.routes, filters::USUAL_PORT));
+    let of_routes = [guard_slot::empty(filters::AUTHORIZATION)].into_iter();
+    let of_routes = of_routes.chain(redirects.then(filters::redirect_script));
+    guards.extend(of_routes.map(|filter| (filter.name.to_owned(), filter)));
     let options = port.gateway.spec.http.clone().unwrap_or_default();
     let normalizes_slashes = match options.paths {
         Some(handling) => handling == PathHandling::Normalized,
-        None => hosts.iter().flat_map(|host| &host.routes).any(depends_on_path),
+        None => matches_paths,
     };
     builder.plan.routes.insert(
-        name.to_owned(),
+        routes_name.clone(),
         RouteConfig {
             hosts,
             ..RouteConfig::default()
@@ -113,6 +137,7 @@ pub(super) fn chain(
     );
     let mut chain = first?;
     if let Handler::Http(http) = &mut chain.handler {
+        http.routes = routes_name;
         http.forward_client_cert = false;
         // Do not mark error responses as undelivered, which would tell the client that its request never reached the application. A gateway
         // retries, so an earlier attempt may have reached the application.
@@ -138,6 +163,20 @@ pub(super) fn chain(
     Some(chain)
 }
 
+/// Returns the filters that run first at a host that asks an authorization service. They run on the host's open routes too, so that a
+/// client cannot send the application a header that only such a service may set.
+fn before_checks(host: &HostRoutes, source: AddressSource) -> impl Iterator<Item = Extension> {
+    let check = guard::request_check(RequestCheck {
+        paths: host.has_checks,
+        upgrades: false,
+    });
+    let untrusted = FORWARDED.into_iter().filter(|_| source != AddressSource::XForwardedFor);
+    let written = host.written_headers.iter().map(String::as_str);
+    check
+        .into_iter()
+        .chain(forged_headers::remove(written.chain(untrusted).chain(ORIGINAL_REQUEST)))
+}
+
 /// Whether one of the routes switches this filter on.
 fn uses(routes: &[Route], filter: &str) -> bool {
     routes.iter().flat_map(|route| &route.filters).any(|used| used.name == filter)
@@ -155,6 +194,7 @@ fn answering(domain: &str, routes: Vec<Route>) -> VirtualHost {
         routes,
         filters: Vec::new(),
         guards: Vec::new(),
+        listener_guards: Vec::new(),
         request_headers: HeaderEdits::default(),
         response_headers: HeaderEdits::default(),
     }

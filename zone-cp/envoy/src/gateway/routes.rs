@@ -7,7 +7,6 @@ use serde::{Deserialize, de::DeserializeOwned};
 use ursa_model::{
     Kind, hostname,
     kind::{
-        external_auth::ExternalAuth,
         mesh_gateway::{Listener, Protocol},
         mesh_http_route::Rule,
     },
@@ -17,12 +16,11 @@ use ursa_policy::{Matched, RuleOrigin};
 use super::{Port, backends::Backends, filters};
 use crate::{
     Builder,
-    plan::{
-        Extension,
-        route::{Action, Redirect, Route},
-    },
+    encode::guard_slot,
+    guard::{self, authorization},
+    plan::route::{Action, Redirect, Route},
     policy::{
-        external_auth::Check,
+        external_auth,
         http_route::{self, Precedence},
     },
     routes,
@@ -66,6 +64,16 @@ where
     rules.into_iter().zip(&merged.of_rules).collect()
 }
 
+/// The routes of one host name, or a part of them.
+#[derive(Default)]
+pub(super) struct HostRoutes {
+    pub(super) routes: Vec<Route>,
+    /// Whether a route asks an authorization service.
+    pub(super) has_checks: bool,
+    /// The headers that these services set for the application.
+    pub(super) written_headers: BTreeSet<String>,
+}
+
 /// Returns the routes of each host name in the order in which Envoy tries them: most specific host
 /// name first, then by match precedence, then by policy precedence.
 ///
@@ -75,10 +83,10 @@ pub(super) fn by_host(
     backends: &mut Backends<'_>,
     port: &Port<'_>,
     listener: &Listener,
-) -> BTreeMap<String, Vec<Route>> {
+) -> BTreeMap<String, HostRoutes> {
     let rules = rules::<Rule>(builder.matched, Kind::MeshHTTPRoute, port, listener);
     let mut hosts = BTreeSet::from([listener.host()]);
-    let mut all: Vec<Vec<Route>> = Vec::new();
+    let mut all: Vec<HostRoutes> = Vec::new();
     // Indexes into `all`, by the route's host name.
     let mut named: BTreeMap<&str, Vec<(Precedence, usize)>> = BTreeMap::new();
     for (rule, origin) in &rules {
@@ -100,10 +108,16 @@ pub(super) fn by_host(
             .into_iter()
             .filter_map(|name| named.get(name.as_str()))
             .flatten();
-        let routes = places
+        let parts = places
             .filter(|(_, place)| seen.insert(*place))
             .filter_map(|(_, place)| all.get(*place));
-        (host.to_owned(), routes.flatten().cloned().collect())
+        let mut joined = HostRoutes::default();
+        for part in parts {
+            joined.routes.extend_from_slice(&part.routes);
+            joined.has_checks |= part.has_checks;
+            joined.written_headers.extend(part.written_headers.iter().cloned());
+        }
+        (host.to_owned(), joined)
     };
     hosts.into_iter().map(of_host).collect()
 }
@@ -115,16 +129,14 @@ fn of_rule(
     listener: &Listener,
     rule: &Rule,
     origin: &RuleOrigin,
-) -> Vec<(Precedence, Vec<Route>)> {
+) -> Vec<(Precedence, HostRoutes)> {
     let conf = &rule.default;
     let matches = http_route::routes_of(rule, origin, |backend| backends.cluster(builder, backend, &origin.policy));
-    let check = |conf: &ExternalAuth| Check {
-        cluster: backends.authorization_cluster(builder, conf, &origin.policy),
-        conf: conf.clone(),
-        at_gateway: true,
-    };
-    let checks: Vec<Extension> = conf.external_auth().map(check).flat_map(Check::filters).collect();
-    let authorization = (!checks.is_empty()).then(|| filters::authorize(checks));
+    let policy = &origin.policy;
+    let check = |auth| authorization::guard(auth, policy, backends.authorization_cluster(builder, auth, policy), true);
+    let checks = conf.external_auth().map(check).collect();
+    let checks = guard::enforce(&mut builder.plan, &format!("route {}", policy.name), checks);
+    let authorization = guard_slot::filled(filters::AUTHORIZATION, checks.filters);
     let of_match = |mut route: http_route::Route| {
         // Answer 500 for a rule without backends, because a gateway has no default destination.
         if conf.backend_refs.as_ref().is_none_or(Vec::is_empty) {
@@ -144,6 +156,15 @@ fn of_rule(
                     .extend(matches!(redirect.port, Some(80 | 443)).then(filters::without_usual_port));
             }
         }
+        let routes = HostRoutes {
+            routes,
+            has_checks: conf.external_auth().next().is_some(),
+            written_headers: conf
+                .external_auth()
+                .flat_map(external_auth::written_headers)
+                .map(str::to_owned)
+                .collect(),
+        };
         (http_route::precedence(&route.matching), routes)
     };
     matches.into_iter().map(of_match).collect()

@@ -10,10 +10,10 @@ use ursa_model::{
 use super::{Port, backends::Backends, for_host, routes::rules, with_policies};
 use crate::{
     Builder,
-    authorization::{self, Entrance},
+    guard::{self, Entrance},
     outbound,
-    plan::listener::{FilterChain, Handler, TcpProxy},
-    policy::{jwt, tcp_route::Split},
+    plan::listener::{FilterChain, Handler},
+    policy::tcp_route::Split,
 };
 
 pub(super) fn chains(
@@ -23,14 +23,6 @@ pub(super) fn chains(
     listener: &Listener,
     name: &str,
 ) -> Vec<FilterChain> {
-    let mut inbound = with_policies(builder, listener, name);
-    for problem in jwt::require(builder.matched, &builder.mesh.key_sets, &listener.name, &mut inbound) {
-        builder.plan.warn(problem);
-    }
-    authorization::require(builder, &listener.name, Entrance::Gateway, &mut inbound);
-    let Handler::Tcp(template) = &inbound.chain.handler else {
-        return Vec::new();
-    };
     let rules = rules::<Rule>(builder.matched, Kind::MeshTCPRoute, port, listener);
     let mut named = Vec::new();
     for (rule, origin) in &rules {
@@ -60,18 +52,12 @@ pub(super) fn chains(
         splits.entry(listener.host()).or_insert_with(|| Split::of(&[], |_| None));
     }
     let chain = |(host, split): (&str, Split)| {
-        let handler = Handler::Tcp(TcpProxy {
-            targets: outbound::tcp_targets(&mut builder.plan, &split),
-            ..template.clone()
-        });
-        for_host(
-            FilterChain {
-                handler,
-                ..inbound.chain.clone()
-            },
-            &format!("{name}_{host}"),
-            host,
-        )
+        let mut inbound = with_policies(builder, listener, name);
+        if let Handler::Tcp(tcp) = &mut inbound.chain.handler {
+            tcp.targets = outbound::tcp_targets(&mut builder.plan, &split);
+        }
+        guard::protect(builder, &listener.name, Entrance::Gateway(port.gateway, listener), &mut inbound);
+        for_host(inbound.chain, &format!("{name}_{host}"), host)
     };
     splits.into_iter().map(chain).collect()
 }

@@ -146,6 +146,11 @@ fn check_chain(plan: &Plan, name: &str, chain: &FilterChain, found: &mut Vec<Str
                 Some(routes) if http.deny_by_default && routes.routes.iter().any(|r| r.permissions.is_none()) => {
                     found.push(format!("routes {} hold one that nobody may use", http.routes));
                 }
+                Some(routes)
+                    if !http.has_guard_slot && (!routes.guards.is_empty() || routes.hosts.iter().any(|h| !h.guards.is_empty())) =>
+                {
+                    found.push(format!("listener {name} cannot run the guards of its routes"));
+                }
                 Some(_) => {}
             }
             (http.deny_by_default, &[][..])

@@ -58,8 +58,10 @@ pub struct VirtualHost {
     pub routes: Vec<Route>,
     /// Filter configurations that apply to all routes of this host.
     pub filters: Vec<Extension>,
-    /// Names of the [`PublicHttp::guards`] that are enabled for this host.
-    pub guards: Vec<String>,
+    /// The HTTP filters that check every request for this host. They run in the listener's slot for guards.
+    pub guards: Vec<Extension>,
+    /// Names of the [`PublicHttp::guards`] that are enabled for this host. They run after `guards`.
+    pub listener_guards: Vec<String>,
     pub request_headers: HeaderEdits,
     pub response_headers: HeaderEdits,
 }

@@ -256,6 +256,7 @@ impl HttpManager {
             remember_caller: false,
             grpc_stats: false,
             marks_undelivered: false,
+            has_guard_slot: false,
             guards: Vec::new(),
             filters: Vec::new(),
             request_headers_timeout: Duration::ZERO,
@@ -320,7 +321,11 @@ pub struct HttpManager {
     /// retry is safe for any HTTP method.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub marks_undelivered: bool,
-    /// HTTP filters that policies add, and that run for every request on any route.
+    /// Whether the listener can run the guards of its route configuration. It has this slot also while there are no guards, so that the first
+    /// guard applies to connections that are already open.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_guard_slot: bool,
+    /// HTTP filters that policies add to the listener, and that run for every request on any route.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub guards: Vec<Extension>,
     /// Policy filters that are disabled by default. A route enables a filter by having a configuration for it.

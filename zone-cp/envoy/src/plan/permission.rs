@@ -25,7 +25,26 @@ pub struct Permissions {
     pub shadow_deny: Vec<Permission>,
 }
 
+/// The forms of request that a proxy refuses before its guards run, because the application would get another request than the guards saw.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct RequestCheck {
+    /// Whether to refuse a path that is not normalized. Only a connection that is older than the listener's normalization has such paths.
+    pub paths: bool,
+    /// Whether to refuse an upgrade whose method is not GET. Over HTTP/2, Envoy forwards an upgrade without its method.
+    /// Source: Envoy, `intro/arch_overview/http/upgrades`.
+    pub upgrades: bool,
+}
+
 impl Permissions {
+    /// Whether some match names a method or a path.
+    pub fn look_at_requests(&self) -> bool {
+        self.deny
+            .iter()
+            .chain(&self.allow)
+            .flat_map(|p| &p.matches)
+            .any(Access::names_requests)
+    }
+
     /// Whether some match names a path, so that paths must be normalized.
     pub fn look_at_paths(&self) -> bool {
         let mut matches = self.deny.iter().chain(&self.allow).flat_map(|p| &p.matches);

@@ -18,6 +18,9 @@ pub struct RouteConfig {
     pub routes: Vec<Route>,
     /// Request headers that are removed before a request is forwarded.
     pub strip_request_headers: Vec<String>,
+    /// The HTTP filters that check every request before it takes one of `routes`. They run in the listener's slot for guards.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub guards: Vec<Extension>,
     /// The virtual hosts of a gateway. A gateway uses these instead of `routes`, which apply to all hosts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VirtualHost>,

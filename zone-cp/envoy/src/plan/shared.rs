@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use parking_lot::Mutex;
 use serde::{Serialize, Serializer};
 
 use crate::snapshot::XdsResource;
@@ -16,14 +17,27 @@ pub struct Shared<T>(Arc<Inner<T>>);
 #[derive(Debug, Default)]
 struct Inner<T> {
     value: T,
-    encoded: OnceLock<XdsResource>,
+    /// The encoding under the first name that was asked for. Most values have only one name, and this field needs no lock.
+    first: OnceLock<XdsResource>,
+    /// The encodings under other names.
+    others: Mutex<Vec<XdsResource>>,
 }
 
 impl<T> Shared<T> {
-    /// Returns the encoded resource. Only the first call runs `encode`. Reusing its result is safe, because a shared resource has the same
-    /// name in every proxy's plan.
-    pub(crate) fn encoded(&self, encode: impl FnOnce(&T) -> XdsResource) -> XdsResource {
-        self.0.encoded.get_or_init(|| encode(&self.0.value)).clone()
+    /// Returns the value, encoded as the resource `name`. `encode` runs once for each name. One value can have several names: an outbound
+    /// and an authorization check that call the same service share its endpoints, but each has a cluster of its own.
+    pub(crate) fn encoded(&self, name: &str, encode: impl Fn(&T) -> XdsResource) -> XdsResource {
+        let first = self.0.first.get_or_init(|| encode(&self.0.value));
+        if *first.name == *name {
+            return first.clone();
+        }
+        let mut others = self.0.others.lock();
+        let known = others.iter().find(|known| *known.name == *name).cloned();
+        known.unwrap_or_else(|| {
+            let resource = encode(&self.0.value);
+            others.push(resource.clone());
+            resource
+        })
     }
 }
 
@@ -31,7 +45,8 @@ impl<T> From<T> for Shared<T> {
     fn from(value: T) -> Self {
         Self(Arc::new(Inner {
             value,
-            encoded: OnceLock::new(),
+            first: OnceLock::new(),
+            others: Mutex::default(),
         }))
     }
 }

@@ -5,9 +5,13 @@
 //! named collector does not exist, the proxy gets a warning and a cluster without hosts, so that Envoy does not wait for a missing cluster.
 //! Source: Kuma, `pkg/plugins/policies/core/xds/otel.go`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use ursa_model::{
+    Resource,
     kind::{
         mesh_access_log::{Backend, BackendType, Conf},
         mesh_external_service::TlsVersion,
@@ -40,17 +44,33 @@ pub(crate) struct Collector {
 }
 
 impl Collector {
-    /// Resolves a reference to a MeshOpenTelemetryBackend. If several match, the oldest wins. `None` if none matches.
-    pub(crate) fn of(reference: &BackendRef, mesh: &MeshWorld) -> Option<Self> {
-        let meant = mesh
-            .collectors
-            .iter()
-            .filter(|backend| backend.resource.matches_labels(&reference.labels));
-        let backend = &meant.min_by_key(|backend| backend.resource.created)?.spec;
+    /// Resolves a reference to a MeshOpenTelemetryBackend, for the proxy `proxy`. Backends in the proxy's namespace come first, then those
+    /// without a namespace. Among these, the oldest wins.
+    ///
+    /// # Errors
+    /// No backend matches, or the matches are in several other namespaces. Choosing one could send logs to a stranger.
+    pub(crate) fn of(reference: &BackendRef, mesh: &MeshWorld, proxy: &Resource) -> Result<Self, String> {
+        let matches = || {
+            let all = mesh.collectors.iter();
+            all.filter(|backend| backend.resource.matches_labels(&reference.labels))
+        };
+        let namespaces: BTreeSet<Option<&str>> = matches().map(|backend| backend.resource.label(labels::K8S_NAMESPACE)).collect();
+        let near = [proxy.label(labels::K8S_NAMESPACE), None]
+            .into_iter()
+            .find(|near| namespaces.contains(near));
+        if near.is_none() && namespaces.len() > 1 {
+            return Err(format!(
+                "MeshOpenTelemetryBackends of several namespaces match; add the label {} to the backendRef",
+                labels::K8S_NAMESPACE
+            ));
+        }
+        let meant = matches().filter(|backend| near.is_none_or(|near| backend.resource.label(labels::K8S_NAMESPACE) == near));
+        let oldest = meant.min_by_key(|backend| backend.resource.created);
+        let backend = &oldest.ok_or("there is no such MeshOpenTelemetryBackend")?.spec;
         let endpoint = backend.endpoint.clone().unwrap_or_default();
-        let port = u16::try_from(endpoint.port.unwrap_or(PORT)).ok()?;
+        let port = u16::try_from(endpoint.port.unwrap_or(PORT)).map_err(|_| "the port of its MeshOpenTelemetryBackend is invalid")?;
         let is_http = backend.protocol == Some(Protocol::Http);
-        Some(Self {
+        Ok(Self {
             host: endpoint.address.unwrap_or_else(|| "127.0.0.1".into()),
             port,
             is_tls: is_http && port == HTTPS,
@@ -127,7 +147,12 @@ pub(crate) fn of_logs(reference: &BackendRef) -> String {
 }
 
 /// Builds the clusters for all access logs that a proxy may write, and reports their problems.
-pub(crate) fn for_logs(matched: &Matched, mesh: &MeshWorld, system_ca: Option<&str>) -> (BTreeMap<String, Cluster>, Vec<String>) {
+pub(crate) fn for_logs(
+    matched: &Matched,
+    mesh: &MeshWorld,
+    proxy: &Resource,
+    system_ca: Option<&str>,
+) -> (BTreeMap<String, Cluster>, Vec<String>) {
     let kind = ursa_model::Kind::MeshAccessLog;
     let inbound = matched
         .inbound
@@ -147,13 +172,13 @@ pub(crate) fn for_logs(matched: &Matched, mesh: &MeshWorld, system_ca: Option<&s
         if clusters.contains_key(&name) {
             continue;
         }
-        let made = match Collector::of(&reference, mesh) {
-            None => Err("there is no such MeshOpenTelemetryBackend".to_owned()),
-            Some(Collector {
+        let made = match Collector::of(&reference, mesh, proxy) {
+            Err(why) => Err(why),
+            Ok(Collector {
                 version: HttpVersion::Http1,
                 ..
             }) => Err("access logs need one with protocol grpc".to_owned()),
-            Some(collector) => collector.cluster(system_ca),
+            Ok(collector) => collector.cluster(system_ca),
         };
         let cluster = made.unwrap_or_else(|why| {
             problems.push(format!("{name} has no endpoints: {why}"));

@@ -23,12 +23,13 @@ use envoy_types::{
 use serde::Serialize;
 use ursa_model::kind::external_auth::{ALL_HEADERS, AuthProtocol, ExternalAuth};
 
-use super::{forged_headers, trace::grpc};
+use super::trace::grpc;
 use crate::{
     encode::{boolean, duration, regex, text},
     plan::{Extension, TextMatch},
 };
 
+pub(crate) const FILTER: &str = "envoy.filters.http.ext_authz";
 /// Request headers that carry a caller's credentials. The authorization service must read them. So they are never removed before the check,
 /// unlike other headers that the service is allowed to overwrite.
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
@@ -39,12 +40,16 @@ const OF_CONNECTION: [&str; 5] = ["connection", "upgrade", "transfer-encoding", 
 const OF_ANSWER: &str = "content-.*|transfer-encoding|connection|date|server|host|set-cookie|x-envoy-.*";
 /// The headers in which HTTP authorization services, such as oauth2-proxy and Authelia, expect the
 /// original request. The proxy sets them, so that a caller cannot claim another path.
-const ORIGINAL_REQUEST: [(&str, &str); 4] = [
+const ORIGINAL_REQUEST: [(&str, &str); 6] = [
     ("x-forwarded-method", "%REQ(:method)%"),
     ("x-forwarded-host", "%REQ(:authority)%"),
     ("x-forwarded-uri", "%REQ(:path)%"),
     ("x-original-url", "%REQ(:scheme)%://%REQ(:authority)%%REQ(:path)%"),
+    ("x-original-method", "%REQ(:method)%"),
+    ("x-original-uri", "%REQ(:path)%"),
 ];
+/// Other headers from which an HTTP authorization service may take the path. They are sent only if `requestHeaders` lists them.
+const CLAIMED_PATH: [&str; 2] = ["x-forwarded-prefix", "x-rewrite-url"];
 /// Headers with the client's address. A gateway does not pass the client's values of these headers to the authorization service. The values
 /// could be forged, because the gateway corrects them only after the authorization filter has run.
 const CLIENT_ADDRESS: [&str; 3] = ["x-forwarded-for", "x-real-ip", "forwarded"];
@@ -58,17 +63,44 @@ pub(crate) struct Check {
     pub(crate) at_gateway: bool,
 }
 
+/// Returns the headers that the service sets for the application, and that a caller must therefore not send.
+pub(crate) fn written_headers(conf: &ExternalAuth) -> impl Iterator<Item = &str> {
+    let is_read = |name: &str| is_requested(conf, name) || CREDENTIALS.iter().any(|read| read.eq_ignore_ascii_case(name));
+    let written = conf.response_headers.iter().map(String::as_str);
+    written.filter(move |name| *name != ALL_HEADERS && !is_read(name))
+}
+
+/// Whether `requestHeaders` lists a header by its name.
+fn is_requested(conf: &ExternalAuth, name: &str) -> bool {
+    conf.request_headers.iter().any(|read| read.eq_ignore_ascii_case(name))
+}
+
+/// Returns a filter that answers every request with 503. It asks `cluster`, which must have no hosts.
+pub(crate) fn refusal(cluster: String) -> Extension {
+    Extension::new(FILTER, cluster, |cluster| {
+        pack_any(ExtAuthz {
+            services: Some(Services::GrpcService(grpc(cluster))),
+            ..closed_on_failure()
+        })
+    })
+}
+
+/// Returns the settings that all checks share. A check that fails gives 503, because Envoy's default of 403 would look like a denial.
+fn closed_on_failure() -> ExtAuthz {
+    ExtAuthz {
+        transport_api_version: ApiVersion::V3.into(),
+        status_on_error: Some(HttpStatus {
+            code: StatusCode::ServiceUnavailable.into(),
+        }),
+        charge_cluster_response_stats: Some(boolean(false)),
+        ..ExtAuthz::default()
+    }
+}
+
 impl Check {
-    /// Returns the Envoy HTTP filters that perform this authorization check, in the order in which they must run.
-    pub(crate) fn filters(self) -> Vec<Extension> {
-        let is_read = |name: &str| {
-            let mut read = self.conf.request_headers.iter().map(String::as_str).chain(CREDENTIALS);
-            read.any(|read| read.eq_ignore_ascii_case(name))
-        };
-        let written = self.conf.response_headers.iter().map(String::as_str);
-        let removal = forged_headers::remove(written.filter(|name| *name != ALL_HEADERS && !is_read(name)));
-        let check = Extension::new("envoy.filters.http.ext_authz", self, Self::encode);
-        removal.into_iter().chain([check]).collect()
+    /// Returns the Envoy HTTP filter that performs this check. Remove the [`written_headers`] before it runs.
+    pub(crate) fn filter(self) -> Extension {
+        Extension::new(FILTER, self, Self::encode)
     }
 
     fn encode(&self) -> Any {
@@ -76,11 +108,11 @@ impl Check {
         let is_http = conf.protocol == AuthProtocol::Http;
         let withheld = OF_CONNECTION
             .iter()
+            .chain(CLAIMED_PATH.iter().filter(|name| !is_requested(conf, name)))
             .filter(|_| is_http)
             .chain(CLIENT_ADDRESS.iter().filter(|_| self.at_gateway));
         let copies_all = is_http && conf.response_headers.iter().any(|name| name == ALL_HEADERS);
         pack_any(ExtAuthz {
-            transport_api_version: ApiVersion::V3.into(),
             services: Some(match conf.protocol {
                 AuthProtocol::Http => Services::HttpService(self.http_service()),
                 AuthProtocol::Grpc => Services::GrpcService(GrpcService {
@@ -89,10 +121,6 @@ impl Check {
                 }),
             }),
             failure_mode_allow: conf.fail_open,
-            // Answer 503 if the check fails. Envoy's default is 403, which would look like a denial.
-            status_on_error: Some(HttpStatus {
-                code: StatusCode::ServiceUnavailable.into(),
-            }),
             allowed_headers: headers(&conf.request_headers).or_else(|| headers([ALL_HEADERS]).filter(|_| is_http)),
             disallowed_headers: headers(withheld),
             with_request_body: conf.max_body_bytes.map(|max_request_bytes| BufferSettings {
@@ -104,8 +132,7 @@ impl Check {
                 disallow_expression: Some(regex(OF_ANSWER)),
                 ..HeaderMutationRules::default()
             }),
-            charge_cluster_response_stats: Some(boolean(false)),
-            ..ExtAuthz::default()
+            ..closed_on_failure()
         })
     }
 

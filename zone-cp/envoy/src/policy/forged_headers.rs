@@ -17,7 +17,7 @@ use envoy_types::{
 use crate::plan::Extension;
 
 /// Returns the filter that removes these headers in every spelling, or `None` if there are none.
-pub(super) fn remove<'a>(names: impl Iterator<Item = &'a str>) -> Option<Extension> {
+pub(crate) fn remove<'a>(names: impl Iterator<Item = &'a str>) -> Option<Extension> {
     let names: BTreeSet<String> = names.flat_map(|name| spellings(&name.to_ascii_lowercase())).collect();
     (!names.is_empty()).then(|| Extension::new("envoy.filters.http.header_mutation", names, without))
 }

@@ -1,5 +1,4 @@
-//! MeshJWT: an inbound accepts only requests with a valid token. Envoy keeps providers and keys only in the listener's filter, so changing either
-//! closes connections. Source: Envoy, `extensions/filters/http/jwt_authn/v3`.
+//! MeshJWT: an inbound accepts only requests with a valid token. Source: Envoy, `extensions/filters/http/jwt_authn/v3`.
 
 use envoy_types::{
     pb::{
@@ -14,19 +13,17 @@ use envoy_types::{
 };
 use serde::Serialize;
 use serde_json::{Value, json};
-use ursa_model::{
-    Kind,
-    kind::mesh_jwt::{ClaimToHeader, Conf, HeaderSource, Provider, Sources, TokenNeed},
-};
-use ursa_policy::Matched;
+use ursa_model::kind::mesh_jwt::{ClaimToHeader, Conf, HeaderSource, Provider, Sources, TokenNeed};
 use ursa_zone_world::external_sources::KeySets;
 
-use super::{Inbound, forged_headers};
+use super::{
+    forged_headers,
+    guard::{Built, Guard, Refusal},
+};
 use crate::{
     encode::{UNCLEAR_PATH, inline_text, route_matcher},
     plan::{
         Extension,
-        listener::Handler,
         route::{PathMatch, RouteMatch},
     },
     policy::matches::route_matches,
@@ -44,22 +41,9 @@ const NO_KEY_ID: &str = "nobody's key";
 /// A name that no token has as its issuer or audience. It is used to refuse all tokens when a provider is missing.
 const NOBODY: &str = "nobody: the provider is missing";
 
-/// Makes an inbound require the tokens that policies ask for. Returns warnings.
-pub(crate) fn require(matched: &Matched, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
-    conf(matched, section).map_or_else(Vec::new, |conf| require_by(conf, sets, section, inbound))
-}
-
-/// Returns the merged MeshJWT configuration of the inbound named `section`.
-pub(crate) fn conf(matched: &Matched, section: &str) -> Option<Conf> {
-    matched.inbound.get(section)?.get(&Kind::MeshJWT)?.for_all()
-}
-
-/// Like [`require`], but takes the merged MeshJWT as an argument.
-pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mut Inbound) -> Vec<String> {
-    let Handler::Http(http) = &mut inbound.chain.handler else {
-        return vec![format!("inbound {section} does not check tokens: a MeshJWT applies only to HTTP")];
-    };
-    let mut problems = Vec::new();
+/// Builds the guard for a merged MeshJWT. `title` names the port in warnings.
+pub(crate) fn guard(conf: Conf, sets: &KeySets, title: &str, is_http: bool) -> Built {
+    let mut guard = Guard::default();
     let lost_providers = conf.providers.is_none() && conf.requirements.is_some();
     let mut providers: Vec<(Provider, String)> = conf
         .providers
@@ -72,7 +56,7 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
                 (None, None) => None,
             };
             let keys = keys.unwrap_or_else(|| {
-                problems.push(format!(
+                guard.warnings.push(format!(
                     "no token of {} is valid yet: its keys could not be fetched",
                     provider.issuer
                 ));
@@ -84,9 +68,9 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
     if lost_providers {
         // Refuse all requests, because the policy with the providers may have been deleted. Only an
         // explicit `providers: []` turns authentication off.
-        problems.push(format!(
-            "inbound {section} rejects all tokens: its MeshJWT has requirements, but no provider"
-        ));
+        guard
+            .warnings
+            .push(format!("{title} rejects all tokens: its MeshJWT has requirements, but no provider"));
         let nobody = Provider {
             name: NOBODY.into(),
             issuer: NOBODY.into(),
@@ -94,8 +78,13 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
         };
         providers.push((nobody, readable("")));
     } else if providers.is_empty() {
-        problems.push(format!("inbound {section} needs no token: its MeshJWT names no provider"));
-        return problems;
+        guard
+            .warnings
+            .push(format!("{title} needs no token: its MeshJWT names no provider"));
+        return Ok(guard);
+    }
+    if !is_http {
+        return Err(Refusal::NotHttp("its MeshJWT".into()));
     }
     let mut rules: Vec<(RouteMatch, TokenNeed, Vec<String>)> = Vec::new();
     for requirement in conf.requirements.unwrap_or_default() {
@@ -111,20 +100,22 @@ pub(crate) fn require_by(conf: Conf, sets: &KeySets, section: &str, inbound: &mu
         );
     }
     if rules.iter().any(|(matching, ..)| matching.looks_at_path()) {
-        http.protect_paths();
+        guard.reads_paths = true;
         let unclear = RouteMatch::all(PathMatch::Regex(UNCLEAR_PATH.into()));
         rules.insert(0, (unclear, TokenNeed::Required, vec![NOBODY.into()]));
     }
     rules.push((RouteMatch::all(PathMatch::Prefix("/".into())), TokenNeed::Required, Vec::new()));
     let written = providers.iter().flat_map(|(provider, _)| &provider.claims_to_headers);
     // Remove forged claim headers here, because Envoy does that itself only from version 1.40.
-    http.guards
+    guard
+        .filters
         .extend(forged_headers::remove(written.map(|claim| claim.header.as_str())));
     let claims = claims::guard(providers.iter().map(|(provider, _)| provider));
-    http.guards
+    guard
+        .filters
         .push(Extension::new(FILTER, Authentication { providers, rules }, Authentication::encode));
-    http.guards.extend(claims);
-    problems
+    guard.filters.extend(claims);
+    Ok(guard)
 }
 
 /// Returns a key set that Envoy accepts, whatever the input contains.

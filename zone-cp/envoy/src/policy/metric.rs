@@ -140,7 +140,7 @@ fn sent(builder: &mut Builder<'_>, files: &Files, backend: &OpenTelemetry) -> Ba
     let reference = backend.backend_ref.clone().unwrap_or_default();
     let short = collectors::name(&reference);
     let name = format!("{COLLECTOR}{short}");
-    let collector = Collector::of(&reference, builder.mesh).ok_or_else(|| "there is no such MeshOpenTelemetryBackend".to_owned());
+    let collector = Collector::of(&reference, builder.mesh, &builder.dataplane.resource);
     let made = collector.and_then(|collector| Ok((collector.cluster(builder.system_ca.as_deref())?, collector)));
     let (cluster, collector) = made.map_err(|why| format!("{name} is left out: {why}"))?;
     builder.plan.clusters.insert(name.clone(), cluster);

@@ -25,8 +25,9 @@ pub(super) mod collectors;
 pub(super) mod external_auth;
 pub(super) mod failover;
 mod fault_injection;
-mod forged_headers;
+pub(super) mod forged_headers;
 mod global_rate_limit;
+pub(super) mod guard;
 pub mod health_check;
 pub(super) mod holds;
 pub mod http_route;
@@ -126,6 +127,12 @@ pub(super) struct Inbound {
 }
 
 impl Inbound {
+    /// Takes the routes of an HTTP inbound, with the name under which its handler asks for them.
+    pub(super) fn take_routes(&mut self) -> Option<(String, RouteConfig)> {
+        let Handler::Http(http) = &self.chain.handler else { return None };
+        Some((http.routes.clone(), self.routes.take()?))
+    }
+
     /// Yields each route with the caller that it matches. The caller is `None` for the default route.
     fn routes(&mut self) -> impl Iterator<Item = (Option<Match>, &mut Route)> {
         let routes = self.routes.iter_mut().flat_map(|config| &mut config.routes);

@@ -9,7 +9,10 @@ use ursa_model::{
 };
 use ursa_policy::InboundRules;
 
-use super::{Effect, Inbound};
+use super::{
+    Effect, Inbound,
+    guard::{Built, Guard, Refusal},
+};
 use crate::{
     encode,
     plan::{
@@ -52,41 +55,44 @@ impl Effect for TrafficPermissions {
     }
 }
 
-/// Applies the deny entries with a method or path to plaintext callers. These callers have no identity, so the per-route permissions do not
-/// cover them. Returns warnings about entries that cannot apply as written. `title` names the inbound in the warnings.
-pub(crate) fn complete(rules: &InboundRules, title: &str, inbound: &mut Inbound) -> Vec<String> {
-    let has_identity = inbound.chain.tls.is_some();
-    if has_identity && !inbound.is_open && inbound.protocol.is_some() {
-        return Vec::new();
+/// Builds the guard that applies the deny entries with a method or path to plaintext callers. These callers have no identity, so the
+/// per-route permissions do not cover them. `title` names the inbound in warnings.
+pub(crate) fn guard(rules: &InboundRules, title: &str, inbound: &Inbound) -> Built {
+    let (has_identity, is_http) = (inbound.chain.tls.is_some(), inbound.protocol.is_some());
+    let takes_plaintext = !has_identity || inbound.is_open;
+    let mut guard = Guard::default();
+    if is_http && !takes_plaintext {
+        return Ok(guard);
     }
     let Permissions { mut deny, allow, .. } = Permissions::of(rules, inbound);
-    let Handler::Http(http) = &mut inbound.chain.handler else {
-        let warnings = |lists: &[Permission], effect: &str| {
+    if !is_http {
+        let effects = match has_identity {
+            true => vec![(&allow, "allows nothing"), (&deny, "denies every connection of its callers")],
+            false => vec![(&deny, "denies nothing")],
+        };
+        for (lists, effect) in effects {
             let lists = lists.iter().filter(|list| list.matches.iter().any(Access::names_requests));
             let warning = |list: &Permission| format!("{title} is not HTTP, so an entry of {} with a path or method {effect}", list.policy);
-            lists.map(warning).collect::<Vec<_>>()
-        };
-        return match has_identity {
-            true => [
-                warnings(&allow, "allows nothing"),
-                warnings(&deny, "denies every connection of its callers"),
-            ]
-            .concat(),
-            false => warnings(&deny, "denies nothing"),
-        };
-    };
-    retain(&mut deny, |entry| !entry.names_callers());
-    if !deny.is_empty() {
-        let denials = Permissions {
-            deny,
-            ..Permissions::default()
-        };
-        if denials.look_at_paths() {
-            http.protect_paths();
+            guard.warnings.extend(lists.map(warning));
         }
-        http.guards.insert(0, Extension::new(DENIALS, denials, encode::denials));
     }
-    Vec::new()
+    retain(&mut deny, |entry| !entry.names_callers());
+    let Some(first) = deny.first().filter(|_| takes_plaintext) else {
+        return Ok(guard);
+    };
+    if !is_http {
+        let policy = &first.policy;
+        return Err(Refusal::NotHttp(format!(
+            "the denial by {policy} of a path or method to callers without a certificate"
+        )));
+    }
+    let denials = Permissions {
+        deny,
+        ..Permissions::default()
+    };
+    guard.reads_paths = denials.look_at_paths();
+    guard.filters.push(Extension::new(DENIALS, denials, encode::denials));
+    Ok(guard)
 }
 
 /// Keeps the entries for which `keep` is true, and the lists that still have one.

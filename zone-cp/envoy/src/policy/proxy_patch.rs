@@ -19,6 +19,7 @@ use ursa_policy::Matched;
 use super::metric;
 use crate::{
     encode::{ByType, changed},
+    names,
     plan::{Plan, cluster::Members, listener::Direction},
     snapshot::{Fallbacks, XdsResource, XdsType},
 };
@@ -224,7 +225,7 @@ fn is_about(plan: &Plan, modification: &Modification, kind: XdsType, name: &str,
         }
         XdsType::Route => modification.virtual_host.as_ref().is_some_and(|change| {
             let matching = change.matching.clone().unwrap_or_default();
-            fits(matching.route_configuration_name.as_ref(), name) && fits(matching.origin.as_ref(), origin)
+            fits(matching.route_configuration_name.as_ref(), names::without_variant(name)) && fits(matching.origin.as_ref(), origin)
         }),
         XdsType::Secret | XdsType::Endpoint => false,
     }

@@ -85,7 +85,11 @@ impl Tracer {
                 .map(|b| (format!("datadog_{}", collectors::clean(&b.url)), at(&b.url))),
             BackendType::OpenTelemetry => {
                 let reference = backend.open_telemetry.as_ref().and_then(|otel| otel.backend_ref.as_ref());
-                reference.map(|reference| (format!("otel_{}", collectors::name(reference)), Collector::of(reference, mesh)))
+                let found = reference
+                    .map(|reference| Collector::of(reference, mesh, &dataplane.resource))
+                    .transpose();
+                let collector = found.map_err(|why| format!("MeshTrace has no effect: {why}"))?;
+                reference.map(|reference| (format!("otel_{}", collectors::name(reference)), collector))
             }
         };
         let Some((name, Some(collector))) = found else {

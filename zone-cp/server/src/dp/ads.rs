@@ -227,6 +227,7 @@ impl AdsServer {
             binds_outbounds: meta.binds_outbounds,
             has_socket_options: meta.has_socket_options,
             delays_tcp_routes: meta.delays_tcp_routes,
+            lacks_route_filters: meta.lacks_route_filters,
             has_ipv6: meta.has_ipv6,
             counts_outcomes: meta.counts_outcomes && self.traffic.is_enabled(),
         };

@@ -57,6 +57,8 @@ pub struct NodeMetadata {
     pub counts_outcomes: bool,
     /// Whether the proxy's bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
     pub delays_tcp_routes: bool,
+    /// Whether the proxy's Envoy is too old, or not known to be new enough, to run HTTP filters that a route configuration brings.
+    pub lacks_route_filters: bool,
     /// Whether the proxy's machine has IPv6. Only Ursa's sidecar checks that.
     pub has_ipv6: bool,
     /// Whether the proxy's bootstrap has [`ON_DEMAND`].
@@ -134,6 +136,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         binds_outbounds: has_feature(BINDS_OUTBOUNDS),
         counts_outcomes: has_feature(ursa_traffic::outcome::FEATURE) && version.as_ref().is_some_and(is_envoy_1_40),
         delays_tcp_routes: text(fields, DELAYS_TCP_ROUTES).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
+        lacks_route_filters: !version.as_ref().is_some_and(is_envoy_1_40),
         is_on_demand: text(fields, ON_DEMAND).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         has_socket_options: text(fields, SOCKET_OPTIONS).is_some(),
         version,
@@ -141,8 +144,8 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
     })
 }
 
-/// Whether an Envoy has version 1.40 or later. An older Envoy would reject any listener that uses the stats access logger or delayed TCP
-/// route selection.
+/// Whether an Envoy has version 1.40 or later. An older Envoy would reject any listener that uses the stats access logger, delayed TCP
+/// route selection, or the filter `filter_chain`.
 fn is_envoy_1_40(version: &DpVersion) -> bool {
     let numbers = version.envoy.iter().flat_map(|envoy| envoy.version.split(['.', '-']));
     numbers.map_while(|number| number.parse().ok()).take(2).collect::<Vec<u32>>() >= vec![1, 40]

@@ -187,15 +187,22 @@ fn arb_route(ports: Ports) -> impl Strategy<Value = Value> {
     )
 }
 
-fn arb_permission() -> impl Strategy<Value = Value> {
+fn arb_permission(ports: Ports) -> impl Strategy<Value = Value> {
     let caller = prop_oneof![
         Just(json!({"spiffeID": {"type": "Prefix", "value": "spiffe://default.east.mesh.local"}})),
         Just(json!({"sni": {"type": "Exact", "value": "sni.a"}})),
         Just(json!({})),
     ];
     let list = || prop::collection::vec(caller.clone(), 0..3);
-    (list(), list(), list())
-        .prop_map(|(deny, shadow, allow)| json!({"rules": [{"default": {"deny": deny, "allowWithShadowDeny": shadow, "allow": allow}}]}))
+    let check = prop::option::weighted(0.3, (pick(&NAMES), pick(ports)));
+    (list(), list(), list(), check).prop_map(|(deny, shadow, allow, check)| {
+        let mut lists = json!({"deny": deny, "allowWithShadowDeny": shadow, "allow": allow});
+        if let Some((name, port)) = check {
+            let service = json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: name}, "port": port});
+            lists["externalAuth"] = json!({"backendRef": service, "protocol": "GRPC"});
+        }
+        json!({"rules": [{"default": lists}]})
+    })
 }
 
 /// Generates policies that give the proxies of one mesh different endpoints and TLS settings.
@@ -225,7 +232,7 @@ prop_compose! {
         multi_zone in prop::collection::vec((pick(&NAMES), pick(ports), pick(&PROTOCOLS)), 0..3),
         addresses in prop::collection::vec((pick(&["east", "west"]), pick(addresses), pick(ports)), 0..3),
         routes in prop::collection::vec(arb_route(ports), 0..3),
-        permissions in prop::collection::vec(arb_permission(), 0..3),
+        permissions in prop::collection::vec(arb_permission(ports), 0..3),
         preferences in prop::collection::vec(arb_preference(), 0..3),
         trusts in prop::collection::vec(pick(&["east", "west"]), 0..3),
         external in prop::collection::vec((arb_external(addresses, ports), pick(&[None, None, Some("east"), Some("west")])), 0..3),

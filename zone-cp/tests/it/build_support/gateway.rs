@@ -8,14 +8,14 @@ use tokio_rustls::client::TlsStream;
 use ursa_model::{Kind, labels};
 use ursa_test_kit::{network, wait};
 use ursa_zone_envoy::Encoder;
-use ursa_zone_world::proxy::NewStream;
+use ursa_zone_world::proxy::{NewStream, ProxyId, Stream};
 
 use crate::{
     ads::Ads,
     envoy::{Answer, Connection, Envoy, free_addresses},
     envoy_config::echo,
     https::PublicCa,
-    support::{Addresses, Zone, east, spiffe_id},
+    support::{Addresses, MESH, Zone, east, spiffe_id},
 };
 
 pub fn proxies() -> Value {
@@ -68,12 +68,27 @@ impl Zone {
 
     /// Connects a proxy with a token for this workload. `authorities` is the CA bundle of its machine.
     pub fn connect_bound(&mut self, proxy: &str, workload: Option<&str>, authorities: &Path) {
-        let stream = NewStream {
+        self.connect_all(&[proxy], workload, authorities);
+    }
+
+    /// Like [`Self::connect_bound`], for several proxies at once.
+    pub fn connect_all(&mut self, proxies: &[&str], workload: Option<&str>, authorities: &Path) {
+        let new = Arc::new(NewStream {
             workload: workload.map(Arc::from),
             system_ca: authorities.to_str().map(Arc::from),
+            lacks_route_filters: self.has_old_envoys,
             ..NewStream::default()
+        });
+        let stream = |proxy: &&str| {
+            (
+                ProxyId::new(MESH, proxy),
+                Stream {
+                    number: 1,
+                    new: new.clone(),
+                },
+            )
         };
-        self.connect_as(proxy, stream);
+        self.seen = Arc::new(proxies.iter().map(stream).collect());
     }
 }
 

@@ -75,6 +75,8 @@ pub struct Zone {
     pub id_tokens: IdTokens,
     /// Proxies that are connected.
     pub seen: Streams,
+    /// Whether proxies connect with an Envoy that cannot run the filters of a route configuration.
+    pub has_old_envoys: bool,
 }
 
 impl std::fmt::Debug for Zone {
@@ -105,6 +107,7 @@ impl Zone {
             key_sets: KeySets::new(),
             id_tokens: IdTokens::new(),
             seen: Streams::default(),
+            has_old_envoys: false,
         };
         zone.put_at(Kind::Mesh, "", MESH, Labels::new(), json!({}), None);
         zone

@@ -89,6 +89,8 @@ pub struct MeshWorld {
     pub is_on_demand: bool,
     /// Whether sidecars may call only explicitly listed destinations ([`ursa_model::kind::mesh::is_closed`]).
     pub is_closed: bool,
+    /// Whether a port that cannot run its guards refuses every connection ([`ursa_model::kind::mesh::closes_guards`]).
+    pub closes_guards: bool,
     /// An index from caller SPIFFE IDs to the services that MeshTrafficPermissions allow them to call. Empty unless sidecars get their
     /// destinations on demand.
     pub permitted: Arc<Permitted>,

@@ -36,13 +36,12 @@ use ursa_model::{
 };
 use ursa_policy::Parsed;
 
-use super::check_token;
 use crate::{
     Builder,
     encode::{boolean, duration, inline_text, sds, text},
     outside::TokenServer,
-    plan::{Extension, Secret, TextMatch, listener::Handler},
-    policy::{Inbound, jwt},
+    plan::{Extension, Secret, TextMatch},
+    policy::{guard::Built, jwt},
 };
 
 const CALLBACK: &str = "/oauth2/callback";
@@ -86,27 +85,27 @@ function envoy_on_response(response)
 end
 "#;
 
-/// Adds the authentication filters that MeshJWT policies require at a listener.
-pub(super) fn require(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &Listener, inbound: &mut Inbound) {
-    let Some(mut conf) = jwt::conf(builder.matched, &listener.name) else {
-        return;
-    };
+/// Builds the guard for the merged MeshJWT of an HTTP listener, with the login if it has one. `title` names the listener in warnings.
+pub(super) fn guard(builder: &mut Builder<'_>, gateway: &Parsed<MeshGateway>, listener: &Listener, mut conf: Conf, title: &str) -> Built {
     let login = conf.logins().next().map(|(provider, login)| (provider.clone(), login.clone()));
-    let mut filter = None;
-    if let Some((provider, login)) = login {
-        match Client::new(builder, gateway, listener, &provider, &login, open_paths(&conf)) {
-            Ok(client) => filter = Some(Extension::new("envoy.filters.http.oauth2", client, Client::encode)),
-            Err(why) => builder.plan.warn(format!("nobody can log in at listener {}: {why}", listener.name)),
-        }
+    let client = login.map(|(provider, login)| {
+        let client = Client::new(builder, gateway, listener, &provider, &login, open_paths(&conf));
         accept_cookie(&mut conf, provider, &login);
+        client
+    });
+    let mut guard = jwt::guard(conf, &builder.mesh.key_sets, title, true)?;
+    match client {
+        Some(Ok(client)) => {
+            guard
+                .filters
+                .insert(0, Extension::new("envoy.filters.http.oauth2", client, Client::encode));
+            guard.filters.push(Extension::new("envoy.filters.http.lua", (), hide_cookies));
+            guard.needs_listener = true;
+        }
+        Some(Err(why)) => guard.warnings.insert(0, format!("nobody can log in at {title}: {why}")),
+        None => {}
     }
-    for problem in jwt::require_by(conf, &builder.mesh.key_sets, &listener.name, inbound) {
-        builder.plan.warn(problem);
-    }
-    if let (Some(filter), Handler::Http(http)) = (filter, &mut inbound.chain.handler) {
-        http.guards.insert(0, filter);
-        http.guards.push(Extension::new("envoy.filters.http.lua", (), hide_cookies));
-    }
+    Ok(guard)
 }
 
 /// Adds a JWT provider that reads the ID token from the login cookie. The audience of that token is always the OpenID Connect client id,
@@ -196,7 +195,7 @@ impl Client {
         login: &Login,
         open_paths: Vec<String>,
     ) -> Result<Self, String> {
-        check_token(builder, gateway)?;
+        builder.check_token(gateway)?;
         let mesh = builder.mesh;
         let password = mesh
             .gateway_secrets

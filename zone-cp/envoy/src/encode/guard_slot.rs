@@ -1,0 +1,41 @@
+//! Encodes HTTP filters that travel in a route configuration. The listener has a slot for them, which is disabled until a route fills it.
+//! A request takes its route and these filters from the same version of the route configuration.
+//! Source: Envoy, `extensions/filters/http/filter_chain/v3/filter_chain.proto`.
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::core::v3::TypedExtensionConfig,
+            extensions::filters::http::filter_chain::v3::{FilterChain, FilterChainConfig, FilterChainConfigPerRoute},
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+
+use crate::plan::Extension;
+
+/// Name of the slot for the guards of an inbound, of an egress' external service, or of a gateway's host.
+pub(crate) const GUARDS: &str = "ursa.guards";
+
+/// Returns the listener's filter for a slot.
+pub(crate) fn empty(slot: &'static str) -> Extension {
+    Extension::new(slot, (), |()| pack_any(FilterChainConfig::default()))
+}
+
+/// Returns the setting by which routes run `filters` in a slot. Returns `None` if there are no filters, because Envoy refuses an empty list.
+pub(crate) fn filled(slot: &'static str, filters: Vec<Extension>) -> Option<Extension> {
+    (!filters.is_empty()).then(|| Extension::new(slot, filters, |filters| chain(filters)))
+}
+
+fn chain(filters: &[Extension]) -> Any {
+    let filter = |filter: &Extension| TypedExtensionConfig {
+        name: filter.name.into(),
+        typed_config: Some(filter.message()),
+    };
+    pack_any(FilterChainConfigPerRoute {
+        filter_chain: Some(FilterChain {
+            filters: filters.iter().map(filter).collect(),
+        }),
+    })
+}

@@ -1,0 +1,177 @@
+//! Puts the guards in front of a port: permissions, login, MeshJWT and external authorization. Sidecars, egresses and gateways all use [`protect`].
+//!
+//! Invariants, which `zone-cp/tests/it/{build_guards,envoy_fail_closed,envoy_open_connections}.rs` check:
+//! - A guard is either built or it refuses ([`Built`]). The one exception is a port that is not HTTP, in a Mesh whose label
+//!   `ursa.io/guards` is `open` or absent.
+//! - A route never runs without its guards, even on a connection that is older than the route. So guards travel in the route
+//!   configuration. If they must be in the listener, the name of the route configuration depends on them, and a replaced listener keeps
+//!   its old routes. Source: Envoy, `intro/arch_overview/operations/draining`.
+
+use serde::Serialize;
+use ursa_model::{
+    Kind, Kri,
+    kind::{
+        dataplane::Inbound as ModelInbound,
+        mesh_gateway::{Listener, MeshGateway},
+    },
+};
+use ursa_policy::{InboundRules, Parsed, policy::GUARD_KINDS};
+
+use crate::{
+    Builder, CONNECT_TIMEOUT, encode, names,
+    plan::{
+        Cluster, Extension, Plan, Target,
+        cluster::{HttpVersion, Members, UpstreamHttp},
+        listener::Handler,
+        permission::RequestCheck,
+    },
+    policy::{
+        Inbound, external_auth,
+        guard::{Built, Guard, Refusal},
+        jwt, permission,
+    },
+};
+
+pub(crate) mod authorization;
+mod login;
+
+/// The part of a proxy that receives the calls to check.
+#[derive(Clone, Copy)]
+pub(crate) enum Entrance<'a> {
+    Inbound(&'a ModelInbound),
+    /// An egress' filter chain for this external service.
+    Egress(&'a Kri),
+    Gateway(&'a Parsed<MeshGateway>, &'a Listener),
+}
+
+/// Adds the guards that policies ask for at the section named `section`. Call it after the upstream of `inbound` is set. The routes of
+/// `inbound` must go into the plan under the name that its handler has afterwards.
+pub(crate) fn protect(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, inbound: &mut Inbound) {
+    let title = match entrance {
+        Entrance::Inbound(_) => format!("inbound {section}"),
+        Entrance::Egress(to) => to.to_string(),
+        Entrance::Gateway(..) => format!("listener {section}"),
+    };
+    let guards = build(builder, section, entrance, &title, inbound);
+    match &mut inbound.chain.handler {
+        Handler::Tcp(tcp) => {
+            let mut is_closed = false;
+            for guard in guards {
+                is_closed |= closes_connections(builder, &title, guard);
+            }
+            if is_closed {
+                let cluster = refusing_cluster(&mut builder.plan);
+                tcp.targets = vec![Target { cluster, weight: 1 }];
+            }
+        }
+        Handler::Http(_) => {
+            let guard = enforce(&mut builder.plan, &title, guards);
+            install(builder, guard, inbound);
+        }
+    }
+}
+
+/// Builds the guards of a port, in the order in which they run.
+fn build(builder: &mut Builder<'_>, section: &str, entrance: Entrance<'_>, title: &str, inbound: &Inbound) -> Vec<Built> {
+    let (kinds, none) = (builder.matched.inbound.get(section), InboundRules::default());
+    let rules = |kind| kinds.and_then(|kinds| kinds.get(&kind)).map_or(&none, |rules| rules);
+    // The callers of an egress are workloads, so it asks for no token of an end user.
+    let applies = |kind: &Kind| *kind != Kind::MeshJWT || !matches!(entrance, Entrance::Egress(_));
+    let unreadable = GUARD_KINDS.into_iter().filter(applies).filter_map(|kind| rules(kind).unreadable());
+    let mut guards: Vec<Built> = unreadable
+        .map(|policy| Err(Refusal::Broken(format!("{policy} cannot be read"))))
+        .collect();
+    let (permissions, is_http) = (rules(Kind::MeshTrafficPermission), inbound.protocol.is_some());
+    guards.push(permission::guard(permissions, title, inbound));
+    if let Some(conf) = rules(Kind::MeshJWT).for_all().filter(|_| applies(&Kind::MeshJWT)) {
+        guards.push(match entrance {
+            Entrance::Gateway(gateway, listener) if is_http => login::guard(builder, gateway, listener, conf, title),
+            _ => jwt::guard(conf, &builder.mesh.key_sets, title, is_http),
+        });
+    }
+    guards.extend(authorization::guards(builder, permissions, entrance, is_http));
+    guards
+}
+
+/// Joins the guards of HTTP requests into one. A guard that could not be built becomes a filter that answers 503. Adds the warnings to the
+/// plan, in which `title` names what is guarded.
+pub(crate) fn enforce(plan: &mut Plan, title: &str, guards: Vec<Built>) -> Guard {
+    let mut all = Guard::default();
+    for built in guards {
+        let guard = built.unwrap_or_else(|refusal| Guard {
+            filters: vec![external_auth::refusal(refusing_cluster(plan))],
+            // An authorization check needs normalized paths. Keep them, so that the listener stays the same when its service comes or goes.
+            reads_paths: true,
+            warnings: vec![format!("{title}: {refusal}, so requests get 503")],
+            ..Guard::default()
+        });
+        guard.warnings.into_iter().for_each(|warning| plan.warn(warning));
+        all.filters.extend(guard.filters);
+        all.reads_paths |= guard.reads_paths;
+        all.needs_listener |= guard.needs_listener;
+    }
+    all
+}
+
+/// Whether a guard makes a TCP port refuse every connection. Adds the guard's warnings to the plan.
+fn closes_connections(builder: &mut Builder<'_>, title: &str, guard: Built) -> bool {
+    let (is_closed, warnings) = match guard {
+        Ok(guard) => (!guard.filters.is_empty(), guard.warnings),
+        Err(Refusal::NotHttp(what)) if !builder.mesh.closes_guards => {
+            (false, vec![format!("{title} is not HTTP, so {what} checks nothing there")])
+        }
+        Err(refusal) => (true, vec![format!("{title} refuses every connection: {refusal}")]),
+    };
+    warnings.into_iter().for_each(|warning| builder.plan.warn(warning));
+    is_closed
+}
+
+/// Adds the filters of a guard to the routes of an HTTP port, or to its listener if the routes cannot carry them.
+fn install(builder: &Builder<'_>, guard: Guard, inbound: &mut Inbound) {
+    let (Handler::Http(http), Some(routes)) = (&mut inbound.chain.handler, &mut inbound.routes) else {
+        return;
+    };
+    if guard.reads_paths {
+        http.protect_paths();
+    }
+    let permissions = routes.routes.first().and_then(|route| route.permissions.as_ref());
+    let checks_requests = !guard.filters.is_empty() || permissions.is_some_and(|all| all.look_at_requests());
+    let is_http2 = inbound.cluster.http.as_ref().is_some_and(|http| http.version == HttpVersion::Http2);
+    let check = request_check(RequestCheck {
+        paths: http.clear_paths_only,
+        upgrades: checks_requests && is_http2,
+    });
+    let filters: Vec<Extension> = check.into_iter().chain(guard.filters).collect();
+    http.has_guard_slot = inbound.at_gateway || !builder.lacks_route_filters;
+    // A MeshProxyPatch finds filters by their names in the listener.
+    let is_patched = builder.matched.proxy.contains_key(&Kind::MeshProxyPatch);
+    if http.has_guard_slot && !guard.needs_listener && !is_patched {
+        routes.guards = filters;
+    } else {
+        http.routes = routes_name(&http.routes, &filters);
+        http.guards = filters;
+    }
+}
+
+/// Returns the filter for a [`RequestCheck`], or `None` if it refuses nothing.
+pub(crate) fn request_check(check: RequestCheck) -> Option<Extension> {
+    (check != RequestCheck::default()).then(|| Extension::new("ursa.request_check", check, encode::request_check))
+}
+
+/// Returns the name of the route configuration for a listener that contains these guards. Each set of guards has its own name.
+pub(crate) fn routes_name<T: Serialize>(name: &str, guards: &[T]) -> String {
+    match guards {
+        [] => name.to_owned(),
+        guards => names::variant(name, &encode::fingerprint(&guards)),
+    }
+}
+
+/// Adds the cluster without hosts to the plan, and returns its name.
+fn refusing_cluster(plan: &mut Plan) -> String {
+    let nobody = Cluster {
+        http: Some(UpstreamHttp::plain(HttpVersion::Http2)),
+        ..Cluster::new(Members::Nobody, CONNECT_TIMEOUT)
+    };
+    plan.clusters.insert(names::GUARD_REFUSAL.into(), nobody);
+    names::GUARD_REFUSAL.into()
+}
