@@ -5,6 +5,7 @@
 //! are never proxied, and an entry of `NO_PROXY` may have a port. TLS runs end to end, inside a `CONNECT` tunnel.
 use std::io;
 use std::net::IpAddr;
+use std::sync::Once;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tower::{Service, ServiceExt, util::BoxCloneService};
+use tracing::warn;
 
 use crate::error::Chain;
 use crate::progress::{MeteredStream, Progress};
@@ -58,17 +60,22 @@ impl std::fmt::Debug for Connector {
 }
 
 impl Connector {
-    /// Reads `HTTPS_PROXY` and `NO_PROXY`, or their lower-case forms.
+    /// Reads `HTTPS_PROXY` and `NO_PROXY`, or their lower-case forms. The first call logs an entry of `NO_PROXY` that can match nothing.
     pub fn from_environment() -> Self {
         let first = |names: [&str; 2]| {
             let values = names.into_iter().filter_map(std::env::var_os);
             let mut values = values.map(|value| value.to_string_lossy().trim().to_owned());
             values.find(|value| !value.is_empty()).unwrap_or_default()
         };
-        Self {
+        let connector = Self {
             proxy: first(["HTTPS_PROXY", "https_proxy"]),
             exceptions: first(["NO_PROXY", "no_proxy"]),
+        };
+        if let Some(problem) = connector.invalid_exception().filter(|_| connector.has_proxy()) {
+            static LOGGED: Once = Once::new();
+            LOGGED.call_once(|| warn!("{problem}"));
         }
+        connector
     }
 
     /// Whether `HTTPS_PROXY` is set.
@@ -107,9 +114,8 @@ impl Connector {
         let host = server.host().unwrap_or_default().to_owned();
         tunnel.oneshot(server).await.map_err(|error| {
             let (at, why) = (proxy.uri().authority().map_or("", |at| at.as_str()), Chain(&error));
-            io::Error::other(format!(
-                "the proxy {at} in HTTPS_PROXY made no connection ({why}); to connect directly, add {host} to NO_PROXY"
-            ))
+            let advice = self.advice(&host);
+            io::Error::other(format!("the proxy {at} in HTTPS_PROXY made no connection ({why}); {advice}"))
         })
     }
 
@@ -127,13 +133,41 @@ impl Connector {
         if matcher("http://any", &exceptions.join(",")).intercept(server).is_none() {
             return Ok(None);
         }
-        match matcher(&self.proxy, "").intercept(server) {
-            Some(proxy) if proxy.uri().scheme() == Some(&Scheme::HTTP) => Ok(Some(proxy)),
-            _ => Err(io::Error::new(
+        match proxy_url(&self.proxy).and_then(|url| matcher(&url, "").intercept(server)) {
+            Some(proxy) => Ok(Some(proxy)),
+            None => Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("HTTPS_PROXY must have the form http://[user:password@]host:port; to connect directly, add {host} to NO_PROXY"),
+                format!(
+                    "HTTPS_PROXY must have the form http://[user:password@]host:port; {}",
+                    self.advice(host)
+                ),
             )),
         }
+    }
+
+    /// Tells the user how to reach `host` without the proxy.
+    fn advice(&self, host: &str) -> String {
+        let problem = self.invalid_exception().map(|problem| format!("; {problem}"));
+        format!("to connect directly, add {host} to NO_PROXY{}", problem.unwrap_or_default())
+    }
+
+    /// Describes the first entry of `NO_PROXY` that can match no server.
+    fn invalid_exception(&self) -> Option<String> {
+        // Look only after the last `@`, because somebody may have pasted a URL with a password, which may contain commas.
+        let (shown, has_credentials) = match self.exceptions.rsplit_once('@') {
+            Some((_, rest)) => (rest, true),
+            None => (self.exceptions.as_str(), false),
+        };
+        let mut entries = shown.split(',').map(str::trim);
+        let entry = entries.find(|entry| has_credentials || !(entry.is_empty() || is_exception(entry)))?;
+        let entry = if has_credentials {
+            format!("***@{entry}")
+        } else {
+            entry.to_owned()
+        };
+        Some(format!(
+            "the entry {entry:?} of NO_PROXY matches nothing: write host names, addresses or ranges such as 10.0.0.0/8, with commas between them"
+        ))
     }
 
     /// Returns the entries of `NO_PROXY` that apply to `port`, without their ports.
@@ -146,6 +180,58 @@ impl Connector {
         });
         hosts.map(|host| host.trim_matches(['[', ']'])).collect()
     }
+}
+
+/// Rewrites the value of `HTTPS_PROXY` as a URL that hyper-util reads correctly. Returns `None` if the value names no `http://` proxy.
+///
+/// The credentials end at the last `@`, as in Go's `net/url`. hyper-util 0.1.21 (`client/proxy/matcher.rs`) ends them at the first `@`, and
+/// URLs end their host at `/`, `?` or `#`. So these characters are percent-encoded here, or a part of the password would become the host.
+fn proxy_url(value: &str) -> Option<String> {
+    let rest = match value.split_once("://") {
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
+        Some(_) => return None,
+        None => value,
+    };
+    let encoded = |text: &str| -> String {
+        let byte = |byte: u8| match byte.is_ascii_alphanumeric() || byte == b'%' {
+            true => char::from(byte).to_string(),
+            false => format!("%{byte:02X}"),
+        };
+        text.bytes().map(byte).collect()
+    };
+    let (credentials, address) = match rest.rsplit_once('@') {
+        Some((credentials, address)) => {
+            let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+            (format!("{}:{}@", encoded(user), encoded(password)), address)
+        }
+        None => (String::new(), rest),
+    };
+    let address = address.split_once('/').map_or(address, |(address, _)| address);
+    is_host_and_port(address).then(|| format!("http://{credentials}{address}"))
+}
+
+/// Whether `text` is a host name or an IP address, with an optional port. An IPv6 address must be in brackets.
+fn is_host_and_port(text: &str) -> bool {
+    let host = match text.rsplit_once(':') {
+        Some((host, port)) if port.parse::<u16>().is_ok() => host,
+        _ => text,
+    };
+    if let Some(address) = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        return address.parse::<IpAddr>().is_ok();
+    }
+    if host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        return host.parse::<IpAddr>().is_ok();
+    }
+    host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+}
+
+/// Whether `entry` has a form that `NO_PROXY` supports.
+fn is_exception(entry: &str) -> bool {
+    if let Some((address, bits)) = entry.split_once('/') {
+        let range = address.parse::<IpAddr>().ok().zip(bits.parse::<u8>().ok());
+        return range.is_some_and(|(address, bits)| bits <= if address.is_ipv4() { 32 } else { 128 });
+    }
+    entry == "*" || entry.parse::<IpAddr>().is_ok() || is_host_and_port(entry.strip_prefix("*.").unwrap_or(entry))
 }
 
 /// Returns the I/O error behind hyper's error, which says only "tcp connect error".
@@ -173,6 +259,7 @@ impl Service<Uri> for Connector {
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine, engine::general_purpose::STANDARD};
     use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
 
@@ -217,7 +304,12 @@ mod tests {
         for proxy in [
             "socks5://me:secret@proxy:1080",
             "https://me:secret@proxy",
-            "http://me:se cret@proxy",
+            "http://me:secret",
+            "http://me:secret/more",
+            "http://me:secret%40proxy:3128",
+            "http://me:secret@",
+            "http://proxy:3128@me:secret",
+            "\"http://me:secret@proxy:3128\"",
         ] {
             let error = connector(proxy, "").proxy_for(&server).unwrap_err().to_string();
             assert!(error.starts_with("HTTPS_PROXY must have") && !error.contains("cret"), "{error}");
@@ -225,10 +317,65 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_password_ends_at_the_last_at_sign() {
+        let server = "https://global.example".parse().unwrap();
+        let plain = [
+            "p@ss",
+            "@@",
+            "p#s",
+            "pa/ss",
+            "1/2",
+            "p?s",
+            "p s",
+            "a:b:c:d:e:f:g:h:i:j",
+            "[p]",
+            "pä\\ß",
+            "100%",
+        ];
+        for (written, meant) in plain.map(|password| (password, password)).into_iter().chain([("p%40ss", "p@ss")]) {
+            for (scheme, address, end) in [
+                ("http://", "proxy:3128", ""),
+                ("HTTP://", "[fd00::1]:3128", "/"),
+                ("", "10.0.0.1", ""),
+            ] {
+                let value = format!("{scheme}jo@corp:{written}@{address}{end}");
+                let proxy = connector(&value, "").proxy_for(&server).unwrap().unwrap();
+                assert_eq!(proxy.uri().authority().unwrap().as_str(), address, "{value}");
+                let header = format!("Basic {}", STANDARD.encode(format!("jo@corp:{meant}")));
+                assert_eq!(proxy.basic_auth().unwrap().to_str().unwrap(), header, "{value}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_entry_of_no_proxy_that_matches_nothing_is_named() {
+        let valid = "*, a,.b,*.c.d,e_f:443,,10.0.0.1,10.0.0.1:80,10.0.0.0/8,::1,[::1]:80,fd00::/8,";
+        assert_eq!(connector("proxy", valid).invalid_exception(), None);
+        let server = "https://global.example".parse().unwrap();
+        for entry in [
+            "a b",
+            "a;b",
+            "a\nb",
+            "\"a",
+            "10.*",
+            "10.0.",
+            "https://a",
+            "10.0.0.0/33",
+            "a:port",
+            "<local>",
+        ] {
+            let error = connector("socks5://proxy", &format!("a,{entry},b")).proxy_for(&server).unwrap_err();
+            assert!(error.to_string().contains(&format!("the entry {entry:?} of NO_PROXY")), "{error}");
+        }
+        let problem = connector("proxy", "a,http://me:secret,secret@b,c").invalid_exception().unwrap();
+        assert!(problem.contains("\"***@b\"") && !problem.contains("secret"), "{problem}");
+    }
+
     /// Connects through a proxy that answers with `status`. Returns the request that the proxy got, and the connection's first bytes.
     async fn through_a_proxy(status: &str) -> (String, io::Result<[u8; 4]>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let connector = connector(&format!("http://me:s%40cret@{}", listener.local_addr().unwrap()), "");
+        let connector = connector(&format!("http://me:s@cret@{}", listener.local_addr().unwrap()), "");
         let proxy = async {
             let (mut stream, mut request) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
             while !request.ends_with("\r\n\r\n") {
