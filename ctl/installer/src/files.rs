@@ -70,9 +70,19 @@ impl File {
         }
     }
 
-    /// Returns the file's current content if it differs from `text`.
-    pub(crate) fn other(&self) -> Option<String> {
-        fs::read_to_string(&self.path).ok().filter(|text| *text != self.text)
+    /// Returns the file's current content, or `None` if there is no such file. An unreadable file is an error, not a missing one.
+    fn current(&self) -> Result<Option<Vec<u8>>> {
+        match fs::read(&self.path) {
+            Ok(content) => Ok(Some(content)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(InstallError::because(format_args!("cannot read {}", self.path.display()), &error)),
+        }
+    }
+
+    /// Returns the file's current content if it differs from `text`. The content need not be UTF-8.
+    fn other(&self) -> Result<Option<String>> {
+        let other = self.current()?.filter(|content| content != self.text.as_bytes());
+        Ok(other.map(|content| ursa_runtime::text::decode(&content).unwrap_or_else(|_| String::from_utf8_lossy(&content).into_owned())))
     }
 }
 
@@ -101,7 +111,7 @@ impl Journal {
         let failed = |error: std::io::Error| InstallError::because(format_args!("cannot write {}", file.path.display()), &error);
         let (group, mode) = (file.reader.id()?, file.reader.mode());
         let before = fs::metadata(&file.path).ok().map(|is| (is.mode() & 0o7777, is.uid(), is.gid()));
-        let content = fs::read(&file.path).ok();
+        let content = file.current()?;
         if content.as_deref() == Some(file.text.as_bytes()) && before == Some((mode, 0, group)) {
             return Ok(());
         }
@@ -119,7 +129,7 @@ impl Journal {
 
     /// Writes a file that the operator may have edited. Without `force`, an existing file that differs is kept, and the diff is printed.
     pub(crate) fn write_unless_edited(&mut self, file: &File, force: bool) -> Result<()> {
-        match file.other() {
+        match file.other()? {
             Some(theirs) if !force => {
                 eprintln!("{} is kept as it is. With --force it would change:", file.path.display());
                 for change in TextDiff::from_lines(&theirs, &file.text).iter_all_changes() {
@@ -203,6 +213,19 @@ mod tests {
         let groups = "root:x:0:\nursa-cp-old:x:7:\nursa-cp:x:998:\n";
         assert_eq!(group_id(groups, "ursa-cp"), Some(998));
         assert_eq!(group_id(groups, "ursa"), None);
+    }
+
+    #[test]
+    fn an_edited_file_is_kept_in_any_encoding_and_an_unreadable_one_is_an_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = File::new(folder.path().join("zone.yaml"), "zone: east\n", Reader::Root);
+        assert_eq!(file.other().unwrap(), None);
+        for edited in [&b"# M\xfcller\nzone: west\n"[..], b"\xff\xfez\0"] {
+            fs::write(&file.path, edited).unwrap();
+            Journal::default().write_unless_edited(&file, false).unwrap();
+            assert_eq!(fs::read(&file.path).unwrap(), edited);
+        }
+        assert!(File::new(folder.path(), "", Reader::Root).other().is_err());
     }
 
     #[test]
