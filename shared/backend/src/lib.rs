@@ -1,4 +1,5 @@
-//! The interface to a control plane's state ([`Backend`]), and the resources that a new control plane or mesh starts with.
+//! The interface to a control plane's state ([`Backend`]), the [`validation`] of writes, and the resources that a new control plane or mesh
+//! starts with.
 //!
 //! The REST API, the rollout supervisor and the Kubernetes controllers all read and write through this interface, so they do not depend on
 //! each other.
@@ -9,6 +10,7 @@ pub mod defaults;
 pub mod fleet;
 pub mod keys;
 mod site;
+pub mod validation;
 
 pub use backend::{Backend, BoxFuture, Events, Freshness, ProposeError, ProvisionalProposeError, Unavailable};
 pub use site::Site;

@@ -1,11 +1,11 @@
-//! The checks that every write of a resource must pass, on every route. They do no I/O, and run in the same order as in Kuma's
-//! `pkg/api-server/resource_crud_endpoints.go`. The validation rules themselves are in [`crate::rules`].
+//! The checks that a write by the REST API must pass, on every route. They do no I/O, and run in the same order as in Kuma's
+//! `pkg/api-server/resource_crud_endpoints.go`. The rules are in [`crate::rules`] and [`ursa_backend::validation`].
 
 use ursa_model::{Kind, Labels, Resource, ResourceKey, Violations, ZoneName, kind::zone_insight::ZoneInsight};
 use ursa_state::Catalog;
 
 use crate::rules::{self, Document};
-use ursa_backend::Site;
+use ursa_backend::{Site, validation::Findings};
 
 /// The error titles for a failed create and for a failed update of a resource.
 pub(crate) const CREATE: &str = "Failed to create a resource";
@@ -40,7 +40,7 @@ impl Checks {
 }
 
 /// Validates a document that replaces `existing`, or that creates the resource. Returns the labels to store. The caller runs the slow
-/// [`rules::check_credentials`] first, and passes its result as `credentials`.
+/// [`ursa_backend::validation::validate`] first, and passes its result as `findings`.
 pub(crate) fn document(
     site: &Site,
     kind: Kind,
@@ -48,13 +48,14 @@ pub(crate) fn document(
     name: &str,
     document: &Document,
     existing: Option<&Resource>,
-    credentials: Violations,
+    findings: Findings,
 ) -> Result<Labels, Refused> {
     let mut checks = Checks::default();
     checks.add(rules::PROCESS, rules::check_request(site, kind, mesh, name, document));
+    checks.add(rules::PROCESS, findings.harmful);
     checks.add(rules::PROCESS, document.found.clone());
-    checks.add(rules::PROCESS, credentials);
-    checks.add("Bad Request", rules::check_workload(kind, document));
+    checks.add(rules::PROCESS, findings.defects);
+    checks.add("Bad Request", findings.workload);
     let labels = rules::compute_labels(site, kind, mesh, name, document.labels.clone(), &document.spec);
     if let Some(existing) = existing {
         checks.add(UPDATE_LABELS, rules::check_owned(site, existing));
@@ -62,7 +63,7 @@ pub(crate) fn document(
         checks.add(UPDATE_LABELS, rules::check_immutable(&current, &labels));
     }
     let title = if existing.is_some() { UPDATE } else { CREATE };
-    checks.add(title, rules::check_label_name(kind, name));
+    checks.add(title, findings.name);
     match checks.title {
         None => Ok(labels),
         Some(title) => Err(Refused {

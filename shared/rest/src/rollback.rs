@@ -13,7 +13,7 @@ use crate::{
     Api, check,
     rules::{self, Document},
 };
-use ursa_backend::keys::ADMIN_TOKEN;
+use ursa_backend::{keys::ADMIN_TOKEN, validation};
 
 /// A resource that differs from its earlier state, but that the rollback leaves unchanged. Includes the reason.
 pub(crate) struct Skipped {
@@ -152,7 +152,7 @@ fn skip_reason(api: &Api, key: &ResourceKey, then: Option<&Resource>, now: Optio
 /// resources could lock out all users, or make a revoked token valid again.
 fn is_credential(key: &ResourceKey) -> bool {
     key.kind() == Kind::Enrolment
-        || rules::token_family(key.kind(), key.mesh(), key.name()).is_some()
+        || validation::token_family(key.kind(), key.mesh(), key.name()).is_some()
         || (key.kind() == Kind::GlobalSecret && key.name() == ADMIN_TOKEN)
 }
 
@@ -160,8 +160,8 @@ fn is_credential(key: &ResourceKey) -> bool {
 fn put(api: &Api, then: &Resource, now: Option<&Resource>) -> Result<Put, Violations> {
     let (kind, mesh, name) = (then.kind(), then.mesh(), then.name());
     let document = Document::of(then);
-    let secret = rules::check_credentials(kind, mesh, name, &document.spec);
-    let labels = check::document(&api.site, kind, mesh, name, &document, now, secret).map_err(|refused| refused.found)?;
+    let findings = validation::validate(&document.candidate(kind, mesh, name));
+    let labels = check::document(&api.site, kind, mesh, name, &document, now, findings).map_err(|refused| refused.found)?;
     Ok(Put {
         key: then.key.clone(),
         labels,

@@ -1,24 +1,17 @@
-//! The validation rules for writes. This module parses the document of a PUT, and checks its names, labels and origin. It does no I/O.
+//! The rules for a request that writes a resource. This module parses the document of a PUT, and checks it against the URL and this control
+//! plane. The rules for the resource itself are in [`ursa_backend::validation`]. It does no I/O.
 //!
 //! Source: Kuma, `pkg/api-server/resource_crud_endpoints.go`. Stricter than Kuma: unknown fields are refused, and a resource that another control
 //! plane owns can be neither updated nor deleted, whatever labels the request has.
 
 use serde_json::{Map, Value};
+use ursa_backend::validation::{Candidate, label_field};
 use ursa_model::{
-    Kind, Labels, Origin, Resource, Scope, Violations, ZoneName,
-    kind::{
-        Encoding,
-        dataplane::Dataplane,
-        mesh::{DESTINATIONS, Destinations, OFFLINE_ZONES, OUTBOUND, OfflineZones},
-        mesh_external_service::EGRESS_ZONE,
-        mesh_identity::MeshIdentity,
-        mesh_trust::MeshTrust,
-        secret::Secret,
-    },
+    Kind, Labels, Origin, Resource, Scope, Violations,
+    kind::{Encoding, dataplane::Dataplane},
     labels, name,
     read::{ParsedSpec, unknown_field},
 };
-use ursa_pki::token::Family;
 
 use crate::{
     error::{Error, MAX_VIOLATIONS},
@@ -125,6 +118,17 @@ impl Document {
         document
     }
 
+    /// Returns the resource that the document would write under this key, for validation.
+    pub(crate) fn candidate<'a>(&'a self, kind: Kind, mesh: &'a str, name: &'a str) -> Candidate<'a> {
+        Candidate {
+            kind,
+            mesh,
+            name,
+            labels: &self.labels,
+            spec: &self.spec,
+        }
+    }
+
     fn take_spec(&mut self, kind: Kind, spec: Value, at: &str) {
         match kind.written(&spec) {
             Ok(ParsedSpec { spec, warnings, harmful }) => {
@@ -180,10 +184,6 @@ fn take_labels(map: &mut Map<String, Value>, unread: &mut Violations) -> Labels 
         Some(_) => unread.add("labels", "must be an object of texts"),
     }
     labels
-}
-
-fn label_field(key: &str) -> String {
-    format!("labels[\"{key}\"]")
 }
 
 /// Checks the kind, mesh, name and labels of a document against the URL and the rules of this control plane (step 4 of a PUT in Kuma).
@@ -255,36 +255,12 @@ fn check_labels(site: &Site, kind: Kind, document: &Document, found: &mut Violat
             format!("{} label should have system value, got {role}", labels::POLICY_ROLE),
         );
     }
-    if kind == Kind::Mesh
-        && let Err(why) = OfflineZones::of(labels)
-    {
-        found.add(label_field(OFFLINE_ZONES), why.to_string());
-    }
-    if kind == Kind::Mesh
-        && let Err(why) = Destinations::of(labels)
-    {
-        found.add(label_field(DESTINATIONS), why.to_string());
-    }
-    if kind == Kind::Mesh
-        && labels
-            .get(OUTBOUND)
-            .is_some_and(|value| !matches!(value.as_str(), "open" | "closed"))
-    {
-        found.add(label_field(OUTBOUND), "must be open or closed");
-    }
-    if kind == Kind::MeshExternalService
-        && let Some(zone) = labels.get(EGRESS_ZONE)
-        && let Err(why) = zone.parse::<ZoneName>()
-    {
-        found.add(label_field(EGRESS_ZONE), format!("must be the name of a zone: {why}"));
-    }
     if !site.is_global() && origin != Some("global") && labels.get(SCOPE).is_some_and(|scope| scope == "global") {
         found.add(
             label_field(SCOPE),
             "has an effect only with kubectl: write this resource at the global control plane",
         );
     }
-    labels::validate(labels, found);
 }
 
 /// Whether the kind's documents have a `spec` key. Kuma calls these kinds plugin-originated.
@@ -313,76 +289,6 @@ pub(crate) fn check_owned(site: &Site, stored: &Resource) -> Violations {
     found
 }
 
-/// Checks that a Dataplane's workload is a DNS label, because it becomes part of the proxy's identity (step 7 of a PUT in Kuma).
-pub(crate) fn check_workload(kind: Kind, document: &Document) -> Violations {
-    let mut found = Violations::default();
-    if let Some(workload) = document.labels.get(labels::WORKLOAD)
-        && kind == Kind::Dataplane
-        && !workload.is_empty()
-        && !name::is_dns1035_label(workload)
-    {
-        found.add(
-            label_field(labels::WORKLOAD),
-            "must be a valid DNS-1035 label (at most 63 characters)",
-        );
-    }
-    found
-}
-
-/// Validates a secret that holds a token signing key or a token revocation list. Validating a key takes about a millisecond.
-pub(crate) fn check_token_secret(kind: Kind, mesh: &str, name: &str, spec: &Value) -> Violations {
-    let mut found = Violations::default();
-    if let Some(family) = token_family(kind, mesh, name)
-        // Skip a secret without data, because an earlier check has already reported that error.
-        && let Some(content) = serde_json::from_value::<Secret>(spec.clone()).ok().and_then(|s| s.bytes())
-        && let Err(why) = family.check(name, &content)
-    {
-        found.add("data", why.to_string());
-    }
-    found
-}
-
-/// Whether a resource contains anything that [`check_credentials`] checks.
-pub(crate) fn holds_credentials(kind: Kind, mesh: &str, name: &str) -> bool {
-    matches!(kind, Kind::MeshTrust | Kind::MeshIdentity) || token_family(kind, mesh, name).is_some()
-}
-
-/// Checks the keys and certificates in a resource. It takes about a millisecond per key.
-///
-/// Without this check, errors would show only in the proxies. Envoy accepts no peer if a MeshTrust has no self-signed certificate, and a proxy serves nothing
-/// if its CA cannot issue certificates.
-pub(crate) fn check_credentials(kind: Kind, mesh: &str, name: &str, spec: &Value) -> Violations {
-    let mut found = check_token_secret(kind, mesh, name, spec);
-    match kind {
-        Kind::MeshTrust => {
-            if let Ok(trust) = serde_json::from_value::<MeshTrust>(spec.clone())
-                && let Err(why) = ursa_pki::trust::check(trust.pems())
-            {
-                found.add("spec.caBundles", why.to_string());
-            }
-        }
-        Kind::MeshIdentity => {
-            if let Ok(identity) = serde_json::from_value::<MeshIdentity>(spec.clone())
-                && let Some((certificate, key)) = identity.inline_ca()
-                && let Err(why) = ursa_pki::CertificateAuthority::load(certificate, key)
-            {
-                found.add("spec.provider.bundled.ca", why.to_string());
-            }
-        }
-        _ => {}
-    }
-    found
-}
-
-/// If the secret is used to sign or revoke tokens, returns which tokens it is for.
-pub(crate) fn token_family(kind: Kind, mesh: &str, name: &str) -> Option<Family> {
-    match kind {
-        Kind::Secret => Family::of_mesh(mesh, name),
-        Kind::GlobalSecret => Family::of_global(name),
-        _ => None,
-    }
-}
-
 /// Computes the labels to store (step 8 of a PUT in Kuma).
 pub(crate) fn compute_labels(site: &Site, kind: Kind, mesh: &str, name: &str, labels: Labels, spec: &Value) -> Labels {
     let listeners = if kind == Kind::Dataplane {
@@ -405,15 +311,6 @@ pub(crate) fn check_immutable(current: &Labels, new: &Labels) -> Violations {
             );
         }
         _ => {}
-    }
-    found
-}
-
-/// Checks that the name is a DNS label, for kinds whose names become part of host names (step 9 of a PUT in Kuma).
-pub(crate) fn check_label_name(kind: Kind, name: &str) -> Violations {
-    let mut found = Violations::default();
-    if kind.descriptor().label_name && !name::is_dns1035_label(name) {
-        found.add("name", name::InvalidName::NotLabel.to_string());
     }
     found
 }

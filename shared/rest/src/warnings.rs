@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
+use ursa_backend::validation::token_family;
 use ursa_model::{
     Kind, Resource,
     kind::{
@@ -24,7 +25,7 @@ use ursa_model::{
 use ursa_pki::token::{Family, stored::Purpose};
 use ursa_state::Catalog;
 
-use crate::{error::MAX_VIOLATIONS, gateway_certificates, rules::token_family};
+use crate::{error::MAX_VIOLATIONS, gateway_certificates};
 
 mod backends;
 

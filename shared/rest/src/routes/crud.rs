@@ -24,7 +24,10 @@ use crate::{
     warnings,
     write::{Decision, NO_VERSION, PlanWrite, Write, WriteId, decide_and_commit, now_ns},
 };
-use ursa_backend::{Site, defaults};
+use ursa_backend::{
+    Site, defaults,
+    validation::{self, Findings},
+};
 use ursa_diagnosis::connected::Connections;
 
 const RETRIEVE: &str = "Could not retrieve a resource";
@@ -213,8 +216,8 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
         return Ok(unchanged(catalog, stored));
     }
     let title = if existing.is_some() { check::UPDATE } else { check::CREATE };
-    let credentials = credentials(kind, mesh, name, document).await?;
-    let mut labels = check::document(&api.site, kind, mesh, name, document, existing.as_deref(), credentials)
+    let findings = validate(kind, mesh, name, document).await?;
+    let mut labels = check::document(&api.site, kind, mesh, name, document, existing.as_deref(), findings)
         .map_err(|refused| Error::invalid(refused.title, refused.found))?;
     ownership::keep_owner(&mut labels, existing.as_ref().map(|stored| &stored.labels));
     if kind == Kind::Mesh {
@@ -281,13 +284,13 @@ fn unchanged(catalog: &Catalog, stored: &Resource) -> Plan {
     }
 }
 
-/// Checks keys and certificates on a blocking thread.
-async fn credentials(kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Violations, Error> {
-    if !rules::holds_credentials(kind, mesh, name) {
-        return Ok(Violations::default());
+/// Validates a document's resource. Keys and certificates are checked on a blocking thread.
+async fn validate(kind: Kind, mesh: &str, name: &str, document: &Document) -> Result<Findings, Error> {
+    if !validation::holds_credentials(kind, mesh, name) {
+        return Ok(validation::validate(&document.candidate(kind, mesh, name)));
     }
-    let (mesh, name, spec) = (mesh.to_owned(), name.to_owned(), document.spec.clone());
-    let checked = tokio::task::spawn_blocking(move || rules::check_credentials(kind, &mesh, &name, &spec)).await;
+    let (mesh, name, document) = (mesh.to_owned(), name.to_owned(), document.clone());
+    let checked = tokio::task::spawn_blocking(move || validation::validate(&document.candidate(kind, &mesh, &name))).await;
     checked.map_err(|error| {
         tracing::error!(error = %ursa_runtime::error::Chain(&error), "the thread that checks keys and certificates failed");
         Error::internal(rules::PROCESS)

@@ -44,6 +44,7 @@ mod rollouts;
 mod system;
 mod table;
 mod traffic;
+mod validation;
 mod warnings;
 mod watch;
 mod writes;

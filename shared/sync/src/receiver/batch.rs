@@ -2,7 +2,8 @@
 //! and pending deletions.
 //!
 //! The result is a [`Batch`], which is computed without I/O. It touches only resources that belong to the peer. Upserts come first and
-//! deletions last. Resources that are already stored unchanged are left out.
+//! deletions last. Resources that are already stored unchanged are left out. A version that fails [`validation`] is refused, and the
+//! stored version stays.
 //!
 //! **Resources that are missing from a first set**, the complete set of a kind with which a stream begins. They are deleted at once if the
 //! peer is *proven* to have lost no data: its store has the same history id as before, and its revision did not decrease. An unmodified
@@ -22,6 +23,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ursa_backend::validation;
 use ursa_model::{
     Kind, Resource, ResourceKey,
     kind::{Tier, mesh_trust::MeshTrust},
@@ -144,6 +146,11 @@ pub(super) fn build(pending: &mut Pending, site: &Site, catalog: &Catalog, known
                     }
                 },
                 Some(stored) if same(stored, &upsert.incoming, site) => {}
+                Some(stored)
+                    if let Err(defects) = validation::check_replacement(stored, &upsert.incoming.labels, &upsert.incoming.spec) =>
+                {
+                    answer.refused.push((upsert.wire_name, defects.to_string()));
+                }
                 stored => {
                     answer.keys.insert(key, upsert.wire_name);
                     put(&mut batch, site, catalog, stored.map(AsRef::as_ref), upsert.incoming);

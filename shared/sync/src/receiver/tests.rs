@@ -9,6 +9,7 @@ mod deletions;
 mod digest;
 mod garbage;
 mod joined;
+mod validation;
 
 fn at(revision: u64) -> GlobalRevision {
     GlobalRevision {

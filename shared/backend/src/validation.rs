@@ -1,0 +1,132 @@
+//! The validation of every write of a resource: by the REST API, by `kubectl`, by a global object, and by zone sync. It does no I/O.
+//!
+//! A caller parses the spec with the kind's own rules (`Kind::written`; for a peer, `Descriptor::canonical`), and then calls [`validate`].
+//! Add a rule there or to the kind, never to a caller. Every caller has a test that sends it the table `validation/bad_documents.json`.
+//!
+//! | finding | a user's new write | an object that the cluster has stored, or a peer's resource |
+//! |---|---|---|
+//! | the spec cannot be parsed | is refused | the last valid version stays |
+//! | [`Findings::defects`] | is refused | the last valid version stays; without one, it applies |
+//! | any other of the [`Findings`] | is refused | applies, because earlier releases and Kuma accept it |
+
+mod credentials;
+
+use serde_json::Value;
+use ursa_model::{
+    Kind, Labels, Resource, Violations, ZoneName,
+    kind::{
+        mesh::{DESTINATIONS, Destinations, GUARDS, OFFLINE_ZONES, OUTBOUND, OfflineZones},
+        mesh_external_service::EGRESS_ZONE,
+    },
+    labels, name,
+};
+
+pub use self::credentials::{holds_credentials, token_family};
+
+/// A resource that is about to be written.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate<'a> {
+    pub kind: Kind,
+    pub mesh: &'a str,
+    /// The name that the user chose, without a namespace.
+    pub name: &'a str,
+    pub labels: &'a Labels,
+    /// The spec in canonical form.
+    pub spec: &'a Value,
+}
+
+/// The violations of a [`Candidate`]. Each names its field by its path in a document of the REST API.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Findings {
+    /// Violations that break proxies or switch a setting off. A version with defects never replaces a version without them.
+    pub defects: Violations,
+    /// Other violations in labels, and those in the Secrets of tokens.
+    pub harmful: Violations,
+    /// The violation of a Dataplane's workload label.
+    pub workload: Violations,
+    /// The violation of a name that becomes part of host names.
+    pub name: Violations,
+}
+
+/// Validates everything of a resource that its kind's parser does not. It takes about a millisecond if the resource
+/// [holds credentials](holds_credentials).
+pub fn validate(candidate: &Candidate<'_>) -> Findings {
+    let mut findings = Findings::default();
+    check_label_values(candidate, &mut findings.defects);
+    credentials::check_certificates(candidate, &mut findings.defects);
+    for key in [OUTBOUND, GUARDS].into_iter().filter(|_| candidate.kind == Kind::Mesh) {
+        // An unknown value is no defect: it counts as `closed`, which must replace `open`.
+        if candidate.labels.get(key).is_some_and(|value| value != "open" && value != "closed") {
+            findings.harmful.add(label_field(key), "must be open or closed");
+        }
+    }
+    labels::validate(candidate.labels, &mut findings.harmful);
+    // A damaged revocation list is no defect: its readable entries must take effect.
+    credentials::check_token_secret(candidate, &mut findings.harmful);
+    check_workload(candidate, &mut findings.workload);
+    if candidate.kind.descriptor().label_name && !name::is_dns1035_label(candidate.name) {
+        findings.name.add("name", name::InvalidName::NotLabel.to_string());
+    }
+    findings
+}
+
+/// Checks that a peer's new version of a resource may replace the `stored` one.
+///
+/// # Errors
+/// The new version has these defects, and the stored one has none.
+pub fn check_replacement(stored: &Resource, labels: &Labels, spec: &Value) -> Result<(), Violations> {
+    let defects = |labels: &Labels, spec: &Value| {
+        let candidate = Candidate {
+            kind: stored.kind(),
+            mesh: stored.mesh(),
+            name: stored.name(),
+            labels,
+            spec,
+        };
+        validate(&candidate).defects
+    };
+    let found = defects(labels, spec);
+    match found.is_empty() || !defects(&stored.labels, &stored.spec.value()).is_empty() {
+        true => Ok(()),
+        false => Err(found),
+    }
+}
+
+/// Returns the path of a label in a document of the REST API.
+pub fn label_field(key: &str) -> String {
+    format!("labels[\"{key}\"]")
+}
+
+/// Checks the labels that are settings.
+fn check_label_values(&Candidate { kind, labels, .. }: &Candidate<'_>, found: &mut Violations) {
+    if kind == Kind::Mesh
+        && let Err(why) = OfflineZones::of(labels)
+    {
+        found.add(label_field(OFFLINE_ZONES), why.to_string());
+    }
+    if kind == Kind::Mesh
+        && let Err(why) = Destinations::of(labels)
+    {
+        found.add(label_field(DESTINATIONS), why.to_string());
+    }
+    if kind == Kind::MeshExternalService
+        && let Some(zone) = labels.get(EGRESS_ZONE)
+        && let Err(why) = zone.parse::<ZoneName>()
+    {
+        found.add(label_field(EGRESS_ZONE), format!("must be the name of a zone: {why}"));
+    }
+}
+
+/// Checks that a Dataplane's workload is a DNS label, because it becomes part of the proxy's identity.
+fn check_workload(candidate: &Candidate<'_>, found: &mut Violations) {
+    if let Some(workload) = candidate.labels.get(labels::WORKLOAD)
+        && candidate.kind == Kind::Dataplane
+        && !workload.is_empty()
+        && !name::is_dns1035_label(workload)
+    {
+        found.add(
+            label_field(labels::WORKLOAD),
+            "must be a valid DNS-1035 label (at most 63 characters)",
+        );
+    }
+}

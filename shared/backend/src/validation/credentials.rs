@@ -1,0 +1,58 @@
+//! Checks the keys and certificates in a resource.
+
+use serde_json::from_value;
+use ursa_model::{
+    Kind, Violations,
+    kind::{mesh_identity::MeshIdentity, mesh_trust::MeshTrust, secret::Secret},
+};
+use ursa_pki::token::Family;
+
+use super::Candidate;
+
+/// Whether a resource may contain keys or certificates, whose validation is too slow for an async thread that serves many writes.
+pub fn holds_credentials(kind: Kind, mesh: &str, name: &str) -> bool {
+    matches!(kind, Kind::MeshTrust | Kind::MeshIdentity) || token_family(kind, mesh, name).is_some()
+}
+
+/// If the secret is used to sign or revoke tokens, returns which tokens it is for.
+pub fn token_family(kind: Kind, mesh: &str, name: &str) -> Option<Family> {
+    match kind {
+        Kind::Secret => Family::of_mesh(mesh, name),
+        Kind::GlobalSecret => Family::of_global(name),
+        _ => None,
+    }
+}
+
+/// Validates a secret that holds a token signing key or a token revocation list.
+pub(super) fn check_token_secret(candidate: &Candidate<'_>, found: &mut Violations) {
+    if let Some(family) = token_family(candidate.kind, candidate.mesh, candidate.name)
+        // Skip a secret without data, because its parser has already reported that error.
+        && let Some(content) = from_value::<Secret>(candidate.spec.clone()).ok().and_then(|secret| secret.bytes())
+        && let Err(why) = family.check(candidate.name, &content)
+    {
+        found.add("data", why.to_string());
+    }
+}
+
+/// Validates the CAs in a resource. Envoy accepts no peer if a MeshTrust has no self-signed certificate, and a proxy serves nothing if its
+/// CA cannot issue certificates.
+pub(super) fn check_certificates(candidate: &Candidate<'_>, found: &mut Violations) {
+    match candidate.kind {
+        Kind::MeshTrust => {
+            if let Ok(trust) = from_value::<MeshTrust>(candidate.spec.clone())
+                && let Err(why) = ursa_pki::trust::check(trust.pems())
+            {
+                found.add("spec.caBundles", why.to_string());
+            }
+        }
+        Kind::MeshIdentity => {
+            if let Ok(identity) = from_value::<MeshIdentity>(candidate.spec.clone())
+                && let Some((certificate, key)) = identity.inline_ca()
+                && let Err(why) = ursa_pki::CertificateAuthority::load(certificate, key)
+            {
+                found.add("spec.provider.bundled.ca", why.to_string());
+            }
+        }
+        _ => {}
+    }
+}
