@@ -84,6 +84,7 @@ pub fn of(evidence: &Evidence) -> Report {
         ("connections", connections(&proxy_healths)),
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
+        ("objects", crate::objects::findings(evidence)),
         ("rollouts", rollouts(evidence)),
         ("drains", drains(evidence)),
         ("destinations", destinations(evidence)),

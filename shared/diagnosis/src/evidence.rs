@@ -23,6 +23,8 @@ pub struct Evidence {
     pub lost: Vec<LostProxy>,
     /// The `ClockDiffers` events of the last few minutes, newest first.
     pub wrong_clocks: Vec<Event>,
+    /// The recent events about invalid, unreadable and refused objects. `OBJECT_EVENTS` lists their reasons.
+    pub object_events: Vec<Event>,
 }
 
 /// A proxy that died, and whose Dataplane was removed.
@@ -68,6 +70,7 @@ impl Evidence {
             missing: Vec::new(),
             lost: Vec::new(),
             wrong_clocks: Vec::new(),
+            object_events: Vec::new(),
         }
     }
 

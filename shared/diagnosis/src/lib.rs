@@ -15,6 +15,7 @@ pub mod health;
 mod hidden_zones;
 pub mod incident;
 pub mod inspect;
+mod objects;
 pub mod service_calls;
 pub mod services;
 pub mod suggest;
@@ -24,3 +25,4 @@ pub mod why;
 
 pub use evidence::{Evidence, LostProxy};
 pub use finding::{Finding, Verdict, listed};
+pub use objects::OBJECT_EVENTS;

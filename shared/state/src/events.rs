@@ -163,6 +163,12 @@ reasons! {
     GlobalObjectsFailed: Warning,
     /// The global control plane keeps some resources, although their Kubernetes objects no longer exist in the cluster that owns them.
     GlobalResourcesKept: Warning,
+    /// A Kubernetes object is invalid. The zone repeats the event every minute.
+    ObjectInvalid: Warning,
+    /// A Kubernetes object that was invalid has been corrected or deleted.
+    ObjectCorrected: Normal,
+    /// A zone cannot read the Kubernetes objects of one kind, and keeps those that it read last.
+    ObjectsUnreadable: Warning,
     /// Some events could not be stored.
     EventsLost: Warning,
 }

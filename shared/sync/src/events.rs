@@ -10,9 +10,9 @@ use ursa_state::events::{Event, Reason, Report, Severity, Subject};
 /// Maximum number of reports in one request.
 pub const MAX_REPORTS: usize = 100;
 
-/// The event reasons that zones report to the global. All are warnings, except `CallsWell`, which clears an earlier warning. Events for a
-/// proxy that connects or rejects its configuration are not listed, because the global detects those itself.
-pub const REPORTED_REASONS: [Reason; 21] = [
+/// The event reasons that zones report to the global. All are warnings, except `CallsWell` and `ObjectCorrected`, which clear an earlier
+/// warning. Events for a proxy that connects or rejects its configuration are not listed, because the global detects those itself.
+pub const REPORTED_REASONS: [Reason; 24] = [
     Reason::CaAging,
     Reason::CertificateExpiring,
     Reason::ProxyDisconnected,
@@ -34,11 +34,14 @@ pub const REPORTED_REASONS: [Reason; 21] = [
     Reason::WebhooksMissing,
     Reason::GlobalObjectsFailed,
     Reason::GlobalResourcesKept,
+    Reason::ObjectInvalid,
+    Reason::ObjectCorrected,
+    Reason::ObjectsUnreadable,
 ];
 
 /// The severity that an event must have for a zone to report it.
 fn severity(reason: Reason) -> Severity {
-    if reason == Reason::CallsWell {
+    if matches!(reason, Reason::CallsWell | Reason::ObjectCorrected) {
         Severity::Normal
     } else {
         Severity::Warning
@@ -49,6 +52,9 @@ fn severity(reason: Reason) -> Severity {
 pub trait Listener: Send + Sync + 'static {
     /// Stores the events. Events that cannot be stored are dropped.
     fn told(&self, reports: EventReports) -> BoxFuture<'static, ()>;
+
+    /// Stores an event that this node has found about a zone.
+    fn record(&self, report: Report);
 }
 
 /// Converts an event to a report for the global. `name` is the name that the event's subject has at the global. Returns `None` if zones do

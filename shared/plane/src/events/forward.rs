@@ -111,6 +111,10 @@ impl FromZones {
 }
 
 impl Listener for FromZones {
+    fn record(&self, report: ursa_state::events::Report) {
+        self.recorder.record(report);
+    }
+
     fn told(&self, reports: EventReports) -> BoxFuture<'static, ()> {
         self.keep(&reports);
         let peers = self.store.peers().cloned();

@@ -19,9 +19,18 @@ use crate::{
 const CLOCK_EVENTS: u64 = 5 * 60 * 1000;
 /// Maximum number of `ClockDiffers` events that are read.
 const MAX_CLOCK_EVENTS: usize = 100;
+/// Maximum number of events about objects that are read for each reason.
+const MAX_OBJECT_EVENTS: usize = 5000;
 
 pub(super) async fn get(call: Call) -> Answer {
-    let evidence = gather(&call, mesh(&call), Some(Query::default())).await?;
+    let mut evidence = gather(&call, mesh(&call), Some(Query::default())).await?;
+    if let Some(events) = call.api().backend.events() {
+        for (reason, age) in ursa_diagnosis::OBJECT_EVENTS {
+            let since = Timestamp(evidence.now.0.saturating_sub(age));
+            let found = lost::read(&*events, "", reason, since, MAX_OBJECT_EVENTS).await?;
+            evidence.object_events.extend(found);
+        }
+    }
     Ok(json(StatusCode::OK, &judge(move || check::of(&evidence)).await?))
 }
 

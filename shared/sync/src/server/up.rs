@@ -13,7 +13,7 @@ use tracing::{Instrument, info_span, warn};
 use ursa_model::{Kind, Resource, ResourceKey, Timestamp, ZoneName, kind as kinds};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_runtime::lease::within;
-use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, OpResult, Put};
+use ursa_state::{Catalog, Expect, GlobalRevision, HistoryId, Op, OpResult, Put, events};
 
 use super::{
     Inner,
@@ -167,6 +167,13 @@ fn observe(inner: &Inner, zone: &ZoneName, report: Report) {
         }
         Report::Refused { kind, names, text } => {
             warn!(type_url = %kind, resources = ?names, error = text, "resources of the zone were refused");
+            if let Some(listener) = inner.listener.get() {
+                let first = names.first().map_or("", String::as_str);
+                let message =
+                    format!("its {kind} {first} was refused, and the last accepted version stays: the log of this control plane says why");
+                let event = events::Report::new(events::Reason::ResourceRefused, events::Subject::zone(zone.as_str()), message);
+                listener.record(event.in_zone(zone.as_str()));
+            }
             metrics.nacks.get_or_create(&Metrics::kind(zone.as_str(), kind)).inc();
         }
         Report::PendingDeletions {

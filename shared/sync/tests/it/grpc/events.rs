@@ -11,6 +11,10 @@ use super::*;
 struct Kept(Mutex<Vec<(String, String)>>);
 
 impl Listener for Kept {
+    fn record(&self, report: ursa_state::events::Report) {
+        self.0.lock().push((report.zone, report.message));
+    }
+
     fn told(&self, reports: EventReports) -> BoxFuture<'static, ()> {
         let told = reports.reports.into_iter().map(|report| (reports.zone.clone(), report.message));
         self.0.lock().extend(told);
@@ -52,4 +56,17 @@ async fn a_zone_tells_as_whom_its_token_says_and_waits_for_a_session() {
     wait::until("the zone knows", async || west.status.borrow().connected.is_none()).await;
     let mut telling = std::pin::pin!(events.send(report("two")));
     assert!(futures::poll!(&mut telling).is_pending(), "it is kept until somebody can be told");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_global_records_that_it_refuses_a_resource_of_a_zone() {
+    let (global, kept) = (Global::start().await, Arc::new(Kept::default()));
+    global.server.keep_events(kept.clone());
+    let west = Zone::start(&global, "west", 0xa1);
+    let invalid = serde_json::json!({"address": "127.0.0.1", "port": 0});
+    let site = ursa_model::labels::Site::Zone("west");
+    west.memory.put(site, Kind::MeshZoneAddress, "default", "ingress", invalid);
+    wait::until("the event", async || !kept.0.lock().is_empty()).await;
+    let (zone, message) = kept.0.lock().remove(0);
+    assert!(zone == "west" && message.contains("MeshZoneAddress ingress-"), "{message}");
 }
