@@ -36,7 +36,7 @@ use ursa_runtime::{
     tasks::{ExitStatus, OnExit, Tasks},
 };
 
-use super::watch::{Update, Watch};
+use super::watch::{Access, Update, Watch};
 use crate::Config;
 
 /// Label of the active Pod; its value is the name of the Service.
@@ -157,7 +157,7 @@ impl Candidate {
             api: self.leases.clone(),
             labels: None,
             name: Some(self.name.clone()),
-            may_be_missing: false,
+            access: Access::default(),
         };
         let mut watching = std::pin::pin!(watch.run(to, |told| told, cancel.clone()));
         let mut backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));

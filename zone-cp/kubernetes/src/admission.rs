@@ -1,9 +1,9 @@
 //! Admission webhooks. They validate Ursa's objects and report errors field by field, as the REST API does. They also inject the sidecar into new
 //! Pods ([`super::inject`]).
 //!
-//! If the webhooks are unreachable, the API server still accepts Ursa's objects. The control plane then ignores an invalid object, and
-//! posts an event with the reason. However, the API server creates no Pod in a namespace of the mesh, because that Pod would have no
-//! sidecar.
+//! If the webhooks are unreachable, the API server still accepts Ursa's objects, so that installations and restores work. The control plane
+//! then keeps the last valid version of an invalid object, and reports it ([`super::mirror`]). However, the API server creates no Pod in a
+//! namespace of the mesh, because that Pod would have no sidecar.
 //!
 //! Source: <https://kubernetes.io/docs/reference/access-authn-authz/extensible-admission-controllers/>.
 
@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, api::DynamicObject};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use ursa_model::{Kind, Origin, labels};
+use ursa_model::{Kind, Origin, Violations, kind::mesh::GUARDS, labels};
 use ursa_plane::Host;
 use ursa_runtime::{error::Chain, tls::Versions};
 use ursa_state::View;
@@ -181,13 +181,18 @@ async fn label(State(webhooks): State<Arc<Webhooks>>, Json(review): Json<Value>)
     reviewed(request, response)
 }
 
-/// Returns a patch that labels an object with its mesh and origin, so that `kubectl get` can show them and select by them.
+/// Returns a patch that labels an object with its mesh and origin, so that `kubectl get` can show them and select by them. A new Mesh
+/// also gets the label that closes its guards, as it does in the REST API.
 fn missing_labels(request: &Value, place: &Installation) -> Option<Value> {
     let kind: Kind = request.pointer("/kind/kind")?.as_str()?.parse().ok()?;
     let object: DynamicObject = serde_json::from_value(request.get("object")?.clone()).ok()?;
     let put = objects::read(kind, &object, place).ok()??.put;
+    let is_new_mesh = kind == Kind::Mesh && request["operation"] == "CREATE" && !objects::is_copy(kind, &object, place);
     let mut all = object.metadata.labels.unwrap_or_default();
     let count = all.len();
+    if is_new_mesh {
+        all.entry(GUARDS.to_owned()).or_insert_with(|| "closed".to_owned());
+    }
     for key in [labels::MESH, labels::ORIGIN] {
         if let Some(value) = put.labels.get(key) {
             all.entry(key.to_owned()).or_insert_with(|| value.clone());
@@ -260,18 +265,42 @@ fn judge_global(request: &Value, place: &Installation, has_global_api: bool) -> 
     Some(match Desired::read(kind, &new, place) {
         Err(found) => Err((422, found.to_string())),
         Ok(_) if !has_global_api => Err((403, NO_ACCESS.to_owned())),
-        Ok(_) => judge_spec(kind, &new, true),
+        Ok(_) => judge_content(kind, &new, None, place),
     })
 }
 
-/// Returns the warnings about a valid spec. If `is_new` is set, it also rejects a spec that fails the stricter validation for new writes
-/// (`Spec::validate_new`).
-fn judge_spec(kind: Kind, object: &DynamicObject, is_new: bool) -> Verdict {
-    match kind.written(object.data.get("spec").unwrap_or(&json!({}))) {
-        Ok(written) if is_new && !written.harmful.is_empty() => Err((422, format!("spec.{}", written.harmful))),
-        Ok(written) => Ok(written.warnings),
-        Err(_) => Ok(Vec::new()),
+/// Returns the warnings about a user's object, and the violations for which the REST API would refuse it.
+fn examine(kind: Kind, object: &DynamicObject, place: &Installation) -> (Vec<String>, Violations) {
+    let written = match kind.written(object.data.get("spec").unwrap_or(&json!({}))) {
+        Ok(written) => written,
+        Err(found) => return (Vec::new(), objects::in_spec(found)),
+    };
+    let mut findings = objects::validate(kind, object, &written.spec);
+    // The object of a stored resource has a generated name.
+    if objects::is_copy(kind, object, place) {
+        findings.name = Violations::default();
     }
+    let all = [
+        objects::in_spec(written.harmful),
+        findings.defects,
+        findings.harmful,
+        findings.workload,
+        findings.name,
+    ];
+    (written.warnings, Violations(all.into_iter().flat_map(|found| found.0).collect()))
+}
+
+/// Judges the content of a user's write. A violation that `old` has too is tolerated, so that an object of an earlier release can still be
+/// changed. But a spec that changes must become valid.
+fn judge_content(kind: Kind, new: &DynamicObject, old: Option<&DynamicObject>, place: &Installation) -> Verdict {
+    let (warnings, mut found) = examine(kind, new, place);
+    if let Some(old) = old.filter(|_| !found.is_empty()) {
+        let (known, is_changed) = (examine(kind, old, place).1, old.data.get("spec") != new.data.get("spec"));
+        found
+            .0
+            .retain(|one| !known.0.contains(one) || is_changed && one.field.starts_with("spec"));
+    }
+    found.into_result().map(|()| warnings).map_err(|found| (422, found.to_string()))
 }
 
 /// Validates an object of the zone.
@@ -314,10 +343,8 @@ fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View)
         return refused("label kuma.io/managed-by is reserved for resources generated from Services and Pods: remove it");
     }
     match objects::read(kind, &new, place) {
-        Ok(_) => {
-            let is_changed = old.as_ref().is_none_or(|old| old.data.get("spec") != new.data.get("spec"));
-            judge_spec(kind, &new, is_person && is_changed)
-        }
+        Ok(_) if is_person => judge_content(kind, &new, old.as_ref(), place),
+        Ok(_) => Ok(examine(kind, &new, place).0),
         Err(found) => Err((422, found.to_string())),
     }
 }
@@ -342,6 +369,59 @@ mod tests {
             "userInfo": {"username": user}, "object": object, "oldObject": old,
         });
         judge(&request, &place, true, State::default().view())
+    }
+
+    #[test]
+    fn every_bad_document_is_refused_in_the_zone_and_as_a_global_object() {
+        let place = objects::tests::place();
+        for row in objects::tests::bad_documents() {
+            for scope in ["zone", "global"] {
+                let review = |new: &DynamicObject, old: Option<&DynamicObject>| {
+                    let scoped = |object: &DynamicObject| {
+                        let mut object = json!(object);
+                        object["metadata"]["labels"]["ursa.io/scope"] = scope.into();
+                        object
+                    };
+                    let request = json!({"kind": {"kind": row.kind.name()}, "object": scoped(new), "oldObject": old.map(scoped)});
+                    judge_global(&request, &place, true).unwrap_or_else(|| judge(&request, &place, false, State::default().view()))
+                };
+                let (why, is_name) = (&row.why, row.field == "name");
+                assert_eq!(review(&row.good, None).is_ok(), !is_name, "{why}");
+                for old in [None, Some(&row.good).filter(|_| !is_name)] {
+                    let (code, message) = review(&row.bad, old).expect_err(why);
+                    let field = message.trim_start_matches("metadata.");
+                    assert!(code == 422 && field.starts_with(&row.field), "{why}: {message}");
+                }
+                if scope == "zone" && matches!(row.class.as_str(), "defect" | "harmful") {
+                    assert!(review(&row.bad, Some(&row.bad)).is_ok(), "{why}: an earlier release has stored it");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_new_mesh_gets_the_label_that_closes_its_guards() {
+        let guards = |operation: &str, labels: Value| {
+            let object = json!({"metadata": {"name": "a", "labels": labels}});
+            let request = json!({"kind": {"kind": "Mesh"}, "operation": operation, "object": object});
+            missing_labels(&request, &objects::tests::place()).unwrap()[0]["value"][GUARDS].clone()
+        };
+        assert_eq!(guards("CREATE", json!({})), "closed");
+        assert_eq!(guards("CREATE", json!({GUARDS: "open"})), "open");
+        assert_eq!(guards("UPDATE", json!({})), Value::Null);
+    }
+
+    #[test]
+    fn a_typo_in_the_object_of_a_stored_resource_is_refused() {
+        let copy = |field: &str| {
+            let annotations = json!({"ursa.io/stored": r#"{"name": "slow", "mesh": "default"}"#});
+            json!({
+                "metadata": {"name": "slow", "namespace": "ursa-system", "annotations": annotations},
+                "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s", field: "5s"}}]},
+            })
+        };
+        let (code, message) = review("UPDATE", &copy("conectionTimeout"), &copy("connectionTimeout")).unwrap_err();
+        assert!(code == 422 && message.contains("conectionTimeout"), "{message}");
     }
 
     #[test]

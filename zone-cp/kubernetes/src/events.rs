@@ -89,14 +89,15 @@ fn about(subject: &Subject, view: &View, place: &Installation) -> Option<Involve
     })
 }
 
-/// Returns the control plane's Service as the involved object, if the event is about the zone's webhooks or about an object with global
-/// scope. Those objects cannot be used themselves, because they may have been deleted.
+/// Returns the control plane's Service as the involved object, if the event is about the zone's webhooks, a whole kind, or an object with
+/// global scope. Those objects cannot be used themselves, because they may have been deleted.
 fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<InvolvedObject> {
     let reasons = [
         Reason::WebhooksRestored,
         Reason::WebhooksMissing,
         Reason::GlobalObjectsFailed,
         Reason::GlobalResourcesKept,
+        Reason::ObjectsUnreadable,
     ]
     .map(Reason::name);
     let about = || InvolvedObject::new(ApiResource::erase::<Service>(&()), &place.namespace, service);

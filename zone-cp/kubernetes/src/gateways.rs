@@ -42,6 +42,7 @@ use super::{
     objects::Installation,
     routes::status::now,
     service_routes::{self, write_status},
+    watch::Access,
 };
 
 /// `controllerName` of a GatewayClass.
@@ -52,12 +53,12 @@ const OWNER: &str = "ursa.io/gateway";
 const ALL_NAMESPACES: &str = "*";
 
 /// Starts the controller task that runs the Gateways in `namespaces`. Does nothing if the list is empty.
-pub(super) fn start(client: &Client, namespaces: &[String], place: Installation, sidecar: Sidecar, host: &Host) {
+pub(super) fn start(client: &Client, access: &Access, namespaces: &[String], place: Installation, sidecar: Sidecar, host: &Host) {
     if namespaces.is_empty() {
         return;
     }
     let (to, news) = mpsc::channel(256);
-    let inventory = Inventory::follow(client, namespaces, &to, host);
+    let inventory = Inventory::follow(client, access, namespaces, &to, host);
     let keeper = Reconciler {
         client: client.clone(),
         plane: host.plane.clone(),

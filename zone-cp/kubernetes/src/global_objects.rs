@@ -193,7 +193,11 @@ impl Publisher {
             .map(|(kind, _)| *kind)
             .chain(global.resources.iter().map(|stored| stored.key.kind()));
         let (listed, ids) = self.list(kinds.chain(in_rollouts.map(|change| change.kind)).collect()).await?;
-        let (objects, read) = self.read(&listed, ids);
+        let (listed, misspelt): (Vec<_>, Vec<_>) = listed.into_iter().partition(|(_, object)| objects::is_global(object));
+        let (mut objects, read) = self.read(&listed, ids);
+        // An object with an invalid scope may be a global object with a typo, so its resource stays. The zone writes its status.
+        let misspelt = misspelt.iter().filter_map(|(kind, object)| desired::key(*kind, object).ok());
+        objects.invalid.extend(misspelt);
         add_unowned(&mut connection, &objects, &mut global).await?;
         let mut plan = plan::plan(&self.place.zone, &objects, &global);
         let has_lease = self.lease.as_ref().is_none_or(|lease| !lease.borrow().has_passed());
@@ -300,7 +304,8 @@ impl Publisher {
         }
     }
 
-    /// Lists the global objects of these kinds. Also returns each kind's id, which changes if its CRD or the namespace is recreated.
+    /// Lists the global objects of these kinds, and those with an invalid scope. Also returns each kind's id, which changes if its CRD or the
+    /// namespace is recreated.
     async fn list(&self, kinds: BTreeSet<Kind>) -> Result<(Vec<(Kind, DynamicObject)>, BTreeMap<Kind, String>), Failure> {
         let before = self.ids(&kinds).await?;
         let mut all = Vec::new();
@@ -310,7 +315,7 @@ impl Publisher {
                 false => Api::namespaced_with(self.client.clone(), &self.place.namespace, &objects::api_resource(kind)),
             };
             let listed = api
-                .list(&ListParams::default().labels(&format!("{SCOPE}=global")))
+                .list(&ListParams::default().labels(&format!("{SCOPE},{SCOPE}!=zone")))
                 .await
                 .map_err(unreadable)?;
             all.extend(listed.items.into_iter().map(|object| (kind, object)));

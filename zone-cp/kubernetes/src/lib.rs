@@ -16,7 +16,7 @@
 //! - [`authority`] stores the CA that proxies trust.
 //! - [`active`] elects the one control plane Pod that runs these tasks and serves requests.
 //! - [`inject`] adds sidecars to Pods, with the changes from [`patches`]; [`identity`] gives sidecars their tokens.
-//! - [`pods`] and [`services`] turn Pods and Services into Dataplanes and MeshServices.
+//! - [`pods`] and [`services`] turn Pods and Services into Dataplanes and MeshServices; [`protocols`] decides the protocols of their ports.
 //! - [`export`] and [`multi_cluster`] implement ServiceExport and ServiceImport.
 //! - [`cert_manager`] asks cert-manager to sign the zone's CAs.
 //! - [`scale`] starts a Deployment that has no replicas.
@@ -25,7 +25,7 @@
 //! - [`service_routes`] and [`routes`] apply the Gateway API's HTTPRoutes and GRPCRoutes to the mesh.
 //! - [`gateways`] runs the Gateway API's Gateways.
 //!
-//! Only this crate talks to Kubernetes.
+//! In a zone control plane, only this crate talks to Kubernetes.
 #![cfg_attr(
     test,
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
@@ -51,6 +51,7 @@ mod objects;
 mod patches;
 mod pods;
 mod progress;
+mod protocols;
 mod reachable;
 mod routes;
 mod scale;
@@ -143,7 +144,8 @@ impl Cluster {
                 namespace: self.config.namespace.clone(),
                 zone: zone.to_string(),
             };
-            let user_objects = mirror::start(&self.client, place.clone(), self.active.until(), host).await?;
+            let access = watch::Access::of_chart(Path::new(watch::GRANTED_KINDS), zone.as_str(), host.events.clone())?;
+            let user_objects = mirror::start(&self.client, &access, place.clone(), self.active.until(), host).await?;
             zone_objects::start(&self.client, place.clone(), user_objects.clone(), host);
             global_objects::start(
                 &self.client,
@@ -153,12 +155,12 @@ impl Cluster {
                 self.active.until(),
                 host,
             );
-            multi_cluster::start(&self.client, place.clone(), is_federated, host);
+            multi_cluster::start(&self.client, &access, place.clone(), is_federated, host);
             let own = |service: &str| format!("https://{service}.{}.svc:5678", self.config.namespace);
             let addresses = [own(&self.config.service), own(SERVICE)];
-            pods::start(&self.client, place.clone(), &addresses, host);
+            pods::start(&self.client, &access, place.clone(), &addresses, host);
             events::start(&self.client, place.clone(), self.config.service.clone(), host);
-            service_routes::start(&self.client, place.clone(), host);
+            service_routes::start(&self.client, &access, place.clone(), host);
             let address = own(if self.has_service().await { SERVICE } else { &self.config.service });
             let sidecar = inject::Sidecar {
                 image: self.config.sidecar_image.clone(),
@@ -169,7 +171,14 @@ impl Cluster {
                 resources: self.config.sidecar_resources.clone(),
                 ca_pem: host.tls.ca_pem().to_owned(),
             };
-            gateways::start(&self.client, &self.config.gateway_namespaces, place.clone(), sidecar.clone(), host);
+            gateways::start(
+                &self.client,
+                &access,
+                &self.config.gateway_namespaces,
+                place.clone(),
+                sidecar.clone(),
+                host,
+            );
             admission::serve(&self.client, &self.config, sidecar, place, is_federated, host).await?;
             webhooks::start(&self.client, &self.config, zone, self.active.until(), host);
             Ok(())

@@ -1,4 +1,11 @@
 //! Keeps the zone's store and the cluster equal: reads and writes objects, and records its progress. [`super::sides`] decides what to write.
+//! An invalid object keeps its last valid version ([`reader`], [`last_valid`]).
+
+mod last_valid;
+mod reader;
+mod requests;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,13 +17,13 @@ use anyhow::{Context, Result};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{
-    Api, Client, Error,
-    api::{DeleteParams, DynamicObject, Patch, PatchParams, PostParams, Preconditions},
+    Api, Client,
+    api::{DynamicObject, Patch, PatchParams},
 };
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
-use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
+use ursa_model::{Kind, ResourceKey, Timestamp};
 use ursa_plane::{Host, Plane, SecondaryStore};
 use ursa_runtime::{
     Backoff, CancellationToken,
@@ -30,12 +37,17 @@ use ursa_state::{
     pieces,
 };
 
+use self::{
+    last_valid::SecretWrite,
+    reader::Reader,
+    requests::{api, failed, send},
+};
 use super::{
     MANAGER,
-    objects::{self, Address, ClusterResource, Installation, content},
+    objects::{self, Installation},
     sides::{News, ObjectState, Sides, Write, Written},
     user_objects::UserObjects,
-    watch::{Update, Watch},
+    watch::{Access, Update, Watch},
 };
 
 /// Name of the ConfigMap that records sync progress: the last revision from the global control plane whose resources have all been written
@@ -54,6 +66,9 @@ const STARTUP_WAIT: Duration = Duration::from_secs(10);
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// How long a client of the REST API waits for its write to reach the cluster.
 const WRITE: Duration = Duration::from_secs(10);
+/// First and longest delay before the events of invalid objects, and the failed writes of last valid versions, are repeated. The first is
+/// short, because the tasks that send events to the cluster and to the global control plane start after the cluster was read.
+const REPEAT: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
 /// A watch event with the kind of its object.
 type WatchEvent = (Kind, Update<DynamicObject>);
@@ -101,6 +116,7 @@ impl SecondaryStore for InCluster {
 /// The cluster denies a required read.
 pub(super) async fn start(
     client: &Client,
+    access: &Access,
     place: Installation,
     until: Option<watch::Receiver<Deadline>>,
     host: &Host,
@@ -117,7 +133,7 @@ pub(super) async fn start(
             },
             labels: None,
             name: None,
-            may_be_missing: false,
+            access: access.clone(),
         };
         let to = to.clone();
         host.tasks.spawn("kubernetes-watch", OnExit::Ignore, move |cancel| {
@@ -129,6 +145,7 @@ pub(super) async fn start(
     let mut mirror = Mirror {
         client: client.clone(),
         state,
+        reader: Reader::new(place.clone(), host.events.clone()),
         place,
         plane: host.plane.clone(),
         events: host.events.clone(),
@@ -138,7 +155,7 @@ pub(super) async fn start(
         user_objects: watch::Sender::default(),
     };
     let view = store.view();
-    let (mut all, mut unusable, mut later) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut lists, mut later) = (Vec::new(), Vec::new());
     // Wait until every kind has been listed. Track the kinds in a set, because a kind is listed again if its watch breaks.
     let mut missing: BTreeSet<Kind> = kinds.iter().copied().collect();
     let deadline = Deadline::after(STARTUP_WAIT);
@@ -152,16 +169,23 @@ pub(super) async fn start(
             }
         };
         match next {
-            (kind, Update::Listed(objects, availability)) if missing.remove(&kind) => {
-                let (usable, others) = mirror.read_all(kind, &objects);
-                all.extend(usable);
-                unusable.extend(others);
-                mirror.publish(kind, Update::Listed(objects, availability));
-            }
+            (kind, Update::Listed(..)) if missing.remove(&kind) => lists.push(next),
             other => later.push(other),
         }
     }
+    lists.sort_by_key(|(kind, _)| *kind != Kind::Secret);
     if missing.is_empty() {
+        let (mut all, mut unusable) = (Vec::new(), Vec::new());
+        for (kind, list) in lists.drain(..) {
+            if let Some(News::All {
+                objects, unusable: keys, ..
+            }) = mirror.reader.news(kind, &list, &view)
+            {
+                all.extend(objects);
+                unusable.extend(keys);
+            }
+            mirror.publish(kind, list);
+        }
         let count = all.len();
         let ops = mirror.sides.begin(all, &unusable, &view);
         let global = match view.is_empty() {
@@ -171,7 +195,7 @@ pub(super) async fn start(
         info!(objects = count, changes = ops.len(), ?global, "the cluster was read");
         mirror.store(ops, global).await?;
     }
-    for (kind, told) in later {
+    for (kind, told) in lists.into_iter().chain(later) {
         mirror.hear(kind, told).await;
     }
     let (progress, reached) = watch::channel(Progress::default());
@@ -188,6 +212,7 @@ struct Mirror {
     place: Installation,
     plane: Plane,
     events: Recorder,
+    reader: Reader,
     sides: Sides,
     /// The revision of the global control plane that was last recorded in the ConfigMap `ursa-zone-state`.
     noted: Option<GlobalRevision>,
@@ -200,6 +225,8 @@ struct Mirror {
 enum Done {
     Written(ResourceKey, Written),
     Noted(Option<GlobalRevision>),
+    /// The write of a last valid version has ended, with this result.
+    Saved(SecretWrite, Result<(), String>),
     /// The result of checking whether an object still exists after it was missing from a list response. `None` means that the check failed.
     Confirmed(ResourceKey, u64, Option<bool>),
 }
@@ -216,6 +243,8 @@ impl Mirror {
             let mut under_way: FuturesUnordered<BoxFuture<'static, Done>> = FuturesUnordered::new();
             let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
             let mut is_noting = false;
+            let mut repeats = Backoff::new(REPEAT.0, REPEAT.1);
+            let mut repeat = Deadline::after(repeats.next_delay());
             // Writes pause until this time after a failure.
             let mut paused: Option<Deadline> = None;
             // The time at which rejected writes are next retried.
@@ -229,8 +258,12 @@ impl Mirror {
                         under_way.push(self.confirm(key, object));
                         continue;
                     }
-                    let Some(write) = self.sides.next_write(&view) else { break };
-                    under_way.push(self.write(write));
+                    if let Some(write) = self.sides.next_write(&view) {
+                        under_way.push(self.write(write));
+                        continue;
+                    }
+                    let Some(write) = self.reader.last_valid.next_write() else { break };
+                    under_way.push(self.save(write));
                 }
                 let through = self.sides.through();
                 progress.send_if_modified(|shown| {
@@ -254,6 +287,11 @@ impl Mirror {
                     () = passed(retry.as_ref()) => {
                         retry = None;
                         self.sides.retry_refused();
+                    }
+                    () = repeat.passed() => {
+                        repeat = Deadline::after(repeats.next_delay());
+                        self.reader.repeat_events();
+                        self.reader.last_valid.retry();
                     }
                     () = renewed(self.until.as_mut()), if !may_write => {}
                     Some(done) = under_way.next() => match done {
@@ -287,6 +325,7 @@ impl Mirror {
                             let ops = self.sides.confirmed(key, version, exists, &view);
                             self.store_or_tell(ops).await;
                         }
+                        Done::Saved(write, result) => self.saved(write, result),
                         Done::Noted(at) => {
                             is_noting = false;
                             if at.is_none() {
@@ -314,26 +353,10 @@ impl Mirror {
     }
 
     async fn hear(&mut self, kind: Kind, told: Update<DynamicObject>) {
-        let news = match &told {
-            Update::Listed(objects, _) => {
-                let version = objects.iter().map(objects::version).max().unwrap_or(0);
-                let (objects, unusable) = self.read_all(kind, objects);
-                Some(News::All {
-                    kind,
-                    objects,
-                    unusable,
-                    version,
-                })
-            }
-            Update::Applied(object) => {
-                let read = self.read(kind, object).map(|seen| News::There(Box::new(seen)));
-                read.or_else(|| self.made_global(kind, object))
-            }
-            Update::Deleted(object) => self.key(kind, object).map(|key| News::Gone {
-                key,
-                version: objects::version(object),
-            }),
-        };
+        let news = self.reader.news(kind, &told, &self.plane.store.view()).or_else(|| match &told {
+            Update::Applied(object) => self.made_global(kind, object),
+            _ => None,
+        });
         if let Some(news) = news {
             let ops = self.sides.news(news, &self.plane.store.view());
             self.store_or_tell(ops).await;
@@ -353,39 +376,35 @@ impl Mirror {
             .sides
             .address(&key)
             .is_some_and(|at| object.metadata.name.as_ref() == Some(&at.name));
-        (was_its_object && self.key(kind, object).is_none()).then(|| News::Gone {
+        (was_its_object && matches!(objects::key(kind, object, &self.place), Ok(None))).then(|| News::Gone {
             key,
             version: objects::version(object),
         })
     }
 
-    fn key(&self, kind: Kind, object: &DynamicObject) -> Option<ResourceKey> {
-        objects::key(kind, object, &self.place).ok().flatten()
+    fn save(&self, write: SecretWrite) -> BoxFuture<'static, Done> {
+        let (client, namespace) = (self.client.clone(), self.place.namespace.clone());
+        async move {
+            let result = requests::save(client, &namespace, &write).await;
+            Done::Saved(write, result.map_err(|error| Chain(&error).to_string()))
+        }
+        .boxed()
     }
 
-    /// Returns the valid objects, and the keys of the invalid ones.
-    fn read_all(&self, kind: Kind, objects: &[DynamicObject]) -> (Vec<ClusterResource>, Vec<ResourceKey>) {
-        let (mut usable, mut others) = (Vec::new(), Vec::new());
-        for object in objects {
-            match self.read(kind, object) {
-                Some(seen) => usable.push(seen),
-                None => others.extend(self.key(kind, object)),
+    fn saved(&mut self, write: SecretWrite, result: Result<(), String>) {
+        if let Err(why) = &result {
+            warn!(
+                secret = write.name,
+                error = why,
+                "the last valid version of an object cannot be written: trying again"
+            );
+            if let Some((kind, path)) = &write.object {
+                let message = format!("it applies, but the zone cannot save it as its last valid version: {why}");
+                let report = Report::new(Reason::ResourceNotStored, Subject::named(*kind, "", path), message);
+                self.events.record(report);
             }
         }
-        (usable, others)
-    }
-
-    /// Parses an object. If it is invalid, returns `None`, and the stored resource stays.
-    fn read(&self, kind: Kind, object: &DynamicObject) -> Option<ClusterResource> {
-        objects::read(kind, object, &self.place).unwrap_or_else(|why| {
-            let name = [object.metadata.namespace.as_deref(), object.metadata.name.as_deref()];
-            let name = name.into_iter().flatten().collect::<Vec<_>>().join("/");
-            warn!(%kind, name, %why, "an object of the cluster cannot be used");
-            let message = format!("it is invalid, and is not applied: {why}");
-            self.events
-                .record(Report::new(Reason::ResourceRefused, Subject::named(kind, "", &name), message));
-            None
-        })
+        self.reader.last_valid.written(write, result.is_ok());
     }
 
     async fn store_or_tell(&self, ops: Vec<Op>) {
@@ -473,100 +492,6 @@ impl Mirror {
         }
         .boxed()
     }
-}
-
-/// Classifies the error of a failed write.
-fn failed(error: &Error) -> Written {
-    match error {
-        // These statuses reject only this object. 403 may mean an exceeded quota, and 404 a deleted namespace.
-        Error::Api(status) if matches!(status.code, 400 | 403 | 404 | 413 | 422) => Written::Refused(status.message.clone()),
-        Error::Api(status) => Written::Failed(Some(status.message.clone())),
-        _ => Written::Failed(None),
-    }
-}
-
-fn api(client: &Client, kind: Kind, at: &Address) -> Api<DynamicObject> {
-    match &at.namespace {
-        Some(namespace) => Api::namespaced_with(client.clone(), namespace, &objects::api_resource(kind)),
-        None => Api::all_with(client.clone(), &objects::api_resource(kind)),
-    }
-}
-
-/// Makes one object match the store.
-async fn send(client: &Client, place: &Installation, write: Write) -> Result<Written, Error> {
-    let Write { key, held, resource } = write;
-    let kind = key.kind();
-    // The name of a Mesh's Kubernetes object depends on who owns the Mesh. If the name has changed, delete the old object now. The next
-    // write creates the object with the new name.
-    let has_moved =
-        |resource: &Resource| kind == Kind::Mesh && held.as_ref().is_some_and(|held| held.address != objects::address(resource, place));
-    let Some(resource) = resource.filter(|resource| !has_moved(resource)) else {
-        let Some(held) = held else { return Ok(Written::Done(None)) };
-        let expect = Preconditions {
-            resource_version: Some(held.version.to_string()),
-            uid: None,
-        };
-        let params = DeleteParams {
-            preconditions: Some(expect),
-            ..DeleteParams::default()
-        };
-        let (api, name) = (api(client, kind, &held.address), &held.address.name);
-        return match api.delete(name, &params).await {
-            Ok(_) => Ok(Written::Done(None)),
-            Err(Error::Api(status)) if status.is_not_found() => Ok(Written::Done(None)),
-            Err(Error::Api(status)) if status.is_conflict() => now(&api, name, kind, place).await,
-            Err(error) => Err(error),
-        };
-    };
-    let at = objects::address(&resource, place);
-    let (api, name) = (api(client, kind, &at), &at.name);
-    let answer = match &held {
-        None => api.create(&PostParams::default(), &objects::object(&resource, place)).await,
-        Some(held) => {
-            let mut object = objects::object(&resource, place);
-            if at.is_users {
-                // A user wrote this object. Start from its current content, and overwrite only the fields that changed in the store.
-                let Some(theirs) = api.get_opt(name).await? else {
-                    return Ok(Written::Changed(None));
-                };
-                let is_same = objects::read(kind, &theirs, place).is_ok_and(|seen| seen.is_some_and(|seen| seen.put.spec == resource.spec));
-                let new = object.data.as_object().cloned().unwrap_or_default();
-                object = theirs;
-                if let Some(fields) = object.data.as_object_mut() {
-                    fields.extend(new.into_iter().filter(|(field, _)| field != "spec" || !is_same));
-                }
-            }
-            object.metadata.resource_version = Some(held.version.to_string());
-            api.replace(name, &PostParams::default(), &object).await
-        }
-    };
-    match answer {
-        Ok(object) => Ok(Written::Done(Some(ObjectState {
-            version: objects::version(&object),
-            content: content(&resource.labels, &resource.spec.value(), resource.status.as_ref()),
-            address: at,
-        }))),
-        Err(Error::Api(status)) if status.is_not_found() && held.is_some() => Ok(Written::Changed(None)),
-        Err(Error::Api(status)) if status.is_conflict() || status.is_already_exists() => match now(&api, name, kind, place).await? {
-            Written::Changed(Some(seen)) if seen.put.key != key => {
-                Ok(Written::Refused(format!("there is another object {name}: rename one of them")))
-            }
-            written => Ok(written),
-        },
-        Err(error) => Err(error),
-    }
-}
-
-/// Reads the current object after a conflict. An invalid object is left alone until somebody changes it.
-async fn now(api: &Api<DynamicObject>, name: &str, kind: Kind, place: &Installation) -> Result<Written, Error> {
-    let Some(object) = api.get_opt(name).await? else {
-        return Ok(Written::Changed(None));
-    };
-    Ok(match objects::read(kind, &object, place) {
-        Ok(Some(seen)) => Written::Changed(Some(Box::new(seen))),
-        Ok(None) => Written::Refused(format!("there is another object {name}: rename one of them")),
-        Err(why) => Written::Refused(format!("object {name} exists, but cannot be used: {why}")),
-    })
 }
 
 /// Waits until the Lease is renewed. Without a Lease it never returns.

@@ -34,7 +34,7 @@ use super::{
     routes::status::{Conditions, now},
     service_routes::write_status,
     services,
-    watch::{Availability, Update, Watch},
+    watch::{Access, Availability, Update, Watch},
 };
 
 const EXPORT: &str = "ServiceExport";
@@ -95,7 +95,7 @@ fn imports<'a>(view: &'a View, place: &Installation) -> BTreeMap<Name, Import<'a
 }
 
 /// Starts to follow the exports of all zones.
-pub(super) fn start(client: &Client, place: Installation, is_federated: bool, host: &Host) {
+pub(super) fn start(client: &Client, access: &Access, place: Installation, is_federated: bool, host: &Host) {
     let (to, updates) = mpsc::channel(256);
     let kinds = [
         (EXPORT, export::api_resource(EXPORT)),
@@ -108,7 +108,7 @@ pub(super) fn start(client: &Client, place: Installation, is_federated: bool, ho
             api: Api::all_with(client.clone(), &resource),
             labels: None,
             name: None,
-            may_be_missing: true,
+            access: access.clone(),
         };
         let to = to.clone();
         host.tasks.spawn("multi-cluster-watch", OnExit::Ignore, move |cancel| {

@@ -13,6 +13,7 @@ use kube::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use ursa_backend::validation::{self, Candidate, Findings};
 use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Violations,
@@ -64,6 +65,8 @@ pub(super) struct ClusterResource {
     /// The object's `resourceVersion`. It grows with each change: Kubernetes 1.35 promises that, and earlier versions behave the same
     /// (<https://kubernetes.io/docs/reference/using-api/api-concepts/#resource-versions>).
     pub(super) version: u64,
+    /// The [`Findings::defects`] of an object that a user wrote. With defects, the resource must not replace a valid version.
+    pub(super) defects: Violations,
 }
 
 /// The content of the annotation [`STORED`]: the parts of a resource that fit no field of its Kubernetes object.
@@ -244,6 +247,12 @@ pub(super) fn version(object: &DynamicObject) -> u64 {
         .unwrap_or(0)
 }
 
+/// Returns an object's name for messages: `namespace/name`, or only the name if it is cluster-scoped.
+pub(super) fn path(object: &DynamicObject) -> String {
+    let name = object.name_any();
+    object.namespace().map(|namespace| format!("{namespace}/{name}")).unwrap_or(name)
+}
+
 /// Whether an object has the label `ursa.io/scope: global`.
 pub(super) fn is_global(object: &DynamicObject) -> bool {
     object.labels().get(SCOPE).is_some_and(|scope| scope == "global")
@@ -335,6 +344,29 @@ fn is_of_whole_mesh(kind: Kind, spec: &Value) -> bool {
     }
 }
 
+/// Runs the validation that all writes share on a user's object, whose parsed spec is `spec`. Fields are named by their paths in the object.
+pub(super) fn validate(kind: Kind, object: &DynamicObject, spec: &Value) -> Findings {
+    let mut findings = validation::validate(&Candidate {
+        kind,
+        mesh: mesh(kind, object),
+        name: &object.name_any(),
+        labels: object.labels(),
+        spec,
+    });
+    let Findings {
+        defects,
+        harmful,
+        workload,
+        name,
+    } = &mut findings;
+    for violation in [defects, harmful, workload, name].into_iter().flat_map(|found| &mut found.0) {
+        if violation.field == "name" || violation.field.starts_with("labels") {
+            violation.field.insert_str(0, "metadata.");
+        }
+    }
+    findings
+}
+
 /// Parses an object. Returns `None` if it describes no resource of the zone.
 ///
 /// # Errors
@@ -349,6 +381,7 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
         _ => object.data.get("spec").cloned().unwrap_or_else(|| json!({})),
     };
     let plain = metadata.labels.clone().unwrap_or_default();
+    let mut defects = Violations::default();
     let (labels, spec, owner, is_users) = match stored(kind, object, place) {
         Some(stored) => {
             let spec = (kind.descriptor().canonical)(spec).map_err(in_spec)?;
@@ -367,6 +400,7 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
             }
             let namespace = named_namespace(kind, object);
             let written = kind.written(&spec).map_err(in_spec)?;
+            defects = validate(kind, object, &written.spec).defects;
             let mut given = plain;
             given.insert(labels::ENV.into(), KUBERNETES.into());
             given.insert(labels::ZONE.into(), place.zone.clone());
@@ -411,7 +445,12 @@ pub(super) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> 
         is_users,
     };
     let version = version(object);
-    Ok(Some(ClusterResource { put, address, version }))
+    Ok(Some(ClusterResource {
+        put,
+        address,
+        version,
+        defects,
+    }))
 }
 
 /// Whether a status is a progress report, which says whether the object is in effect. Any other status is part of the resource.
@@ -431,117 +470,4 @@ pub(super) fn in_spec(mut found: Violations) -> Violations {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn place() -> Installation {
-        Installation {
-            namespace: "ursa-system".into(),
-            zone: "east".into(),
-        }
-    }
-
-    fn resource(kind: Kind, mesh: &str, name: &str, given: &[(&str, &str)], spec: Value) -> Resource {
-        let key = ResourceKey::new(kind, mesh, name).unwrap();
-        let given = given.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        Resource::unstored(key, given, (kind.descriptor().canonical)(spec).unwrap())
-    }
-
-    /// Returns the object as the API server would return it.
-    fn given_back(mut object: DynamicObject) -> DynamicObject {
-        object.metadata.resource_version = Some("7".into());
-        serde_json::from_value(serde_json::to_value(object).unwrap()).unwrap()
-    }
-
-    #[test]
-    fn what_is_stored_comes_back_as_it_was() {
-        let long = "x".repeat(100);
-        let timeout = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]});
-        let all = [
-            resource(
-                Kind::MeshTimeout,
-                "default",
-                "slow-7c4",
-                &[("kuma.io/origin", "global"), ("kuma.io/display-name", &long)],
-                timeout.clone(),
-            ),
-            resource(Kind::MeshTimeout, "other", "slow", &[("a", "b")], timeout),
-            resource(Kind::Mesh, "", "default", &[], json!({})),
-            resource(Kind::Secret, "default", "key_1", &[], json!({"data": "AAEC"})),
-            resource(Kind::Config, "", "kuma-cluster-id", &[], json!({"config": "abc"})),
-            resource(
-                Kind::Dataplane,
-                "default",
-                "web-1",
-                &[],
-                json!({"networking": {"address": "10.0.0.1", "inbound": [{"port": 80}]}}),
-            ),
-        ];
-        for mut before in all {
-            before.owner = ResourceKey::mesh_itself("default").ok();
-            let seen = read(before.kind(), &given_back(object(&before, &place())), &place())
-                .unwrap()
-                .unwrap();
-            assert_eq!(
-                (&seen.put.key, &seen.put.labels, &seen.put.spec),
-                (&before.key, &before.labels, &*before.spec)
-            );
-            assert_eq!((seen.put.owner, seen.version), (before.owner.clone(), 7));
-            assert_eq!(seen.address, address(&before, &place()));
-            assert!(is_dns1123_subdomain(&seen.address.name), "{}", seen.address.name);
-        }
-    }
-
-    #[test]
-    fn what_people_write_gets_its_namespace_into_the_name() {
-        let mut object = DynamicObject::new("slow", &api_resource(Kind::MeshTimeout)).within("shop");
-        object.data = json!({"spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}});
-        let seen = read(Kind::MeshTimeout, &object, &place()).unwrap().unwrap();
-        assert_eq!(seen.put.key.to_string(), "MeshTimeout/default/slow.shop");
-        let label = |key: &str| seen.put.labels.get(key).map(String::as_str);
-        assert_eq!(label(labels::DISPLAY_NAME), Some("slow"));
-        assert_eq!(
-            (label(labels::ENV), label(labels::K8S_NAMESPACE)),
-            (Some("kubernetes"), Some("shop"))
-        );
-        let stored = Resource::unstored(seen.put.key.clone(), seen.put.labels.clone(), seen.put.spec.clone());
-        assert_eq!(address(&stored, &place()), seen.address);
-        assert_eq!(seen.put.owner, None, "its mesh may come later");
-
-        object.data = json!({"spec": {"to": [{"targetRef": {"kind": "Mesh"}, "defaults": {}}]}});
-        let found = read(Kind::MeshTimeout, &object, &place()).unwrap_err().to_string();
-        assert!(found.contains("spec.to[0].defaults"), "{found}");
-        assert_eq!(key(Kind::MeshTimeout, &object, &place()).unwrap(), Some(seen.put.key));
-    }
-
-    #[test]
-    fn only_the_namespace_of_the_installation_may_name_the_secrets_of_the_mesh() {
-        let secret = json!({"type": "Secret", "secretRef": {"kind": "Secret", "name": "a"}});
-        let jwt = |login: Option<Value>| {
-            let mut provider = json!({"name": "a", "issuer": "https://id", "jwks": {"uri": "https://id/keys"}});
-            login.into_iter().for_each(|login| provider["login"] = login);
-            (Kind::MeshJWT, json!({"rules": [{"default": {"providers": [provider]}}]}))
-        };
-        let gateway = (
-            Kind::MeshGateway,
-            json!({"targetRef": {"kind": "Dataplane", "labels": {labels::WORKLOAD: "a"}}}),
-        );
-        let is_read = |(kind, spec): &(Kind, Value), namespace: &str| {
-            let object = DynamicObject::new("a", &api_resource(*kind))
-                .within(namespace)
-                .data(json!({"spec": spec}));
-            read(*kind, &object, &place()).is_ok()
-        };
-        for resource in [gateway, jwt(Some(json!({"clientId": "a", "clientSecret": secret})))] {
-            assert!(is_read(&resource, "ursa-system") && !is_read(&resource, "shop"), "{resource:?}");
-        }
-        assert!(is_read(&jwt(None), "shop"));
-    }
-
-    #[test]
-    fn secrets_of_others_are_left_alone() {
-        let mut object = DynamicObject::new("tls", &api_resource(Kind::Secret)).within("ursa-system");
-        object.data = json!({"type": "kubernetes.io/tls", "data": {"value": "AAEC"}});
-        assert_eq!(read(Kind::Secret, &object, &place()).unwrap(), None);
-    }
-}
+pub(super) mod tests;

@@ -33,9 +33,10 @@ use super::{
     generated::{self, is_ours, labels_of},
     inject::{self, INJECTED, MESH, is_gateway, mesh_of},
     objects::Installation,
+    protocols::{self, PodProtocols},
     reachable,
-    services::{self, is_of_mesh, ports, protocol, selects, target},
-    watch::{Update, Watch},
+    services::{self, TCP, Translation, is_of_mesh, ports, selects, target},
+    watch::{Access, Update, Watch},
 };
 
 /// Ports of the sidecar, to which the Pod's connections are redirected.
@@ -181,9 +182,10 @@ impl Cluster {
             .filter(|service| is_of_mesh(service))
             .collect();
         let pods: Vec<&Pod> = of_namespace(&self.pods, namespace).filter(|pod| is_there(pod)).collect();
-        let (mut wanted, mut wrong) = (Vec::new(), BTreeMap::new());
-        for pod in &pods {
-            match self.dataplane(pod, &services, view, place) {
+        let decided = Vec::from_iter(pods.iter().map(|pod| (*pod, protocols::of_pod(pod, &services))));
+        let (mut wanted, mut wrong, mut invalid) = (Vec::new(), BTreeMap::new(), Vec::new());
+        for (pod, protocols) in &decided {
+            match self.dataplane(pod, &services, protocols, view, place) {
                 Some(Ok(put)) => {
                     // Repeat the admission warnings as an event. If a Deployment created the Pod, the warnings went to its controller and
                     // the user never saw them.
@@ -196,7 +198,10 @@ impl Cluster {
                     if let Some(Err(why)) = reachable_backends(pod) {
                         wrong.insert(
                             put.key.clone(),
-                            (Reason::ConfigIncomplete, format!("its list of services is ignored: {why}")),
+                            (
+                                Reason::ConfigIncomplete,
+                                format!("its list of services is ignored, and its last valid list stays: {why}"),
+                            ),
                         );
                     }
                     if let Some(other) = inject::control_plane(pod).filter(|asked| self.addresses.iter().all(|own| own != asked)) {
@@ -205,24 +210,48 @@ impl Cluster {
                     }
                     wanted.push(put);
                 }
-                Some(Err((key, why))) => drop(wrong.insert(key, (Reason::ResourceNotStored, format!("it is not in the mesh: {why}")))),
+                Some(Err((key, why))) => {
+                    // A Dataplane with another address belongs to an earlier Pod of this name.
+                    let address = pod.status.as_ref().and_then(|status| status.pod_ip.as_deref());
+                    let stays = view
+                        .get(&key)
+                        .is_some_and(|stored| stored.spec.value()["networking"]["address"].as_str() == address);
+                    invalid.push((key, why, stays));
+                }
                 None => {}
             }
         }
+        let mut translations = Vec::new();
         for service in &services {
-            let service = &self.with_export(service);
-            let (made, problems) = (services::of_service(service, &pods, view, place), services::problems(service));
-            if let Some(put) = made.first().filter(|_| !problems.is_empty()) {
+            let mut service = self.with_export(service);
+            let problems = [protocols::settle(&mut service, &decided), services::problems(&service)].concat();
+            let made = services::of_service(&service, &pods, view, place);
+            if let Some(put) = made.iter().flatten().next().filter(|_| !problems.is_empty()) {
                 wrong.insert(put.key.clone(), (Reason::ResourceRefused, problems.join("; ")));
             }
-            wanted.extend(made);
+            translations.extend(made);
         }
         if namespace == place.namespace {
             let ingresses = of_namespace(&self.services, namespace).filter(|service| is_ingress(service));
-            wanted.extend(ingresses.filter_map(|service| self.zone_address(service, place)));
+            translations.extend(ingresses.filter_map(|service| self.zone_address(service, place)));
+        }
+        for translation in translations {
+            match translation {
+                Ok(put) => wanted.push(put),
+                Err((key, why)) => invalid.push((key.clone(), why, view.get(&key).is_some())),
+            }
         }
         wanted.iter_mut().for_each(|put| keep_derived_labels(put, view));
-        let is_wanted: BTreeSet<&ResourceKey> = wanted.iter().map(|put| &put.key).collect();
+        let mut is_wanted: BTreeSet<&ResourceKey> = wanted.iter().map(|put| &put.key).collect();
+        for (key, why, stays) in &invalid {
+            let effect = if *stays {
+                "its last valid version stays"
+            } else {
+                "it is not in the mesh"
+            };
+            wrong.insert(key.clone(), (Reason::ResourceNotStored, format!("{effect}: {why}")));
+            is_wanted.extend(stays.then_some(key));
+        }
         let stored = [Kind::Dataplane, Kind::MeshService, Kind::MeshZoneAddress]
             .into_iter()
             .flat_map(|kind| view.list(kind));
@@ -257,23 +286,29 @@ impl Cluster {
     }
 
     /// Builds a Pod's Dataplane, or says why it cannot have one. Returns `None` if the Pod still lacks data, such as its IP address.
-    fn dataplane(&self, pod: &Pod, services: &[&Service], view: &View, place: &Installation) -> Option<Result<Put, (ResourceKey, String)>> {
+    fn dataplane(
+        &self,
+        pod: &Pod,
+        services: &[&Service],
+        protocols: &PodProtocols<'_>,
+        view: &View,
+        place: &Installation,
+    ) -> Option<Translation> {
         let (namespace, name, mesh) = (pod.namespace()?, pod.name_any(), mesh_of(pod));
         let address = pod.status.as_ref()?.pod_ip.clone()?;
         let state = if is_ready(pod) { "Ready" } else { "NotReady" };
         let mut inbounds: BTreeMap<i32, Value> = BTreeMap::new();
         let is_ending = pod.metadata.deletion_timestamp.is_some();
-        // Handle the Services that select the Pod now before those that may select it later, because the first Service for a port decides
-        // its protocol.
         let soon = services.iter().filter(|service| services::may_switch_to(service, pod));
         for service in services.iter().filter(|service| selects(service, pod)).chain(soon) {
             let is_called_early =
                 selects(service, pod) && service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) == Some(true);
             for port in ports(service) {
                 let Some((number, name)) = target(pod, port) else { continue };
+                let protocol = protocols.get(&number).map_or(TCP, |(protocol, _)| protocol);
                 let inbound = inbounds
                     .entry(number)
-                    .or_insert_with(|| json!({"port": number, "name": name, "protocol": protocol(service, port), "state": state}));
+                    .or_insert_with(|| json!({"port": number, "name": name, "protocol": protocol, "state": state}));
                 // Honour `publishNotReadyAddresses`. For example, the members of a database cluster call each other before they are ready.
                 if is_called_early && !is_ending {
                     inbound["state"] = "Ready".into();
@@ -294,8 +329,16 @@ impl Cluster {
             "address": address,
             "transparentProxying": {"redirectPortOutbound": OUTBOUND, "ipFamilyMode": if address.contains(':') { "DualStack" } else { "IPv4" }},
         });
-        if let Some(Ok(backends)) = reachable_backends(pod) {
-            networking["transparentProxying"]["reachableBackends"] = json!(backends);
+        let key = ResourceKey::new(Kind::Dataplane, mesh, &format!("{name}.{namespace}")).ok()?;
+        let last_valid = || {
+            view.get(&key)?
+                .spec
+                .value()
+                .pointer("/networking/transparentProxying/reachableBackends")
+                .cloned()
+        };
+        if let Some(backends) = reachable_backends(pod).and_then(|read| read.map_or_else(|_| last_valid(), |list| Some(json!(list)))) {
+            networking["transparentProxying"]["reachableBackends"] = backends;
         }
         if is_gateway(pod) && pod.annotations().contains_key(inject::PROXY_ALONE) {
             networking = json!({"address": address, "gateway": {"type": "DELEGATED"}});
@@ -305,7 +348,6 @@ impl Cluster {
             networking["inbound"] = inbounds.into_values().collect();
             networking["transparentProxying"]["redirectPortInbound"] = INBOUND.into();
         }
-        let key = ResourceKey::new(Kind::Dataplane, mesh, &format!("{name}.{namespace}")).ok()?;
         let mut spec = match (Kind::Dataplane.descriptor().canonical)(json!({"networking": networking})) {
             Ok(spec) => spec,
             Err(found) => return Some(Err((key, found.to_string()))),
@@ -327,29 +369,38 @@ impl Cluster {
     }
 
     /// Builds the MeshZoneAddress that tells other zones the address of this zone's ingresses. Returns `None` unless an ingress is ready.
-    fn zone_address(&self, service: &Service, place: &Installation) -> Option<Put> {
+    fn zone_address(&self, service: &Service, place: &Installation) -> Option<Translation> {
         let (namespace, name) = (service.namespace()?, service.name_any());
         let mut pods = of_namespace(&self.pods, &namespace).filter(|pod| selects(service, pod));
         if !pods.any(is_ready) {
             return None;
         }
+        let mesh = service.labels().get(MESH).map_or("default", String::as_str);
+        let key = ResourceKey::new(Kind::MeshZoneAddress, mesh, &format!("{name}.{namespace}")).ok()?;
         let given = service.annotations().get(ADDRESS).and_then(|given| given.rsplit_once(':'));
         let (address, port) = match given {
-            Some((host, port)) => (host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?),
+            Some((host, port)) => match port.parse() {
+                Ok(port) => (host.trim_matches(['[', ']']).to_owned(), port),
+                Err(_) => return Some(Err((key, format!("annotation {ADDRESS} of Service {name} must be host:port")))),
+            },
             None => {
                 let balancer = service.status.as_ref()?.load_balancer.as_ref()?.ingress.as_ref()?.first()?;
                 (balancer.hostname.clone().or(balancer.ip.clone())?, ports(service).next()?.port)
             }
         };
-        let mesh = service.labels().get(MESH).map_or("default", String::as_str);
-        Some(Put {
-            key: ResourceKey::new(Kind::MeshZoneAddress, mesh, &format!("{name}.{namespace}")).ok()?,
-            labels: labels_of(Kind::MeshZoneAddress, mesh, &name, &namespace, &Labels::new(), &[], place),
-            spec: (Kind::MeshZoneAddress.descriptor().canonical)(json!({"address": address, "port": port})).ok()?,
-            status: None,
-            owner: ResourceKey::mesh_itself(mesh).ok(),
-            expect: Expect::Any,
-        })
+        Some(
+            match (Kind::MeshZoneAddress.descriptor().canonical)(json!({"address": address, "port": port})) {
+                Ok(spec) => Ok(Put {
+                    key,
+                    labels: labels_of(Kind::MeshZoneAddress, mesh, &name, &namespace, &Labels::new(), &[], place),
+                    spec,
+                    status: None,
+                    owner: ResourceKey::mesh_itself(mesh).ok(),
+                    expect: Expect::Any,
+                }),
+                Err(found) => Err((key, found.to_string())),
+            },
+        )
     }
 }
 
@@ -392,36 +443,35 @@ fn is_ready(pod: &Pod) -> bool {
 }
 
 /// Starts the task that keeps Dataplanes and MeshServices in step with Pods and Services.
-pub(super) fn start(client: &Client, place: Installation, addresses: &[String], host: &Host) {
+pub(super) fn start(client: &Client, access: &Access, place: Installation, addresses: &[String], host: &Host) {
     let (to, heard) = mpsc::channel(1024);
     let pods = Watch::<Pod> {
         what: "Pod".into(),
         api: Api::all(client.clone()),
         labels: Some(MESH.into()),
         name: None,
-        may_be_missing: false,
+        access: access.clone(),
     };
     let services = Watch::<Service> {
         what: "Service".into(),
         api: Api::all(client.clone()),
         labels: None,
         name: None,
-        may_be_missing: false,
+        access: access.clone(),
     };
     let nodes = Watch::<PartialObjectMeta<Node>> {
         what: "Node".into(),
         api: Api::all(client.clone()),
         labels: None,
         name: None,
-        // The RBAC role of an older Helm chart does not let this program read nodes.
-        may_be_missing: true,
+        access: access.clone(),
     };
     let exports = Watch::<DynamicObject> {
         what: "ServiceExport".into(),
         api: Api::all_with(client.clone(), &export::api_resource("ServiceExport")),
         labels: None,
         name: None,
-        may_be_missing: true,
+        access: access.clone(),
     };
     let (also, of_nodes, of_exports) = (to.clone(), to.clone(), to.clone());
     host.tasks.spawn("kubernetes-exports", OnExit::Ignore, |cancel| {

@@ -25,7 +25,7 @@ use super::{
         self, Grants, OWNER, Services, TranslatedRoute,
         rules::{GRPC_ROUTE, HTTP_ROUTE},
     },
-    watch::{Update, Watch},
+    watch::{Access, Update, Watch},
 };
 
 /// HTTP status of a write that failed because the object changed after it was read. The next pass handles that change.
@@ -103,7 +103,7 @@ impl Gateway {
 }
 
 /// Starts to watch the cluster's HTTPRoutes and GRPCRoutes, and to apply them to the mesh.
-pub(super) fn start(client: &Client, place: Installation, host: &Host) {
+pub(super) fn start(client: &Client, access: &Access, place: Installation, host: &Host) {
     let (to, heard) = mpsc::channel(256);
     let follow = |task: &'static str, resource: ApiResource, tell: fn(Update<DynamicObject>) -> WatchEvent| {
         let watch = Watch::<DynamicObject> {
@@ -111,7 +111,7 @@ pub(super) fn start(client: &Client, place: Installation, host: &Host) {
             api: Api::all_with(client.clone(), &resource),
             labels: None,
             name: None,
-            may_be_missing: true,
+            access: access.clone(),
         };
         let to = to.clone();
         host.tasks.spawn(task, OnExit::Ignore, move |cancel| watch.run(to, tell, cancel));

@@ -26,6 +26,8 @@ use super::{
 
 /// Annotation of a Service with the protocol of a port that has no `appProtocol`: `<port>.service.kuma.io/protocol`.
 const PROTOCOL: &str = ".service.kuma.io/protocol";
+/// The protocol of a port that the mesh forwards without reading it.
+pub(super) const TCP: &str = "tcp";
 /// A Service with this annotation stays out of the mesh.
 const IGNORE: &str = "kuma.io/ignore";
 /// Labels of a MeshService that name its Service and, for a headless Service, its Pod. The mesh's host names are built from these labels.
@@ -34,6 +36,9 @@ const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 /// Pod labels that identify the release (version) of an application. Argo Rollouts sets `rollouts-pod-template-hash`.
 const RELEASE: [&str; 3] = ["rollouts-pod-template-hash", "version", "app.kubernetes.io/version"];
+
+/// A generated resource, or its key and the reason why it is invalid.
+pub(super) type Translation = Result<Put, (ResourceKey, String)>;
 
 pub(super) fn is_of_mesh(service: &Service) -> bool {
     let spec = service.spec.as_ref();
@@ -74,15 +79,16 @@ fn is_tcp(protocol: Option<&str>) -> bool {
     matches!(protocol, None | Some("TCP" | ""))
 }
 
-/// Returns a port's protocol, ignoring case. An unknown protocol is TCP, as in Kuma (`ProtocolTagFor`, `controllers/inbound_converter.go`).
-pub(super) fn protocol(service: &Service, port: &ServicePort) -> &'static str {
+/// Returns the protocol that a Service names for a port, ignoring case. An unknown protocol is TCP, as in Kuma (`ProtocolTagFor`,
+/// `controllers/inbound_converter.go`).
+pub(super) fn named_protocol(service: &Service, port: &ServicePort) -> Option<&'static str> {
     let known = |said: &str| match said.to_ascii_lowercase().as_str() {
         "kubernetes.io/h2c" => Some("http2"),
         said => PROTOCOLS.into_iter().find(|protocol| *protocol == said),
     };
-    let annotated = || service.annotations().get(&format!("{}{PROTOCOL}", port.port));
-    let said = port.app_protocol.as_deref().and_then(known);
-    said.or_else(|| known(annotated()?)).unwrap_or("tcp")
+    let annotated = service.annotations().get(&format!("{}{PROTOCOL}", port.port));
+    let named = || port.app_protocol.iter().chain(annotated).filter(|said| !said.is_empty());
+    named().find_map(|said| known(said)).or_else(|| named().next().map(|_| TCP))
 }
 
 /// Returns the TCP ports that a Pod's containers declare, with those of native sidecars last. Kubernetes searches a named port in this order
@@ -156,8 +162,9 @@ pub(super) fn problems(service: &Service) -> Vec<String> {
 }
 
 /// Builds the MeshServices of a Service. The MeshService is created when the Service first selects a Pod with a sidecar, and it stays when
-/// the Pods are gone. A multi-zone Service gets its MeshService even without a Pod.
-pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installation) -> Vec<Put> {
+/// the Pods are gone. A multi-zone Service gets its MeshService even without a Pod. If the Pods are in several meshes, the oldest Pod
+/// decides the mesh.
+pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &Installation) -> Vec<Translation> {
     let behind = || pods.iter().copied().filter(|pod| selects(service, pod) && !is_gateway(pod));
     let spec = service.spec.as_ref();
     let address = match spec.and_then(|spec| spec.cluster_ip.as_deref()).unwrap_or_default() {
@@ -170,7 +177,7 @@ pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &
     let full = format!("{name}.{}", service.namespace().unwrap_or_default());
     let known = || view.list(Kind::MeshService).find(|r| r.name() == full && is_ours(r, place));
     let mesh = behind()
-        .next()
+        .min_by_key(|pod| (pod.creation_timestamp().map(|time| time.0), mesh_of(pod)))
         .map(|pod| mesh_of(pod).to_owned())
         .or_else(|| Some(known()?.key.mesh().to_owned()))
         .or_else(|| joins_zones(service).then(|| service.labels().get(MESH).map_or("default", String::as_str).to_owned()));
@@ -202,7 +209,7 @@ pub(super) fn of_service(service: &Service, pods: &[&Pod], view: &View, place: &
 
 /// Builds the MeshService for one Pod of a headless Service, with the Pod's IP as its address. The MeshService has the Service's ports and
 /// also the containers' ports, because clients can reach both without a mesh.
-fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) -> Option<Put> {
+fn of_headless(service: &Service, pod: &Pod, view: &View, place: &Installation) -> Option<Translation> {
     let (service_name, pod_name, namespace) = (service.name_any(), pod.name_any(), service.namespace()?);
     let address = pod.status.as_ref()?.pod_ip.clone()?;
     let mut offered: Vec<Value> = Vec::new();
@@ -261,7 +268,7 @@ fn wanted_target(port: &ServicePort) -> Value {
 
 fn shown(service: &Service, port: &ServicePort, number: i32, target: Value) -> Value {
     let name = port.name.clone().unwrap_or_else(|| port.port.to_string());
-    json!({"name": name, "port": number, "targetPort": target, "appProtocol": protocol(service, port)})
+    json!({"name": name, "port": number, "targetPort": target, "appProtocol": named_protocol(service, port).unwrap_or(TCP)})
 }
 
 /// The parts of a MeshService that is generated from a Service.
@@ -278,7 +285,7 @@ struct ServiceParts<'a> {
 }
 
 impl ServiceParts<'_> {
-    fn put(self, view: &View, place: &Installation) -> Option<Put> {
+    fn put(self, view: &View, place: &Installation) -> Option<Translation> {
         let namespace = self.service.namespace()?;
         let key = ResourceKey::new(Kind::MeshService, self.mesh, &format!("{}.{namespace}", self.name)).ok()?;
         let before = view.get(&key);
@@ -290,14 +297,18 @@ impl ServiceParts<'_> {
         let service = self.service.name_any();
         let mut more = vec![(NAME, service.as_str())];
         more.extend(self.more.iter().map(|(key, value)| (*key, value.as_str())));
-        Some(Put {
+        let spec = match (Kind::MeshService.descriptor().canonical)(spec) {
+            Ok(spec) => spec,
+            Err(found) => return Some(Err((key, found.to_string()))),
+        };
+        Some(Ok(Put {
             labels: labels_of(Kind::MeshService, self.mesh, self.name, &namespace, &self.labels, &more, place),
-            spec: (Kind::MeshService.descriptor().canonical)(spec).ok()?,
+            spec,
             status: serde_json::to_value(status).ok(),
             owner: ResourceKey::mesh_itself(self.mesh).ok(),
             expect: Expect::Any,
             key,
-        })
+        }))
     }
 }
 
@@ -320,6 +331,7 @@ mod tests {
             serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
         };
         let made = of_service(&service("10.96.0.9"), &[], State::default().view(), &place);
+        let made = Vec::from_iter(made.into_iter().map(Result::unwrap));
         let label = |key: &str| made[0].labels[key].as_str();
         assert_eq!((label(MULTI_ZONE_NAMESPACE), label(TRAFFIC_DISTRIBUTION)), ("shop", "PreferClose"));
         assert_eq!(problems(&service("10.96.0.9")).len(), 1);
@@ -364,6 +376,7 @@ mod tests {
         };
         let (first, second) = (pod("db-0", "10.0.0.7"), pod(&"d".repeat(63), "10.0.0.8"));
         let made = of_service(&service, &[&first, &second], State::default().view(), &place);
+        let made = Vec::from_iter(made.into_iter().map(Result::unwrap));
         let joins = made.iter().map(|put| put.labels.contains_key(MULTI_ZONE));
         assert_eq!(Vec::from_iter(joins), [false, false, true], "the last one is the whole Service");
         assert_eq!((made[2].key.name(), made[2].labels[WHOLE_HEADLESS].as_str()), ("db.shop", "true"));

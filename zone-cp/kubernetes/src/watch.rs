@@ -1,5 +1,12 @@
 //! Runs kube's watcher for one kind, and turns its events into whole lists and single changes.
+//!
+//! Invariant: a failed list is never passed on as an empty one. The receiver keeps its last list, or waits for the first, and the failure
+//! is reported. An API server answers 403 while it loads its RBAC objects (<https://github.com/kubernetes/kubernetes/issues/121635>). Only
+//! a CRD that is gone, and a kind that an older chart has never granted, are empty ([`access`]).
+//!
 //! Source: <https://docs.rs/kube-runtime/5.3.0/kube_runtime/watcher/fn.watcher.html>.
+
+mod access;
 
 use std::{fmt::Debug, mem, time::Duration};
 
@@ -14,6 +21,8 @@ use tokio::sync::mpsc;
 use tracing::{Dispatch, info, instrument::WithSubscriber, warn};
 use ursa_runtime::{Backoff, CancellationToken, error::Chain, lease::Deadline};
 
+pub(super) use self::access::{Access, GRANTED_KINDS};
+
 /// HTTP status for a watch whose `resourceVersion` has expired, which happens after some minutes. The objects must then be listed again.
 const GONE: u16 = 410;
 /// The CRD is not installed.
@@ -23,6 +32,10 @@ const FORBIDDEN: u16 = 403;
 /// A failure that comes this long after the previous failure counts as a new outage. A time limit is needed because kube's watcher does not
 /// report that it has reconnected.
 const RECOVERED: Duration = Duration::from_secs(120);
+/// A failure other than 403 gives an event only after this time, because a new CRD and a broken connection cause short failures.
+const GRACE: Duration = Duration::from_secs(10);
+/// Minimum interval between the events of one watch.
+const REPEAT: Duration = Duration::from_secs(50);
 
 /// A change of the watched objects.
 #[derive(Debug)]
@@ -37,21 +50,20 @@ pub(super) enum Update<K> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Availability {
     Served,
-    /// The CRD is not installed, or the account may not read the kind. Its list is empty.
+    /// The CRD is not installed, or the chart is too old to grant the kind. Its list is empty.
     Missing,
 }
 
 /// Lists and watches one kind.
 pub(super) struct Watch<K> {
-    /// Name of the objects in log lines.
+    /// The name of the kind.
     pub(super) what: String,
     pub(super) api: Api<K>,
     /// Label selector. If set, only the matching objects are watched.
     pub(super) labels: Option<String>,
     /// If set, only the object with this name is watched.
     pub(super) name: Option<String>,
-    /// Treat a missing CRD or a missing permission as an empty list.
-    pub(super) may_be_missing: bool,
+    pub(super) access: Access,
 }
 
 impl<K> Watch<K>
@@ -82,8 +94,8 @@ where
             ..Config::default()
         };
         let start = || watcher(self.api.clone(), config.clone()).boxed();
-        let (mut events, mut listed, mut is_missing) = (start(), Vec::new(), false);
-        let mut retries = Retries::new(&self.what);
+        let (mut events, mut listed, mut availability) = (start(), Vec::new(), None);
+        let mut retries = Retries::new(&self.what, &self.access);
         // Disable the logging of kube's watcher, which would log a missing permission again at every retry.
         while let Some(event) = events.next().with_subscriber(Dispatch::none()).await {
             let update = match event {
@@ -96,7 +108,7 @@ where
                     continue;
                 }
                 Ok(Event::InitDone) => {
-                    is_missing = false;
+                    availability = Some(Availability::Served);
                     Update::Listed(mem::take(&mut listed), Availability::Served)
                 }
                 Ok(Event::Apply(object)) => Update::Applied(Box::new(object)),
@@ -104,15 +116,15 @@ where
                 Err(error) => {
                     let is_list = matches!(error, Error::InitialListFailed(_));
                     match status(&error) {
-                        // Restart the watcher. For some of these errors, it would otherwise retry forever with the same `resourceVersion`.
-                        Some(status) if !is_list && (status.code == GONE || self.is_missing(status)) => {
+                        // List again. The watcher would otherwise retry forever with the same `resourceVersion`.
+                        Some(status) if !is_list && (status.code == GONE || status.code == MISSING && access::is_optional(&self.what)) => {
                             events = start();
                             if status.code == GONE {
                                 continue;
                             }
                         }
-                        Some(status) if self.is_missing(status) => {
-                            if !mem::replace(&mut is_missing, true) {
+                        Some(status) if is_list && self.is_missing(status, availability).await => {
+                            if availability.replace(Availability::Missing) != Some(Availability::Missing) {
                                 self.warn_if_forbidden(status);
                                 let _ = to.send(tell(Update::Listed(Vec::new(), Availability::Missing))).await;
                             }
@@ -128,8 +140,31 @@ where
         }
     }
 
-    fn is_missing(&self, status: &Status) -> bool {
-        self.may_be_missing && matches!(status.code, MISSING | FORBIDDEN)
+    /// Whether the refusal of a list proves that the kind has no objects for this zone. `before` is the result of the last list.
+    async fn is_missing(&self, status: &Status, before: Option<Availability>) -> bool {
+        let was_served = before == Some(Availability::Served);
+        match status.code {
+            MISSING => access::is_optional(&self.what) && (!was_served || self.is_discovered().await == Some(false)),
+            FORBIDDEN => !was_served && self.access.may_lack_permission(&self.what),
+            _ => false,
+        }
+    }
+
+    /// Asks the API server's discovery whether it has this cluster-wide kind, because a load balancer can answer 404 too. Returns `None`
+    /// if that is unknown. Source: <https://kubernetes.io/docs/concepts/overview/kubernetes-api/#discovery-api>.
+    async fn is_discovered(&self) -> Option<bool> {
+        let (version, plural) = self.api.resource_url().strip_prefix("/apis/")?.rsplit_once('/')?;
+        let client = self.api.clone().into_client();
+        let groups = client.list_api_groups().await.ok()?.groups;
+        if !groups
+            .iter()
+            .flat_map(|group| &group.versions)
+            .any(|known| known.group_version == version)
+        {
+            return Some(false);
+        }
+        let resources = client.list_api_group_resources(version).await.ok()?.resources;
+        Some(resources.iter().any(|resource| resource.name == plural))
     }
 
     fn warn_if_forbidden(&self, status: &Status) {
@@ -154,18 +189,23 @@ fn status(error: &Error) -> Option<&Status> {
     }
 }
 
-/// The backoff for the retries of one watch. It logs each cause of failure only once.
+/// The backoff for the retries of one watch. It logs each cause of failure only once, and repeats an event while an outage lasts.
 struct Retries<'a> {
     what: &'a str,
+    access: &'a Access,
     backoff: Backoff,
+    /// The time from which a failure of the current outage gives an event.
+    next_event: Deadline,
     /// The message of the last failure, and the time after which a further failure counts as a new outage.
     last: Option<(String, Deadline)>,
 }
 
 impl<'a> Retries<'a> {
-    fn new(what: &'a str) -> Self {
+    fn new(what: &'a str, access: &'a Access) -> Self {
         Self {
             what,
+            access,
+            next_event: Deadline::after(GRACE),
             backoff: Backoff::new(Duration::from_millis(200), Duration::from_secs(10)),
             last: None,
         }
@@ -184,6 +224,15 @@ impl<'a> Retries<'a> {
                 "objects of the cluster cannot be read: trying again"
             );
         }
+        let is_forbidden = status(error).is_some_and(|status| status.code == FORBIDDEN);
+        if self.last.is_none() {
+            self.next_event = Deadline::after(if is_forbidden { Duration::ZERO } else { GRACE });
+        }
+        if self.next_event.has_passed() {
+            self.next_event.renew(REPEAT);
+            let why = status(error).map_or(&why, |status| &status.message);
+            self.access.report(self.what, why, is_forbidden);
+        }
         self.last = Some((why, Deadline::after(RECOVERED)));
     }
 
@@ -201,9 +250,14 @@ pub(super) mod tests {
 
     use http_body_util::Full;
     use hyper::{Request, Response, body::Bytes};
-    use k8s_openapi::api::core::v1::ConfigMap;
-    use kube::{Client, ResourceExt, client::Body};
+    use kube::{
+        Client, ResourceExt,
+        api::{ApiResource, DynamicObject},
+        client::Body,
+        core::GroupVersionKind,
+    };
     use serde_json::{Value, json};
+    use ursa_state::events::Recorder;
 
     use super::*;
 
@@ -246,16 +300,18 @@ pub(super) mod tests {
         (200, format!("{}\n", json!({"type": kind, "object": object})))
     }
 
-    /// Runs a watch against a mock API server that sends the responses in `answers`, and checks that the first updates equal `expected`.
-    async fn check(may_be_missing: bool, answers: Vec<(u16, String)>, expected: &[&str]) {
-        let watch = Watch::<ConfigMap> {
-            what: "ConfigMap".into(),
-            api: Api::namespaced(client(answers), "default"),
+    /// Runs a watch of `kind` against a mock API server that sends the responses in `answers`, and checks that the first updates equal
+    /// `expected`. The chart grants the kinds in `granted`. Returns the messages of the events.
+    async fn check(kind: &str, granted: &str, answers: Vec<(u16, String)>, expected: &[&str]) -> Vec<String> {
+        let (events, mut reports) = Recorder::new();
+        let watch = Watch::<DynamicObject> {
+            what: kind.into(),
+            api: Api::all_with(client(answers), &ApiResource::from_gvk(&GroupVersionKind::gvk("a.io", "v1", kind))),
             labels: None,
             name: None,
-            may_be_missing,
+            access: Access::new(granted, "east", events),
         };
-        let describe = |update: Update<ConfigMap>| match update {
+        let describe = |update: Update<DynamicObject>| match update {
             Update::Listed(_, Availability::Missing) => "missing".to_owned(),
             Update::Listed(all, Availability::Served) => format!("listed {}", String::from_iter(all.iter().map(ResourceExt::name_any))),
             Update::Applied(object) => format!("applied {}", object.name_any()),
@@ -273,6 +329,9 @@ pub(super) mod tests {
             () = deadline.passed() => panic!("an update of {expected:?} does not come"),
             () = read => {}
         }
+        std::iter::from_fn(|| reports.try_recv().ok())
+            .map(|report| report.message)
+            .collect()
     }
 
     #[tokio::test(start_paused = true)]
@@ -285,7 +344,7 @@ pub(super) mod tests {
             refusal(GONE),
             page("c", ""),
         ];
-        check(false, answers, &["listed a", "listed b", "listed c"]).await;
+        check("Pod", "", answers, &["listed a", "listed b", "listed c"]).await;
     }
 
     #[tokio::test(start_paused = true)]
@@ -300,21 +359,74 @@ pub(super) mod tests {
             refusal(503),
             event("DELETED", object("b", "9")),
         ];
-        check(false, answers, &["listed ab", "applied a", "deleted b"]).await;
+        check("Pod", "", answers, &["listed ab", "applied a", "deleted b"]).await;
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_kind_may_come_and_go() {
-        for code in [MISSING, FORBIDDEN] {
-            let answers = vec![
-                refusal(code),
-                refusal(code),
+    async fn a_refused_list_keeps_the_last_one_and_gives_an_event() {
+        for kind in [
+            "Gateway",
+            "HTTPRoute",
+            "ReferenceGrant",
+            "ServiceExport",
+            "Secret",
+            "Service",
+            "Node",
+            "Pod",
+        ] {
+            for code in [FORBIDDEN, 401, 500] {
+                let mut answers = vec![page("a", ""), refusal(code), refusal(GONE)];
+                answers.extend(vec![refusal(code); 40]);
+                answers.push(page("b", ""));
+                let events = check(kind, "", answers, &["listed a", "listed b"]).await;
+                assert!((2..10).contains(&events.len()), "it repeats about once a minute: {events:?}");
+                assert!(events[0].contains(&format!("kind {kind} cannot be read")), "{events:?}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_start_waits_for_a_kind_unless_the_chart_is_too_old_for_it() {
+        let answers = |code| vec![refusal(code), refusal(code), page("a", "")];
+        for (kind, granted) in [("HTTPRoute", "Node HTTPRoute"), ("Gateway", ""), ("Secret", "")] {
+            assert_eq!(check(kind, granted, answers(FORBIDDEN), &["listed a"]).await.len(), 1);
+        }
+        assert_eq!(
+            check("HTTPRoute", "Node", answers(FORBIDDEN), &["missing", "listed a"]).await,
+            [""; 0]
+        );
+        assert_eq!(check("Service", "", answers(MISSING), &["listed a"]).await, [""; 0], "it was short");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_kind_is_gone_only_if_discovery_agrees() {
+        let version = json!({"groupVersion": "a.io/v1", "version": "v1"});
+        let group = (200, json!({"groups": [{"name": "a.io", "versions": [version]}]}).to_string());
+        let resources = |name: &str| {
+            let resource = json!({"name": name, "kind": "", "singularName": "", "namespaced": true, "verbs": []});
+            (200, json!({"groupVersion": "a.io/v1", "resources": [resource]}).to_string())
+        };
+        let (gone, kept) = (["missing", "listed a", "missing", "listed b"], ["missing", "listed a", "listed b"]);
+        for (discovery, expected) in [
+            (vec![(200, json!({"groups": []}).to_string())], &gone[..]),
+            (vec![group.clone(), resources("gateways")], &gone),
+            (vec![group, resources("httproutes")], &kept),
+            (vec![refusal(MISSING)], &kept),
+        ] {
+            let before = vec![
+                refusal(MISSING),
+                refusal(MISSING),
                 page("a", ""),
-                refusal(code),
-                refusal(code),
-                page("b", ""),
+                refusal(MISSING),
+                refusal(MISSING),
             ];
-            check(true, answers, &["missing", "listed a", "missing", "listed b"]).await;
+            check(
+                "HTTPRoute",
+                "HTTPRoute",
+                [before, discovery, vec![page("b", "")]].concat(),
+                expected,
+            )
+            .await;
         }
     }
 }

@@ -34,7 +34,10 @@ use ursa_runtime::{
 };
 use ursa_state::events::{Reason, Recorder, Report, Subject};
 
-use super::{MANAGER, admission, watch::Watch};
+use super::{
+    MANAGER, admission,
+    watch::{Access, Watch},
+};
 use crate::Config;
 
 /// Interval of the periodic check. A watch is not enough: older charts do not permit one, and an open watch does not notice a lost permission.
@@ -132,7 +135,7 @@ impl Reconciler {
             api: self.api.clone(),
             labels: None,
             name: Some(self.name.clone()),
-            may_be_missing: true,
+            access: Access::default(),
         };
         // Use watch events only to trigger a check. The watch cannot distinguish a deleted webhook configuration from one that this Pod has
         // no permission to list.

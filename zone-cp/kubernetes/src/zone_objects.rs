@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use ursa_backend::{Backend, Freshness};
 use ursa_model::{Kind, ResourceKey};
 use ursa_plane::{Host, Plane};
+use ursa_rest::StoredWarnings;
 use ursa_runtime::{Backoff, CancellationToken, heartbeat, tasks::OnExit};
 use ursa_state::Catalog;
 
@@ -22,10 +23,19 @@ use super::{
 const RESYNC: Duration = Duration::from_secs(60);
 
 /// Returns the status that says whether the zone applies an object. Returns `None` if another task writes its status.
-fn judge(kind: Kind, object: &DynamicObject, catalog: &Catalog, place: &Installation) -> Option<Progress> {
+fn judge(kind: Kind, object: &DynamicObject, catalog: &Catalog, place: &Installation, warnings: &mut StoredWarnings) -> Option<Progress> {
     let put = match objects::read(kind, object, place) {
+        Ok(Some(read)) if !read.defects.is_empty() => {
+            return Some(Progress::Stalled(
+                "Invalid",
+                format!("It does not replace a valid version: {}", read.defects),
+            ));
+        }
         Ok(read) => read?.put,
-        Err(found) => return Some(Progress::Stalled("Invalid", format!("It is not applied: {found}"))),
+        Err(found) => {
+            let message = format!("It is not applied, and its last valid version stays, if it had one: {found}");
+            return Some(Progress::Stalled("Invalid", message));
+        }
     };
     let mesh = put.key.mesh();
     if ResourceKey::mesh_itself(mesh).is_ok_and(|key| catalog.get(&key).is_none()) {
@@ -39,7 +49,7 @@ fn judge(kind: Kind, object: &DynamicObject, catalog: &Catalog, place: &Installa
         Some(_) if kind == Kind::MeshIdentity => None,
         Some(stored) => Some(Progress::Ready {
             message: format!("Zone {} applies it", place.zone),
-            warnings: ursa_rest::warnings_of(stored, catalog),
+            warnings: warnings.of(stored, catalog),
             missing_in: None,
         }),
         None => Some(Progress::Reconciling(
@@ -70,12 +80,12 @@ fn run(
         loop {
             let all = user_objects.borrow_and_update().clone();
             let catalog = plane.catalog(Freshness::Stale).await;
-            let mut is_done = catalog.is_ok();
+            let (mut is_done, mut warnings) = (catalog.is_ok(), StoredWarnings::default());
             for (kind, object) in all.iter().filter(|(_, object)| is_resync || !has_settled(object)) {
                 // Skip an object whose `status` does not have the format of `Progress`. Either the object's CRD is outdated, or its kind
                 // uses `status` for the resource's own data.
                 let judged = catalog.as_ref().ok().filter(|_| objects::is_progress(&object.data["status"]));
-                let Some(progress) = judged.and_then(|catalog| judge(kind, object, catalog, &place)) else {
+                let Some(progress) = judged.and_then(|catalog| judge(kind, object, catalog, &place, &mut warnings)) else {
                     continue;
                 };
                 let Some(is_written) = cancel

@@ -25,6 +25,8 @@ metadata:
 data:
   config.yaml: |
     {{- include "settings" . | nindent 4 }}
+  # rbac.yaml grants these kinds, and older charts did not. The control plane waits for their lists: zone-cp/kubernetes/src/watch/access.rs.
+  granted-kinds: Node HTTPRoute GRPCRoute ReferenceGrant ServiceExport ServiceImport MutatingWebhookConfiguration ValidatingWebhookConfiguration
 ---
 apiVersion: apps/v1
 kind: Deployment

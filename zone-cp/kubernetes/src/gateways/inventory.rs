@@ -18,7 +18,7 @@ use ursa_runtime::tasks::OnExit;
 use super::{ALL_NAMESPACES, OWNER};
 use crate::{
     gateway_api::GATEWAY_API,
-    watch::{Availability, Update, Watch},
+    watch::{Access, Availability, Update, Watch},
 };
 
 /// Label selectors for the EndpointSlices of Services that are headless or have no selector. The slices of other Services are not needed, and change
@@ -87,13 +87,15 @@ type Objects = BTreeMap<(String, String), DynamicObject>;
 pub(super) struct Inventory {
     /// The type and the objects of each watch. The objects are `None` until the first list arrives.
     watches: Vec<(Type, Option<Objects>)>,
+    /// The namespace of each watch that is limited to one, by the index of the watch.
+    namespaces: BTreeMap<usize, String>,
     /// The object types that the API server does not provide.
     missing: BTreeSet<Type>,
 }
 
 impl Inventory {
     /// Starts the watches. Secrets and Deployments are read only in `namespaces`.
-    pub(super) fn follow(client: &Client, namespaces: &[String], to: &mpsc::Sender<InventoryUpdate>, host: &Host) -> Self {
+    pub(super) fn follow(client: &Client, access: &Access, namespaces: &[String], to: &mpsc::Sender<InventoryUpdate>, host: &Host) -> Self {
         let everywhere = [Type::Class, Type::Gateway, Type::Grant, Type::Namespace, Type::Service]
             .into_iter()
             .chain(Type::ROUTES);
@@ -115,7 +117,7 @@ impl Inventory {
                 },
                 labels: labels.map(str::to_owned),
                 name: None,
-                may_be_missing: true,
+                access: access.clone(),
             };
             let to = to.clone();
             host.tasks.spawn("gateways-watch", OnExit::Ignore, move |cancel| {
@@ -123,6 +125,10 @@ impl Inventory {
             });
         }
         Self {
+            namespaces: (0..)
+                .zip(&watches)
+                .filter_map(|(number, (_, namespace, _))| Some((number, namespace.cloned()?)))
+                .collect(),
             watches: watches.into_iter().map(|(kind, ..)| (kind, None)).collect(),
             missing: BTreeSet::new(),
         }
@@ -157,14 +163,22 @@ impl Inventory {
         }
     }
 
-    /// Whether the cluster lacks a kind in the version that Ursa reads, or does not let the zone read it.
+    /// Whether the cluster lacks a kind in the version that Ursa reads, or the chart is too old to grant it.
     pub(super) fn lacks(&self, kind: Type) -> bool {
         self.missing.contains(&kind)
     }
 
-    /// Whether every watch has received its first list. Until then, objects that are not loaded yet would look deleted.
+    /// Whether every watch that matters has received its first list. Until then, objects that are not loaded yet would look deleted.
+    ///
+    /// The Secrets and Deployments of a namespace matter only if it has a Gateway or a ReferenceGrant. So a deleted namespace, whose
+    /// RoleBinding is gone too, does not stop the Gateways of the others.
     pub(super) fn is_complete(&self) -> bool {
-        self.watches.iter().all(|(_, objects)| objects.is_some())
+        let is_unused = |namespace: &String| {
+            let mut users = self.all(Type::Gateway).chain(self.all(Type::Grant));
+            users.all(|object| object.metadata.namespace.as_ref() != Some(namespace))
+        };
+        let mut watches = self.watches.iter().enumerate();
+        watches.all(|(number, (_, objects))| objects.is_some() || self.namespaces.get(&number).is_some_and(is_unused))
     }
 
     fn of(&self, kind: Type) -> impl Iterator<Item = &Objects> {
@@ -194,7 +208,7 @@ impl Inventory {
     pub(super) fn with(objects: Vec<(Type, DynamicObject)>) -> Self {
         let mut inventory = Self {
             watches: objects.iter().map(|(kind, _)| (*kind, None)).collect(),
-            missing: BTreeSet::new(),
+            ..Self::default()
         };
         for (number, (_, object)) in objects.into_iter().enumerate() {
             inventory.take((number, Update::Applied(Box::new(object))));
@@ -217,4 +231,20 @@ fn kept(kind: Type, mut object: DynamicObject) -> Option<DynamicObject> {
         object.metadata.annotations = None;
     }
     Some(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_secrets_of_a_namespace_in_use_are_waited_for() {
+        let gateway = DynamicObject::new("edge", &Type::Gateway.resource()).within("shop");
+        for (namespace, is_complete) in [(Some("deleted"), true), (Some("shop"), false), (None, false)] {
+            let mut inventory = Inventory::with(vec![(Type::Gateway, gateway.clone())]);
+            inventory.watches.push((Type::Secret, None));
+            inventory.namespaces.extend(namespace.map(|namespace| (1, namespace.to_owned())));
+            assert_eq!(inventory.is_complete(), is_complete, "{namespace:?}");
+        }
+    }
 }

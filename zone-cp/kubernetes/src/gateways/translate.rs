@@ -115,14 +115,14 @@ pub(super) fn all<'a>(inventory: &'a Inventory, view: &View, zone: &Zone) -> Tra
                 let settings = Settings::of(object, &spec, inventory, view, zone);
                 gateways.push(Gateway::new(object, settings, spec.listeners, served(object), &context));
             }
-            Some(_) => abandoned.extend(
+            Some(class) if !gateway_api::spec::<ClassSpec>(class).controller_name.is_empty() => abandoned.extend(
                 [Type::Deployment, Type::Service]
                     .into_iter()
                     .filter_map(|kind| Some((kind, made_of(object, inventory, kind)?))),
             ),
-            // Treat a Gateway whose GatewayClass does not exist as not accepted. This happens, for example, while the Helm chart is being
-            // reinstalled.
-            None => unaccepted.push(object),
+            // Treat a Gateway whose GatewayClass does not exist or cannot be read as not accepted. This happens, for example, while the
+            // Helm chart is being reinstalled.
+            _ => unaccepted.push(object),
         }
     }
     let routes = attach_routes(&mut gateways, inventory, &context);

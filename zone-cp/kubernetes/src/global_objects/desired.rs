@@ -117,10 +117,12 @@ impl Desired {
     pub(crate) fn read(kind: Kind, object: &DynamicObject, place: &Installation) -> Result<Self, Violations> {
         objects::check_scope(kind, object, place)?;
         let spec = object.data.get("spec").cloned().unwrap_or_else(|| json!({}));
+        let spec = kind.written(&spec).map_err(in_spec)?.spec;
+        objects::validate(kind, object, &spec).defects.into_result()?;
         Ok(Self {
             key: key(kind, object)?,
             labels: chosen(object.labels()),
-            spec: kind.written(&spec).map_err(in_spec)?.spec,
+            spec,
             rollout: rollout(kind, object)?,
             submission: Submission::of(object),
         })

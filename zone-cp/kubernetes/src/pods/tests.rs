@@ -200,3 +200,105 @@ fn a_pod_lists_what_it_may_call_and_a_wrong_list_leaves_it_in_the_mesh() {
     let wanted = with_list("cart").wanted("shop", State::default().view(), &place());
     assert_eq!((wanted.ops.len(), wanted.wrong.len()), (1, 1));
 }
+
+/// Returns a Service for the port of [`pod`], which was created in this second of one minute.
+fn service_with(name: &str, second: u8, protocol: Option<&str>) -> Service {
+    let mut service = json!(service());
+    service["metadata"] = json!({"name": name, "namespace": "shop", "creationTimestamp": format!("2026-01-01T00:00:{second:02}Z")});
+    service["spec"]["ports"][0]["appProtocol"] = json!(protocol);
+    serde_json::from_value(service).unwrap()
+}
+
+#[test]
+fn the_oldest_service_that_names_a_protocol_decides_whatever_the_names_are() {
+    let (http, tcp) = (Some("http"), Some("tcp"));
+    // The protocol of the first Service, the age and protocol of the second, the resulting protocols of the port and of both
+    // MeshServices, and which Service gets an event.
+    let cases = [
+        (http, (2, None), ["http", "http", "tcp"], None),
+        (None, (2, http), ["http", "tcp", "http"], None),
+        (http, (2, tcp), ["http", "http", "tcp"], Some(1)),
+        (http, (2, Some("grpc")), ["http", "http", "grpc"], Some(1)),
+        (Some("redis"), (2, http), ["tcp", "tcp", "tcp"], Some(1)),
+        (tcp, (1, http), ["http", "tcp", "http"], Some(0)),
+    ];
+    for (first, (second_at, second), expected, refused) in cases {
+        for names in [["admin", "web"], ["web", "admin"]] {
+            let mut cluster = Cluster::default();
+            cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod("web-1", true)))));
+            let services = vec![service_with(names[0], 1, first), service_with(names[1], second_at, second)];
+            cluster.hear(WatchEvent::Services(Update::Listed(services, Availability::Served)));
+            let wanted = cluster.wanted("shop", State::default().view(), &place());
+            let protocol = |name: &str, path: &str| match wanted.ops.iter().find(|op| op.key().name() == format!("{name}.shop")) {
+                Some(Op::Put(put)) => put.spec.pointer(path).and_then(Value::as_str).unwrap().to_owned(),
+                other => panic!("{other:?}"),
+            };
+            let [of_first, of_second] = names.map(|name| protocol(name, "/ports/0/appProtocol"));
+            let found = [protocol("web-1", "/networking/inbound/0/protocol"), of_first, of_second];
+            assert_eq!(found, expected, "{first:?} {second:?} {names:?}");
+            let events = Vec::from_iter(wanted.wrong.iter().map(|(key, (_, why))| (key.name(), why)));
+            match refused {
+                None => assert_eq!(events, []),
+                Some(at) => {
+                    let [(name, why)] = events[..] else { panic!("{events:?}") };
+                    assert!(name.starts_with(names[at]) && why.contains(names[1 - at]), "{name}: {why}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn the_oldest_pod_decides_the_mesh_of_a_service() {
+    for names in [["a", "b"], ["b", "a"]] {
+        let pods = [(names[0], "old", 1), (names[1], "new", 2)].map(|(name, mesh, second)| {
+            let mut pod = pod(name, true);
+            pod.labels_mut().insert(MESH.into(), mesh.into());
+            pod.metadata.creation_timestamp = service_with(name, second, None).metadata.creation_timestamp;
+            pod
+        });
+        let mut cluster = Cluster::default();
+        cluster.hear(WatchEvent::Pods(Update::Listed(pods.into(), Availability::Served)));
+        cluster.hear(WatchEvent::Services(Update::Applied(Box::new(service()))));
+        let ops = cluster.wanted("shop", State::default().view(), &place()).ops;
+        assert_eq!(ops.last().unwrap().key().to_string(), "MeshService/old/web.shop");
+    }
+}
+
+#[test]
+fn a_pod_or_service_that_becomes_invalid_keeps_its_resources() {
+    let place = Installation {
+        namespace: "shop".into(),
+        ..place()
+    };
+    let cluster = |list: &str, address: &str, ports: i32| {
+        let (mut cluster, mut pod, mut service) = (Cluster::default(), pod("web-1", true), service());
+        pod.annotations_mut().insert(reachable::ANNOTATION.into(), list.into());
+        service.labels_mut().insert(ZONE_PROXY.into(), INGRESS.into());
+        service.annotations_mut().insert(ADDRESS.into(), address.into());
+        let ports = (1..=ports).map(|port| serde_json::from_value(json!({"port": port, "targetPort": "http"})).unwrap());
+        service.spec.as_mut().unwrap().ports = Some(ports.collect());
+        cluster.hear(WatchEvent::Pods(Update::Applied(Box::new(pod))));
+        cluster.hear(WatchEvent::Services(Update::Applied(Box::new(service))));
+        cluster
+    };
+    let mut state = State::default();
+    let mut ops = cluster("refs: [{kind: MeshService, name: cart}]", "192.0.2.1:443", 1)
+        .wanted("shop", state.view(), &place)
+        .ops;
+    for op in &mut ops {
+        if let Op::Put(put) = op {
+            put.owner = None;
+        }
+    }
+    assert_eq!(
+        state
+            .apply(1, &Command::Change(Changeset::atomic(RequestId(1), Timestamp(1), ops)))
+            .rejected,
+        None
+    );
+    let wanted = cluster("cart", "192.0.2.1:https", 300).wanted("shop", state.view(), &place);
+    assert_eq!(wanted.ops, []);
+    let stays = wanted.wrong.values().filter(|(_, why)| why.contains("last valid"));
+    assert_eq!(stays.count(), 3, "{wanted:?}");
+}

@@ -28,6 +28,7 @@ fn seen(put: &Put, version: u64) -> ClusterResource {
     ClusterResource {
         put: put.clone(),
         version,
+        defects: ursa_model::Violations::default(),
         address: Address {
             namespace: None,
             name: put.key.name().into(),
