@@ -1,4 +1,4 @@
-//! Checks zones, proxies, services, calls and rollouts, for `GET /_health` and `ursactl check`. A check that does not apply gives no finding.
+//! Checks zones, proxies, services, calls, rollouts and policies, for `GET /_health` and `ursactl check`. A check that does not apply gives no finding.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use ursa_rollout::{
 };
 
 use crate::{
-    Evidence, Finding, Verdict,
+    Evidence, Finding, Verdict, hazards,
     health::{self, DISABLED, Named, State},
     hidden_zones,
     incident::{self, Incident},
@@ -89,7 +89,8 @@ pub fn of(evidence: &Evidence) -> Report {
         ("drains", drains(evidence)),
         ("destinations", destinations(evidence)),
     ];
-    let checks: Vec<Check> = all.into_iter().flat_map(|(name, findings)| Check::all(name, findings)).collect();
+    let all = all.into_iter().chain(hazards::checks(evidence));
+    let checks: Vec<Check> = all.flat_map(|(name, findings)| Check::all(name, findings)).collect();
     Report {
         verdict: checks.iter().map(|check| check.finding.verdict).max().unwrap_or(Verdict::Ok),
         checks,

@@ -5,12 +5,14 @@
 //! catalog, traffic, events ── [`Evidence`] ──> [`incident`]s ──> [`health`] of zones and [`services`] ──> [`check`]
 //!                                                     '──> [`why`] one call works or not
 //! ```
-//! [`inspect`] shows which policies apply to a proxy, and [`suggest`] proposes policies. The types that the API returns can be deserialized.
+//! [`hazards`] finds policies that do not protect what they select. [`inspect`] shows which policies apply to a proxy, and [`suggest`] proposes
+//! policies. The types that the API returns can be deserialized.
 
 pub mod check;
 pub mod connected;
 mod evidence;
 mod finding;
+pub mod hazards;
 pub mod health;
 mod hidden_zones;
 pub mod incident;

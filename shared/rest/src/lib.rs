@@ -68,7 +68,7 @@ pub use error::Error;
 pub use gui::GuiFiles;
 pub use routes::{router, router_with};
 pub use wait::{APPLIED_HEADER, WAIT_HEADER};
-pub use warnings::of_stored as warnings_of;
+pub use warnings::StoredWarnings;
 
 /// The content of `GET /`.
 #[derive(Clone, Debug)]

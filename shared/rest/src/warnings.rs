@@ -1,13 +1,18 @@
 //! Warnings for a PUT whose content is valid, but is probably a mistake or has no effect.
 //!
 //! Examples are secret names that resemble signing keys, unused Dataplane fields, inbounds and outbounds without a listener, and routes without a reachable
-//! backend. Kuma's `Deprecations` warnings are included too; among Ursa's kinds, only MeshService has any.
+//! backend. Kuma's `Deprecations` warnings are included too; among Ursa's kinds, only MeshService has any. The warnings that `ursactl check` shows too
+//! come from [`hazards`].
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 use ursa_backend::validation::token_family;
+use ursa_diagnosis::{
+    Finding,
+    hazards::{self, Survey},
+};
 use ursa_model::{
     Kind, Resource,
     kind::{
@@ -17,13 +22,15 @@ use ursa_model::{
         mesh_service::MeshService,
         zone_insight::ZoneInsight,
     },
+    labels::K8S_NAMESPACE,
     read::ParsedSpec,
     request_rules::{self, Fallback},
     sni::sni,
     validate::Violation,
 };
 use ursa_pki::token::{Family, stored::Purpose};
-use ursa_state::Catalog;
+use ursa_policy::select::Role;
+use ursa_state::{Catalog, Op};
 
 use crate::{error::MAX_VIOLATIONS, gateway_certificates};
 
@@ -31,16 +38,34 @@ mod backends;
 
 /// Warnings about a resource as it will be stored in the catalog.
 pub(crate) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+    let mesh = if resource.kind() == Kind::Mesh {
+        resource.name()
+    } else {
+        resource.mesh()
+    };
+    surveyed(resource, catalog, &Survey::new(catalog, mesh))
+}
+
+/// Warnings about the combined effect of the operations of one write.
+pub(crate) fn of_changes(ops: &[Op], catalog: &Catalog) -> Vec<String> {
+    hazards::of_changes(ops, catalog).iter().map(text).collect()
+}
+
+fn text(finding: &Finding) -> String {
+    format!("{}. {}", finding.message, finding.advice)
+}
+
+fn surveyed(resource: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<String> {
     let mut found = match resource.kind() {
         Kind::MeshService => about_service(resource),
         Kind::Secret | Kind::GlobalSecret => about_secret(resource).into_iter().collect(),
         Kind::Dataplane => about_dataplane(resource),
         Kind::MeshHTTPRoute => backends::about(resource, catalog),
-        Kind::MeshTrafficPermission => backends::about_permission(resource, catalog),
         Kind::Mesh => about_mesh(resource, catalog).into_iter().collect(),
         Kind::MeshGateway => gateway_certificates::warnings(resource, catalog),
         _ => Vec::new(),
     };
+    found.extend(hazards::of(resource, survey).iter().map(text));
     found.extend(about_destinations(resource, catalog));
     found.extend(about_older_zones(resource, catalog));
     found
@@ -94,9 +119,12 @@ fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
         return Vec::new();
     }
     let items = resource.spec.get("to").and_then(Value::as_array).into_iter().flatten();
+    // A producer policy targets only resources of its own namespace.
+    let home = resource.label(K8S_NAMESPACE).filter(|_| Role::of(resource) == Role::Producer);
     let about = |(i, item): (usize, &Value)| {
         let target = TargetRef::deserialize(item.get("targetRef")?).ok()?;
-        let (kind, wanted) = (target.kind.kind()?, target.labels.filter(|labels| !labels.is_empty())?);
+        let (kind, mut wanted) = (target.kind.kind()?, target.labels.filter(|labels| !labels.is_empty())?);
+        wanted.extend(home.map(|home| (K8S_NAMESPACE.to_owned(), home.to_owned())));
         let exists = catalog
             .list_in(kind, resource.mesh())
             .iter()
@@ -107,9 +135,22 @@ fn about_destinations(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     items.enumerate().take(MAX_VIOLATIONS).filter_map(about).collect()
 }
 
-/// Returns the warnings that a stored policy, HostnameGenerator or MeshIdentity would get if it were written again now. Other kinds get
-/// none.
-pub fn of_stored(stored: &Resource, catalog: &Catalog) -> Vec<String> {
+/// Computes the warnings of stored resources. Use one value for all resources of one catalog, so that each Dataplane is read only once.
+#[derive(Default)]
+pub struct StoredWarnings {
+    by_mesh: BTreeMap<String, Survey>,
+}
+
+impl StoredWarnings {
+    /// Returns the warnings that a stored policy, HostnameGenerator or MeshIdentity would get if it were written again now. Other kinds get
+    /// none. Pass the same `catalog` in every call.
+    pub fn of(&mut self, stored: &Resource, catalog: &Catalog) -> Vec<String> {
+        let survey = self.by_mesh.entry(stored.mesh().to_owned());
+        of_stored(stored, catalog, survey.or_insert_with(|| Survey::new(catalog, stored.mesh())))
+    }
+}
+
+fn of_stored(stored: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<String> {
     let kind = stored.kind();
     if kind.descriptor().policy.is_none() && !matches!(kind, Kind::HostnameGenerator | Kind::MeshIdentity) {
         return Vec::new();
@@ -126,13 +167,13 @@ pub fn of_stored(stored: &Resource, catalog: &Catalog) -> Vec<String> {
     });
     of_spec
         .map(|warning| format!("spec.{warning}"))
-        .chain(about(stored, catalog))
+        .chain(surveyed(stored, catalog, survey))
         .collect()
 }
 
-/// Adds the warnings of [`of_stored`] to the resource as a status condition. So every read shows the warnings, until their cause is fixed.
+/// Adds the [`StoredWarnings`] to the resource as a status condition. So every read shows the warnings, until their cause is fixed.
 pub(crate) fn with_condition<'a>(shown: Cow<'a, Resource>, catalog: &Catalog) -> Cow<'a, Resource> {
-    let found = of_stored(&shown, catalog);
+    let found = StoredWarnings::default().of(&shown, catalog);
     if found.is_empty() {
         return shown;
     }

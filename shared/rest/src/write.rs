@@ -190,6 +190,7 @@ async fn try_commit(
         Err(_) if doubt => return Ok(unknown(call, &subject, id).into_response()),
         Err(error) => return Ok(error.into_response()),
     };
+    warnings.extend(crate::warnings::of_changes(&ops, &call.catalog));
     aborts.append_to(&mut ops, &call.catalog);
     warnings.extend(forced.into_iter().chain(aborts.warnings(false)));
     let mut set = Changeset::atomic(id.store, Timestamp::now(), ops);

@@ -26,8 +26,8 @@ use ursa_traffic::{Callee, ledger::Flow};
 use super::{Suggestion, Suggestions, Unused, called, callee, policy};
 use crate::{
     connected::Connections,
-    inspect::selected,
-    why::{MeshState, allows, is_about, member_port, serves_port},
+    inspect::{selected, serves_port},
+    why::{MeshState, allows, is_about, member_port},
 };
 
 /// Maximum proxies per port whose permissions are evaluated. The proxies of one service usually have the same permissions.

@@ -19,6 +19,7 @@ use super::{
     mesh::{Connection, MeshState, listed},
     name,
 };
+use crate::inspect::serves_port;
 
 /// The destination of a call, after it has left the caller's proxy.
 pub(super) struct Target<'a> {
@@ -201,14 +202,6 @@ pub(crate) fn member_port<'a>(service: &'a Parsed<MeshService>, called: &Port) -
         .iter()
         .find(|port| *port == called)
         .or_else(|| ports.iter().find(|port| port.port == called.port))
-}
-
-/// Whether the inbound receives the calls to a service port with this `targetPort`.
-pub(crate) fn serves_port(inbound: &Inbound, target: &TargetPort) -> bool {
-    match target {
-        TargetPort::Number(port) => inbound.port == *port,
-        TargetPort::Name(name) => !name.is_empty() && inbound.name == *name,
-    }
 }
 
 /// Returns the proxies that have a ready inbound for the port, and the finding for this step.

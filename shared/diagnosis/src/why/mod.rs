@@ -19,6 +19,7 @@ mod called;
 mod caller;
 pub mod calls;
 pub mod counters;
+mod guards;
 mod identity;
 mod mesh;
 mod name;
@@ -27,7 +28,7 @@ mod permission;
 pub(crate) mod tests;
 
 pub use call_path::add_loading;
-pub(crate) use called::{member_port, serves_port};
+pub(crate) use called::member_port;
 pub use mesh::MeshState;
 pub(crate) use permission::{allows, is_about};
 

@@ -6,7 +6,6 @@ use ursa_model::{
     Kind,
     kind::{
         caller::SpiffeIdMatchType,
-        common::selected,
         dataplane::Dataplane,
         mesh_tls::{self, Mode},
         mesh_traffic_permission::{Access, RequestPath, RuleConf},
@@ -19,8 +18,10 @@ use ursa_policy::{Matched, Parsed};
 use super::{
     Finding, Step,
     called::{ServingProxy, Target},
+    guards,
     mesh::{MeshState, Security, listed},
 };
+use crate::hazards::Survey;
 
 /// Maximum proxies per service whose rules are evaluated. The proxies of one service usually have the same rules.
 pub(super) const MAX_PROXIES: usize = 20;
@@ -40,11 +41,15 @@ enum Decision {
     Unproven,
     /// The proxy accepts no calls at all, for this reason.
     Closed(String),
+    /// The permissions allow the caller, but a guard refuses every call.
+    Blocked(crate::Finding),
+    /// The permissions allow the caller, and a guard lets its calls pass without checking them.
+    Unchecked(crate::Finding),
 }
 
 impl Decision {
     fn lets_in(&self) -> bool {
-        matches!(self, Self::Allowed(_) | Self::Limited(_) | Self::Everybody)
+        matches!(self, Self::Allowed(_) | Self::Limited(_) | Self::Everybody | Self::Unchecked(_))
     }
 }
 
@@ -114,16 +119,18 @@ pub(super) fn check(
         is_http: target.backend.port.is_http_like(),
         path: url.and_then(|url| url.get(url.find('/')?..)),
     };
-    let decisions = served.iter().take(MAX_PROXIES).map(|served| (served, decide(state, served, call)));
+    let survey = Survey::new(state.catalog, state.mesh);
+    let decisions = served.iter().take(MAX_PROXIES);
+    let decisions = decisions.map(|served| (served, decide(state, &survey, target, served, call)));
     let (inside, outside): (Vec<_>, Vec<_>) = decisions.partition(|(_, decision)| decision.lets_in());
     let Some((first, refusal)) = outside.first() else {
         let (first, decision) = inside.first()?;
         let name = first.proxy.resource.display_name();
-        if let Some(Decision::Limited(limits)) = inside
-            .iter()
-            .map(|(_, decision)| decision)
-            .find(|d| matches!(d, Decision::Limited(_)))
-        {
+        let all = || inside.iter().map(|(_, decision)| decision);
+        if let Some(Decision::Unchecked(gap)) = all().find(|d| matches!(d, Decision::Unchecked(_))) {
+            return Some(Finding::warning(Step::Permission, &gap.message, &gap.advice));
+        }
+        if let Some(Decision::Limited(limits)) = all().find(|d| matches!(d, Decision::Limited(_))) {
             let advice = "Other requests get 403. To check one path, name the service by a URL with that path";
             return Some(Finding::warning(
                 Step::Permission,
@@ -185,7 +192,8 @@ fn refused(
                 target.zone
             ),
         ),
-        Decision::Unlisted | Decision::Allowed(_) | Decision::Limited(_) | Decision::Everybody => Finding {
+        Decision::Blocked(guard) => failed(guard.message.clone(), guard.advice.clone()),
+        Decision::Unlisted | Decision::Allowed(_) | Decision::Limited(_) | Decision::Everybody | Decision::Unchecked(_) => Finding {
             example: Some(a_permission(state, caller, target, by, id)),
             ..failed(
                 format!("No MeshTrafficPermission lets {id} call {}{at}", target.title),
@@ -195,17 +203,32 @@ fn refused(
     }
 }
 
-fn decide(state: &MeshState<'_>, served: &ServingProxy, call: Call<'_>) -> Decision {
+fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &ServingProxy, call: Call<'_>) -> Decision {
     let has_identity = match state.security(&served.proxy) {
         Security::None => false,
         Security::Missing(why) => return Decision::Closed(why),
         Security::Certificate(_) => true,
     };
     let matched = state.picture.matched(&served.proxy);
-    match (has_identity, call.id) {
+    let guards = guards::of(survey, &matched, target, served);
+    let call = Call {
+        is_http: guards.is_http,
+        ..call
+    };
+    let decision = match (has_identity, call.id) {
         (true, "") if !is_permissive(&matched, &served.section) => Decision::Unproven,
-        (true, "") | (false, _) => evaluate(&matched, &served.section, Call { id: "", sni: "", ..call }),
-        (true, _) => evaluate(&matched, &served.section, call),
+        (true, "") | (false, _) => evaluate(&matched, &served.section, Call { id: "", sni: "", ..call }, guards.deciders),
+        (true, _) => evaluate(&matched, &served.section, call, guards.deciders),
+    };
+    match (guards.refusal, guards.gap) {
+        (Some(refusal), _) if decision.lets_in() => Decision::Blocked(refusal),
+        (_, Some(mut gap)) if decision.lets_in() => {
+            if let Decision::Limited(limits) = decision {
+                gap.message += &format!(". Only some requests pass: {limits}");
+            }
+            Decision::Unchecked(gap)
+        }
+        _ => decision,
     }
 }
 
@@ -232,8 +255,8 @@ fn rules<'a>(matched: &'a Matched, section: &str) -> impl Iterator<Item = (&'a S
 }
 
 /// Evaluates the permissions for a call. A caller without a SPIFFE ID needs no allow entry. For such a caller, a deny entry applies only if
-/// it has a condition on the HTTP request, such as a path or method.
-fn evaluate(matched: &Matched, section: &str, call: Call<'_>) -> Decision {
+/// it has a condition on the HTTP request, such as a path or method. `deciders` describes the authorization services that the proxy asks.
+fn evaluate(matched: &Matched, section: &str, call: Call<'_>, deciders: Vec<String>) -> Decision {
     let is_anonymous = call.id.is_empty();
     let mut allowing = is_anonymous.then_some(Decision::Everybody);
     let (mut allowed, mut limits) = (Vec::new(), Vec::new());
@@ -252,11 +275,8 @@ fn evaluate(matched: &Matched, section: &str, call: Call<'_>) -> Decision {
                 Coverage::None => {}
             }
         }
-        if let Some(auth) = conf.external_auth.filter(|_| call.is_http) {
-            let service = selected(auth.backend_ref.kind.as_str(), &auth.backend_ref.labels.unwrap_or_default());
-            limits.push(format!("MeshTrafficPermission {policy} lets {service} decide about each request"));
-        }
     }
+    limits.extend(deciders);
     match allowing {
         Some(decision) if limits.is_empty() => decision,
         Some(_) => Decision::Limited(listed(limits.iter().map(String::as_str))),

@@ -47,7 +47,7 @@ spec:
 ---
 type: Mesh
 name: default
-labels: {ursa.io/offline-zones: withdraw}
+labels: {ursa.io/guards: closed}
 ---
 type: MeshAccessLog
 mesh: default

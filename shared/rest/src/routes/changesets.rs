@@ -326,6 +326,7 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
     }
     if dry_run {
         warnings.extend(ownership::check(&call, &ops)?);
+        warnings.extend(crate::warnings::of_changes(&ops, &call.catalog));
         let changes = preview(&call, ops)?;
         let plan = match shows_plan {
             true => Some(plan::Plan::of(&call, &aborts.at_zones(&call.catalog, changes.clone())).await?),

@@ -12,7 +12,8 @@ use ursa_model::{
 use super::Answer;
 use crate::{
     call::{Call, json},
-    wait, warnings,
+    wait,
+    warnings::StoredWarnings,
 };
 
 pub(super) async fn get(call: Call) -> Answer {
@@ -23,12 +24,13 @@ pub(super) async fn get(call: Call) -> Answer {
     // The owner label alone is not enough: a zone can set it on its own resources, which are then synced to the global. `owner` excludes
     // those resources.
     let owned = stored.filter(|stored| crate::ownership::owner(stored) == Some(zone));
+    let mut warnings = StoredWarnings::default();
     let resources = owned.map(|stored| OwnedResource {
         key: stored.key.clone(),
         labels: stored.labels.clone(),
         spec: stored.spec.to_value(),
         revision: stored.mod_revision,
-        warnings: warnings::of_stored(stored, &call.catalog),
+        warnings: warnings.of(stored, &call.catalog),
     });
     let prefix = ownership::rollout_prefix(zone);
     let rollouts = view.list(Kind::Rollout).filter(|stored| stored.name().starts_with(&prefix));

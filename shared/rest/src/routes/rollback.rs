@@ -94,9 +94,11 @@ pub(super) async fn post(call: Call, body: Body) -> Answer {
         let values = changes.iter().map(|change| valued(change, true)).collect();
         crate::ownership::check(&call, &ops)?;
         let aborts = Aborts::of(&call, &ops)?;
+        let mut warnings = crate::warnings::of_changes(&ops, &call.catalog);
+        warnings.extend(aborts.warnings(true));
         let answer = RolledBack {
             aborts_rollouts: aborts.names(),
-            ..done(&call, to, newest, true, values, &skipped, aborts.warnings(true))
+            ..done(&call, to, newest, true, values, &skipped, warnings)
         };
         return Ok(json(StatusCode::OK, &answer));
     }

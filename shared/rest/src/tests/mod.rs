@@ -29,6 +29,7 @@ mod edge;
 mod enrolments;
 mod events;
 mod gui;
+mod hazards;
 mod history;
 mod inspect;
 mod logins;

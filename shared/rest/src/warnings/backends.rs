@@ -1,5 +1,5 @@
-//! Warnings about unreachable backends in a MeshHTTPRoute or in external authorization. The policy is still accepted. Backends are resolved by the same code
-//! that zones use ([`resolve_backend`]).
+//! Warnings about unreachable backends in a MeshHTTPRoute. The policy is still accepted. Backends are resolved by the same code that zones use
+//! ([`resolve_backend`]). Not here: authorization services ([`ursa_diagnosis::hazards`]).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,12 +7,10 @@ use ursa_model::{
     Kind, Resource, Spec,
     kind::{
         common::{TargetKind, selected},
-        external_auth::ExternalAuth,
         mesh_external_service::MeshExternalService,
         mesh_http_route::{BackendRef, FilterType, MeshHTTPRoute, RuleConf},
         mesh_multi_zone_service::MeshMultiZoneService,
         mesh_service::{MeshService, Port},
-        mesh_traffic_permission::MeshTrafficPermission,
     },
     labels,
 };
@@ -41,31 +39,10 @@ pub(super) fn about(resource: &Resource, catalog: &Catalog) -> Vec<String> {
     found.take(MAX_VIOLATIONS).collect()
 }
 
-/// Warnings about the authorization services of a MeshTrafficPermission.
-pub(super) fn about_permission(resource: &Resource, catalog: &Catalog) -> Vec<String> {
-    let rules = resource.spec::<MeshTrafficPermission>().map(|spec| spec.rules).unwrap_or_default();
-    let checks = || {
-        rules
-            .iter()
-            .enumerate()
-            .filter_map(|(i, rule)| Some((i, rule.default.external_auth.as_ref()?)))
-    };
-    if checks().next().is_none() {
-        return Vec::new();
-    }
-    let mut services = Services::of(resource, checks().map(|(_, auth)| &auth.backend_ref), catalog);
-    services.takes_any_protocol = true;
-    let found = checks().filter_map(|(i, auth)| services.about_auth(&format!("spec.rules[{i}].default"), auth));
-    found.take(MAX_VIOLATIONS).collect()
-}
-
-/// Returns all backends of a rule, including mirror targets and authorization services.
+/// Returns all backends of a rule, including mirror targets.
 fn backends_of(conf: &RuleConf) -> impl Iterator<Item = &BackendRef> {
     let mirrors = conf.filters.iter().flatten().filter_map(|filter| filter.request_mirror.as_ref());
-    let others = mirrors
-        .map(|mirror| &mirror.backend_ref)
-        .chain(conf.external_auth().map(|auth| &auth.backend_ref));
-    conf.backend_refs.iter().flatten().chain(others)
+    conf.backend_refs.iter().flatten().chain(mirrors.map(|mirror| &mirror.backend_ref))
 }
 
 /// Returns the resources of `kind` whose display name is in `names`. If `names` is `None`, returns all resources of that kind in the mesh.
@@ -102,25 +79,10 @@ impl<'a> Services<'a> {
         }
     }
 
-    fn about_auth(&self, at: &str, auth: &ExternalAuth) -> Option<String> {
-        let effect = if auth.fail_open {
-            "requests pass unchecked"
-        } else {
-            "requests get 503"
-        };
-        self.about_backend(&format!("{at}.externalAuth.backendRef"), &auth.backend_ref, effect)
-    }
-
     fn about_rule(&self, at: &str, conf: &RuleConf) -> Vec<String> {
         let filters = conf.filters.as_deref().unwrap_or_default();
         let mut found = Vec::new();
         for (k, filter) in filters.iter().enumerate() {
-            found.extend(
-                filter
-                    .external_auth
-                    .iter()
-                    .filter_map(|auth| self.about_auth(&format!("{at}.filters[{k}]"), auth)),
-            );
             let Some(mirror) = &filter.request_mirror else { continue };
             let at = format!("{at}.filters[{k}].requestMirror.backendRef");
             found.extend(self.about_backend(&at, &mirror.backend_ref, "no request is mirrored"));

@@ -1,0 +1,156 @@
+//! Finds the hazards of identities: a write that takes them from proxies, permissions in a mesh without them, and one SPIFFE ID for the Pods of
+//! several namespaces.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use ursa_model::{
+    Kind, Resource, ResourceKey,
+    kind::{
+        mesh_identity::MeshIdentity,
+        mesh_traffic_permission::{Access, MeshTrafficPermission},
+    },
+    labels::{ENV, K8S_NAMESPACE, K8S_SERVICE_ACCOUNT, KUBERNETES, WORKLOAD},
+    template,
+};
+use ursa_policy::{Parsed, identity, select::is_shadow};
+use ursa_state::{Catalog, Op};
+
+use super::survey::{Proxy, Survey, is_known_in};
+use crate::{Finding, Verdict, listed};
+
+type Identity = Arc<Parsed<MeshIdentity>>;
+
+/// Returns the identity that issues a proxy's certificate.
+fn issuer<'a>(identities: &'a [Identity], proxy: &Proxy) -> Option<&'a Identity> {
+    let zone = proxy.resource.zone().unwrap_or_default();
+    let of_zone = identities.iter().filter(|identity| is_known_in(&identity.resource, zone));
+    identity::selecting(of_zone, &proxy.without_spec()).into_iter().next()
+}
+
+pub(super) fn has_identity(identities: &[Identity], proxy: &Proxy) -> bool {
+    issuer(identities, proxy).is_some()
+}
+
+/// Returns the mesh's identities after a resource was written or deleted.
+fn replace(identities: &mut Vec<Identity>, key: &ResourceKey, new: Option<Resource>) {
+    identities.retain(|stored| stored.resource.key != *key);
+    identities.extend(new.and_then(|new| Parsed::parse(Arc::new(new)).ok()).map(Arc::new));
+}
+
+/// Returns a finding for each mesh in which the operations of one write delete the last MeshIdentity, or leave proxies without an identity.
+pub fn of_changes(ops: &[Op], catalog: &Catalog) -> Vec<Finding> {
+    let of_identities = || ops.iter().filter(|op| op.key().kind() == Kind::MeshIdentity);
+    let mut meshes: BTreeSet<&str> = of_identities().map(|op| op.key().mesh()).collect();
+    for op in ops
+        .iter()
+        .filter(|op| matches!(op, Op::Delete { key, .. } if key.kind() == Kind::Mesh))
+    {
+        meshes.remove(op.key().name());
+    }
+    let finding = |mesh: &str| {
+        let survey = Survey::new(catalog, mesh);
+        let before = Some(survey.identities()).filter(|before| !before.is_empty())?;
+        let mut after = before.to_vec();
+        for op in of_identities().filter(|op| op.key().mesh() == mesh) {
+            let new = match op {
+                Op::Put(put) => Some(Resource::unstored(put.key.clone(), put.labels.clone(), put.spec.clone())),
+                Op::Delete { .. } => None,
+            };
+            replace(&mut after, op.key(), new);
+        }
+        let losing = survey
+            .proxies()
+            .iter()
+            .filter(|proxy| !has_identity(&after, proxy) && has_identity(before, proxy));
+        let losing: BTreeSet<String> = losing
+            .map(|proxy| survey.placed(proxy.resource.workload(), &proxy.resource))
+            .collect();
+        let who = match (after.is_empty(), losing.is_empty()) {
+            (true, _) => format!("this leaves mesh {mesh} without a MeshIdentity. Its proxies"),
+            (false, false) => format!(
+                "this leaves proxies of mesh {mesh} without a MeshIdentity: {}. They",
+                listed(losing)
+            ),
+            (false, true) => return None,
+        };
+        Some(Finding::new(
+            Verdict::Warning,
+            format!("{who} accept every caller in plain text, whatever the permissions allow, and calls between zones fail"),
+            "If you did not mean that, apply a MeshIdentity that selects them, or undo the change with `ursactl rollback`",
+        ))
+    };
+    meshes.into_iter().filter_map(finding).collect()
+}
+
+/// Returns a finding if the mesh has permissions for callers, but the mesh or one of its zones has no MeshIdentity.
+pub(super) fn idle_permissions(survey: &Survey) -> Option<Finding> {
+    let identities = survey.identities();
+    let zones: BTreeSet<&str> = survey.proxies().iter().filter_map(|proxy| proxy.resource.zone()).collect();
+    let lacks_one = |zone: &&str| !identities.iter().any(|identity| is_known_in(&identity.resource, zone));
+    let zones: Vec<&str> = zones.into_iter().filter(lacks_one).collect();
+    let place = match (identities.is_empty(), zones.is_empty()) {
+        (true, _) => String::new(),
+        (false, false) => format!(" in {}", listed(&zones)),
+        (false, true) => return None,
+    };
+    // A denial of a path or a method, and external authorization, work without an identity.
+    let needs_identity = |permission: &Arc<Resource>| {
+        let rules = permission.spec.read::<MeshTrafficPermission>().unwrap_or_default().rules;
+        let mut confs = rules.iter().map(|rule| &rule.default);
+        confs.any(|conf| !conf.allow.is_empty() || !conf.allow_with_shadow_deny.is_empty() || conf.deny.iter().any(Access::names_callers))
+    };
+    let applies = |permission: &Arc<Resource>| identities.is_empty() || zones.iter().any(|zone| is_known_in(permission, zone));
+    let permissions = survey.list(Kind::MeshTrafficPermission);
+    let is_idle = |permission: &Arc<Resource>| !is_shadow(permission) && applies(permission) && needs_identity(permission);
+    permissions.iter().any(is_idle).then(|| {
+        Finding::new(
+            Verdict::Warning,
+            format!(
+                "Mesh {} has MeshTrafficPermissions, but no MeshIdentity{place}, so its proxies accept every caller in plain text",
+                survey.mesh
+            ),
+            "Apply a MeshIdentity. If one was deleted, `ursactl history` shows when, and `ursactl rollback` restores it",
+        )
+    })
+}
+
+/// Whether a path template can give one SPIFFE ID to Pods of two namespaces. A Pod's workload is its ServiceAccount, and a Pod chooses its own labels.
+fn confuses_namespaces(path: &str) -> bool {
+    let render = |(namespace, account): (&str, &str)| {
+        let value = |name: &str| match name {
+            "Namespace" | K8S_NAMESPACE => Some(namespace.to_owned()),
+            "ServiceAccount" | "Workload" | K8S_SERVICE_ACCOUNT | WORKLOAD => Some(account.to_owned()),
+            _ => Some("x".to_owned()),
+        };
+        template::render(path, value, value).ok()
+    };
+    // The last two pairs find a namespace and an account that are joined by a hyphen, or by nothing.
+    let pairs = [(("a", "c"), ("b", "c")), (("a-a", "a"), ("a", "a-a")), (("aa", "a"), ("a", "aa"))];
+    pairs
+        .into_iter()
+        .any(|(one, other)| render(one).is_some_and(|id| Some(id) == render(other)))
+}
+
+/// Returns a finding if a MeshIdentity issues the certificates of Pods, and a Pod of another namespace can get the same SPIFFE ID.
+pub(super) fn shared_ids(resource: &Resource, survey: &Survey) -> Option<Finding> {
+    let spec: MeshIdentity = resource.spec().ok()?;
+    let path = identity::path_template(&spec).filter(|path| confuses_namespaces(path))?;
+    let wanted = &spec.selector.as_ref()?.dataplane.as_ref()?.match_labels;
+    if wanted.contains_key(K8S_NAMESPACE) {
+        return None;
+    }
+    let mut identities = survey.identities().to_vec();
+    replace(&mut identities, &resource.key, Some(resource.clone()));
+    let mut pods = survey
+        .proxies()
+        .iter()
+        .filter(|proxy| proxy.resource.label(ENV) == Some(KUBERNETES));
+    pods.find(|pod| issuer(&identities, pod).is_some_and(|issuer| issuer.resource.key == resource.key))?;
+    Some(Finding::new(
+        Verdict::Warning,
+        format!(
+            "spec.spiffeID.path {path:?} can give Pods of different namespaces the same ID, so any namespace can get the permissions of another"
+        ),
+        "Remove the field, or put `/ns/{{ .Namespace }}/` into it. That changes the IDs of Pods, so first allow the new IDs in your permissions",
+    ))
+}

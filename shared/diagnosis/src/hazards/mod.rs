@@ -1,0 +1,108 @@
+//! Finds the hazards of a mesh: valid policies and identities that protect less than their author thinks, or that refuse everybody.
+//!
+//! In: one resource and a [`Survey`] of its mesh. Out: [`Finding`]s. The response to a write, the resource's status and `ursactl check` all show the
+//! findings of [`of`]. `ursactl why` uses the same rules for one call.
+//! Invariant: a resource that is no guard, no `Permissive` MeshTLS and no MeshIdentity with a path template reads no Dataplane.
+
+use std::sync::Arc;
+
+use ursa_model::{Kind, Resource, kind::mesh::closes_guards};
+use ursa_policy::{Policy, select::is_shadow};
+
+use crate::{Evidence, Finding, Verdict};
+
+mod authorization;
+mod identities;
+mod plain_text;
+mod ports;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use authorization::{Authorization, Outcome};
+pub use identities::of_changes;
+pub(crate) use ports::{Entrance, Port, checks_tokens, is_http};
+pub use survey::Survey;
+
+/// Maximum number of findings of one check.
+const MAX_FINDINGS: usize = 20;
+/// The kinds that can have a guard.
+const GUARDS: [Kind; 3] = [Kind::MeshJWT, Kind::MeshTrafficPermission, Kind::MeshHTTPRoute];
+
+/// Returns the hazards of a resource, which may differ from its stored version. Each message begins with the path of a field. A finding with
+/// [`Verdict::Ok`] does no harm yet, so only the resource's author is told.
+pub fn of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+    if is_shadow(resource) {
+        return Vec::new();
+    }
+    let policy = || Policy::parse(Arc::new(resource.clone())).ok();
+    let found = match resource.kind() {
+        Kind::MeshJWT => policy().map(|policy| Vec::from_iter(ports::without_token_check(&policy, survey))),
+        Kind::MeshTrafficPermission | Kind::MeshHTTPRoute => Some(authorization::findings(resource, survey)),
+        Kind::MeshTLS => policy().map(|policy| plain_text::of_permissive(&policy, survey)),
+        Kind::MeshIdentity => Some(Vec::from_iter(identities::shared_ids(resource, survey))),
+        Kind::Mesh => Some(of_mesh(resource, survey)),
+        _ => None,
+    };
+    found.unwrap_or_default()
+}
+
+/// Returns the ports that a write of the Mesh closes or opens, by changing its label `ursa.io/guards`.
+fn of_mesh(mesh: &Resource, survey: &Survey) -> Vec<Finding> {
+    let is_closed = closes_guards(&mesh.labels);
+    if is_closed == survey.closes_guards {
+        return Vec::new();
+    }
+    let mut after = Survey::new(&survey.catalog, mesh.name());
+    after.closes_guards = is_closed;
+    let stored: Vec<Arc<Resource>> = GUARDS.into_iter().flat_map(|kind| survey.list(kind)).collect();
+    let changed = stored.iter().flat_map(|guard| {
+        let before = titled(guard, survey);
+        titled(guard, &after).into_iter().filter(move |finding| !before.contains(finding))
+    });
+    changed.take(MAX_FINDINGS).collect()
+}
+
+/// Returns the harmful findings about a stored resource, each with the resource's name.
+fn titled(resource: &Resource, survey: &Survey) -> Vec<Finding> {
+    let harmful = of(resource, survey).into_iter().filter(|finding| finding.verdict != Verdict::Ok);
+    let title = |finding: Finding| Finding {
+        message: format!(
+            "{} {} of mesh {}: {}",
+            resource.kind(),
+            survey.title(resource),
+            survey.mesh,
+            finding.message
+        ),
+        ..finding
+    };
+    harmful.map(title).collect()
+}
+
+/// Runs the checks of hazards for `ursactl check`. Returns the name and the findings of each check.
+pub(crate) fn checks(evidence: &Evidence) -> [(&'static str, Vec<Finding>); 3] {
+    let (mut guards, mut plain, mut ids) = (Vec::new(), Vec::new(), Vec::new());
+    let meshes = evidence.catalog.list(Kind::Mesh);
+    let names = meshes.iter().map(|mesh| mesh.name());
+    for mesh in names.filter(|name| evidence.mesh.as_deref().is_none_or(|wanted| wanted == *name)) {
+        let survey = Survey::new(&evidence.catalog, mesh);
+        let of_kind = |kind: Kind| Vec::from_iter(survey.list(kind).iter().flat_map(|stored| titled(stored, &survey)));
+        guards.extend(GUARDS.into_iter().flat_map(of_kind));
+        plain.extend(of_kind(Kind::MeshTLS));
+        plain.extend(identities::idle_permissions(&survey));
+        plain.extend(plain_text::without_identity(&survey));
+        ids.extend(of_kind(Kind::MeshIdentity));
+    }
+    [("guards", guards), ("plain-text", plain), ("spiffe-ids", ids)].map(|(name, found)| (name, worst(found)))
+}
+
+/// Keeps the worst findings, and counts the others in one more finding.
+fn worst(mut found: Vec<Finding>) -> Vec<Finding> {
+    found.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
+    let rest = found.split_off(found.len().min(MAX_FINDINGS));
+    found.extend(rest.first().map(|next| {
+        let message = format!("There are {} more findings of this kind", rest.len());
+        Finding::new(next.verdict, message, "Fix those above, and check again")
+    }));
+    found
+}

@@ -1,0 +1,124 @@
+//! Finds the hazards of inbounds that accept callers without a certificate: those with a `Permissive` MeshTLS, and those of proxies without an
+//! identity. Source of the addresses: `TO_APPLICATION` in `zone-cp/envoy/src/transparent.rs`, and `application` in `zone-cp/envoy/src/inbound.rs`.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use serde_json::Value;
+use ursa_model::kind::dataplane::{Inbound, Networking};
+use ursa_policy::Policy;
+
+use super::{
+    identities::has_identity,
+    ports::Port,
+    survey::{Proxy, Survey},
+};
+use crate::{Finding, Verdict, hidden_zones, listed};
+
+const TRUSTS_LOOPBACK: &str = "Some applications trust local callers, such as Redis without a password: make sure that yours do not";
+
+/// Returns the findings about a MeshTLS, if it makes inbounds `Permissive`.
+pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
+    let is_permissive = |conf: &Value| Some(conf.get("mode")? == "Permissive");
+    if policy.rules.iter().rev().find_map(|rule| is_permissive(&rule.conf)) != Some(true) {
+        return Vec::new();
+    }
+    let is_strict = survey.switched_off(policy, is_permissive);
+    let inbounds = survey
+        .candidates(policy)
+        .into_iter()
+        .filter_map(Proxy::parsed)
+        .flat_map(Port::inbounds);
+    let open: Vec<(Port<'_>, &Inbound)> = inbounds
+        .filter(|(port, _)| port.is_selected_by(policy) && !is_strict(port))
+        .collect();
+    let mut found = Vec::new();
+    for hidden in hidden_zones::of_mesh(&survey.catalog, &survey.mesh) {
+        let (zone, relay) = (&hidden.zone, &hidden.relay);
+        let ports = open.iter().filter(|(port, _)| port.proxy.resource.zone() == Some(zone.as_str()));
+        let titles: BTreeSet<String> = ports.map(|(port, _)| port.title(survey)).collect();
+        if !titles.is_empty() {
+            found.push(Finding::new(
+                Verdict::Failed,
+                format!(
+                    "spec.rules sets the mode Permissive in the hidden zone {zone}, so anybody who reaches the ingress of its relay {relay} can \
+                     call {} without a certificate",
+                    listed(titles)
+                ),
+                "Delete the MeshTLS, or narrow its `targetRef` to proxies of other zones",
+            ));
+        }
+    }
+    found.extend(look_local(&open, survey).map(|effect| {
+        let advice = format!("{TRUSTS_LOOPBACK}. Delete the MeshTLS when all callers have a proxy");
+        Finding::new(
+            Verdict::Warning,
+            format!("spec.rules sets the mode Permissive, so {effect}"),
+            advice,
+        )
+    }));
+    found
+}
+
+/// Returns the finding about the proxies that no MeshIdentity selects, if their applications see outside callers as local.
+pub(super) fn without_identity(survey: &Survey) -> Option<Finding> {
+    let proxies = survey.proxies().iter().filter(|proxy| !has_identity(survey.identities(), proxy));
+    let open: Vec<(Port<'_>, &Inbound)> = proxies.filter_map(Proxy::parsed).flat_map(Port::inbounds).collect();
+    Some(Finding::new(
+        Verdict::Warning,
+        format!(
+            "In mesh {}, proxies without an identity accept everybody, and {}",
+            survey.mesh,
+            look_local(&open, survey)?
+        ),
+        format!("{TRUSTS_LOOPBACK}. Or apply a MeshIdentity that selects these proxies"),
+    ))
+}
+
+/// Describes the inbounds whose application sees callers from other machines with a loopback address. Returns `None` if there are none.
+fn look_local(open: &[(Port<'_>, &Inbound)], survey: &Survey) -> Option<String> {
+    let (mut titles, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+    for (port, inbound) in open {
+        if let Some(address) = loopback_source(&port.proxy.spec.networking, inbound) {
+            titles.insert(port.title(survey));
+            addresses.insert(address);
+        }
+    }
+    let addresses = Vec::from_iter(addresses).join(" or ");
+    (!titles.is_empty()).then(|| {
+        format!(
+            "callers from outside the mesh arrive from the loopback address {addresses} at {}",
+            listed(titles)
+        )
+    })
+}
+
+/// Returns the loopback address from which a proxy connects to the application of an inbound. Returns `None` if the proxy uses another address, or if
+/// only its own machine can reach the inbound.
+fn loopback_source(networking: &Networking, inbound: &Inbound) -> Option<&'static str> {
+    let own = if inbound.address.is_empty() {
+        &networking.address
+    } else {
+        &inbound.address
+    };
+    // A host name counts as an IPv4 address that is not loopback.
+    let own: IpAddr = own.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+    let is_redirected = networking
+        .transparent_proxying
+        .as_ref()
+        .is_some_and(|settings| settings.redirect_port_inbound != 0);
+    let application = match inbound.service_address.as_str() {
+        "" if !is_redirected && [0, inbound.port].contains(&inbound.service_port) => Ipv4Addr::LOCALHOST.into(),
+        "" => own,
+        given => given.parse().ok()?,
+    };
+    match application {
+        _ if own.is_loopback() => None,
+        IpAddr::V4(ip) if ip.is_loopback() => Some("127.0.0.1"),
+        IpAddr::V4(_) => is_redirected.then_some("127.0.0.6"),
+        // For other IPv6 addresses the proxy connects from ::6, which is not a loopback address.
+        IpAddr::V6(ip) => ip.is_loopback().then_some("::1"),
+    }
+}

@@ -1,0 +1,173 @@
+//! Finds the ports that a guard selects but cannot protect, because they are not HTTP. A guard is a MeshJWT or an `externalAuth`. Such a port
+//! refuses every connection if the Mesh has the label `ursa.io/guards: closed`, and passes connections unchecked otherwise.
+//! Source of the proxies' behaviour: `zone-cp/envoy/src/guard.rs`.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use ursa_model::{
+    Resource,
+    kind::{
+        dataplane::{Dataplane, Inbound, ListenerType, NO_SERVICE_PORT},
+        mesh::GUARDS,
+        mesh_external_service::EGRESS_ZONE,
+        mesh_gateway::Protocol,
+        mesh_jwt::Conf,
+    },
+};
+use ursa_policy::{Parsed, Policy, selects};
+
+use super::survey::{Proxy, Survey, is_known_in};
+use crate::{Finding, Verdict, listed};
+
+/// A place where a proxy accepts connections.
+pub(crate) struct Port<'a> {
+    pub(crate) proxy: &'a Parsed<Dataplane>,
+    /// The name by which a policy's `sectionName` selects the port.
+    pub(crate) section: String,
+    pub(crate) entrance: Entrance<'a>,
+}
+
+/// The kind of a [`Port`].
+#[derive(Clone, Copy)]
+pub(crate) enum Entrance<'a> {
+    Inbound(&'a Inbound),
+    /// A listener of this MeshGateway.
+    Gateway(&'a Resource),
+    /// An egress listener, for calls to this MeshExternalService.
+    Egress(&'a Resource),
+}
+
+/// Whether a proxy handles a port with this protocol as HTTP.
+pub(crate) fn is_http(protocol: &str) -> bool {
+    matches!(protocol, "http" | "http2" | "grpc")
+}
+
+/// Whether a merged MeshJWT asks for tokens. `providers: []` switches it off.
+pub(crate) fn checks_tokens(conf: &Conf) -> bool {
+    conf.providers
+        .as_ref()
+        .map_or(conf.requirements.is_some(), |providers| !providers.is_empty())
+}
+
+impl<'a> Port<'a> {
+    /// Returns the inbounds of a proxy that have a listener.
+    pub(super) fn inbounds(proxy: &'a Parsed<Dataplane>) -> impl Iterator<Item = (Self, &'a Inbound)> {
+        let inbounds = proxy
+            .spec
+            .networking
+            .inbound
+            .iter()
+            .filter(|inbound| inbound.port != NO_SERVICE_PORT);
+        inbounds.map(move |inbound| {
+            let (section, entrance) = (inbound.section(), Entrance::Inbound(inbound));
+            (Self { proxy, section, entrance }, inbound)
+        })
+    }
+
+    /// Returns the ports of a proxy that are not HTTP.
+    fn not_http(proxy: &'a Parsed<Dataplane>, survey: &'a Survey) -> Vec<Self> {
+        let inbounds = Self::inbounds(proxy).filter(|(_, inbound)| !is_http(inbound.protocol()));
+        let mut ports: Vec<Self> = inbounds.map(|(port, _)| port).collect();
+        let mut add = |section: String, entrance| ports.push(Self { proxy, section, entrance });
+        let networking = &proxy.spec.networking;
+        if networking.gateway.is_some()
+            && let Some((policy, gateway)) = survey.gateways().iter().rev().find(|(gateway, _)| applies_to(gateway, proxy))
+        {
+            let listeners = gateway.listeners.iter();
+            for listener in listeners.filter(|listener| !matches!(listener.protocol, Protocol::Http | Protocol::Https)) {
+                add(listener.name.clone(), Entrance::Gateway(&policy.resource));
+            }
+        }
+        let zone = proxy.resource.zone().unwrap_or_default();
+        for listener in networking
+            .listeners
+            .iter()
+            .filter(|listener| listener.kind == ListenerType::ZoneEgress)
+        {
+            for service in survey.external_services() {
+                let is_here = is_known_in(&service.resource, zone) && service.resource.label(EGRESS_ZONE).is_none_or(|own| own == zone);
+                if is_here && !is_http(&service.spec.matching.protocol) {
+                    add(listener.section(), Entrance::Egress(&service.resource));
+                }
+            }
+        }
+        ports
+    }
+
+    /// Whether MeshJWTs apply to the port. An egress ignores them, because its callers are workloads.
+    pub(crate) fn takes_tokens(&self) -> bool {
+        !matches!(self.entrance, Entrance::Egress(_))
+    }
+
+    pub(super) fn is_selected_by(&self, policy: &Policy) -> bool {
+        let selected = selects(&policy.resource, policy.target.as_ref(), self.proxy).unwrap_or_default();
+        selected.sections.contains(&self.section) || (selected.whole && policy.includes(&self.section))
+    }
+
+    /// Returns the port's name for messages. The proxies of one workload share it.
+    pub(crate) fn title(&self, survey: &Survey) -> String {
+        let (section, proxy) = (&self.section, &self.proxy.resource);
+        let workload = survey.placed(proxy.workload(), proxy);
+        match self.entrance {
+            Entrance::Inbound(inbound) if inbound.name.is_empty() => format!("port {section} of {workload}"),
+            Entrance::Inbound(inbound) => format!("port {} ({section}) of {workload}", inbound.port),
+            Entrance::Gateway(gateway) => format!("listener {section} of MeshGateway {}", survey.title(gateway)),
+            Entrance::Egress(service) => format!("MeshExternalService {} at the egress {workload}", service.display_name()),
+        }
+    }
+}
+
+fn applies_to(policy: &Policy, proxy: &Parsed<Dataplane>) -> bool {
+    selects(&policy.resource, policy.target.as_ref(), proxy).is_ok_and(|selected| !selected.is_empty())
+}
+
+/// Returns the ports that a policy selects and that are not HTTP.
+pub(super) fn selected_not_http<'a>(policy: &Policy, survey: &'a Survey) -> Vec<Port<'a>> {
+    let proxies = survey.candidates(policy).into_iter().filter_map(Proxy::parsed);
+    let ports = proxies.flat_map(|proxy| Port::not_http(proxy, survey));
+    ports.filter(|port| port.is_selected_by(policy)).collect()
+}
+
+/// Returns the finding for the ports at which a MeshJWT cannot check tokens.
+pub(super) fn without_token_check(policy: &Policy, survey: &Survey) -> Option<Finding> {
+    let mut confs = policy
+        .rules
+        .iter()
+        .filter_map(|rule| <Conf as serde::Deserialize>::deserialize(&*rule.conf).ok());
+    confs.find(checks_tokens)?;
+    let mut ports = selected_not_http(policy, survey);
+    ports.retain(Port::takes_tokens);
+    if !ports.is_empty() {
+        let has_providers = |conf: &Value| Some(!conf.get("providers")?.as_array()?.is_empty());
+        let is_off = survey.switched_off(policy, has_providers);
+        ports.retain(|port| !is_off(port));
+    }
+    survey.unguarded("spec.rules", &ports)
+}
+
+impl Survey {
+    /// Returns the finding for ports that `guard` selects and that are not HTTP. Returns `None` if there are no ports.
+    pub(crate) fn unguarded(&self, guard: &str, ports: &[Port<'_>]) -> Option<Finding> {
+        let titles: BTreeSet<String> = ports.iter().map(|port| port.title(self)).collect();
+        let (are, refuse, pass) = match titles.len() {
+            0 => return None,
+            1 => ("is", "it refuses", "it lets"),
+            _ => ("are", "they refuse", "they let"),
+        };
+        let cause = format!("{guard} cannot check {}, which {are} not HTTP", listed(&titles));
+        let advice = "If a port speaks HTTP, declare its protocol: `appProtocol` of the Service's port, or `protocol` in the Dataplane or the \
+                      MeshExternalService. Otherwise narrow the policy with `targetRef.sectionName` or `targetRef.labels`";
+        Some(match self.closes_guards {
+            true => Finding::new(Verdict::Warning, format!("{cause}, so {refuse} every connection"), advice),
+            false => Finding::new(
+                Verdict::Failed,
+                format!("{cause}, so {pass} connections pass unchecked"),
+                format!(
+                    "{advice}. To make such ports refuse connections, run `ursactl edit mesh {}` and add the label `{GUARDS}: closed`",
+                    self.mesh
+                ),
+            ),
+        })
+    }
+}

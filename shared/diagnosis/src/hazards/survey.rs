@@ -1,0 +1,268 @@
+//! The proxies, gateways and services of one mesh, read only when a finding needs them.
+//! Invariant: a Dataplane is parsed at most once, and only if its labels fit a policy that is examined.
+
+use std::{
+    cell::{OnceCell, RefCell},
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use serde_json::Value;
+use ursa_model::{
+    Kind, Origin, Resource, ResourceKey, Spec,
+    kind::{
+        common::TargetKind, dataplane::Dataplane, mesh::closes_guards, mesh_external_service::MeshExternalService,
+        mesh_gateway::MeshGateway, mesh_identity::MeshIdentity, mesh_multi_zone_service::MeshMultiZoneService,
+    },
+    labels,
+};
+use ursa_policy::{
+    Destinations, Parsed, Policy,
+    order::Rank,
+    select::{has_labels, is_shadow},
+    selects,
+};
+use ursa_state::{Catalog, Role};
+
+use super::{Authorization, ports::Port};
+
+/// The kind and the display name of the services that a reference can match, and the zone of the proxy that resolves it.
+type ServicesKey = (Kind, Option<String>, String);
+
+/// A cache of what the findings about one mesh read. Use one survey for many resources of the mesh.
+pub struct Survey {
+    pub(super) catalog: Catalog,
+    pub(super) mesh: String,
+    /// Whether a port refuses every connection if its guard cannot be built.
+    pub(crate) closes_guards: bool,
+    proxies: OnceCell<Proxies>,
+    gateways: OnceCell<Vec<(Policy, MeshGateway)>>,
+    external_services: OnceCell<Vec<Arc<Parsed<MeshExternalService>>>>,
+    identities: OnceCell<Vec<Arc<Parsed<MeshIdentity>>>>,
+    authorizations: OnceCell<Vec<(Policy, Vec<Authorization>)>>,
+    policies: RefCell<BTreeMap<Kind, Arc<[Policy]>>>,
+    services: RefCell<BTreeMap<ServicesKey, Arc<Destinations>>>,
+}
+
+struct Proxies {
+    all: Vec<Proxy>,
+    /// Indexes into `all`, by the label `kuma.io/workload`.
+    by_workload: HashMap<String, Vec<usize>>,
+}
+
+/// A Dataplane whose spec is parsed at its first use.
+pub(super) struct Proxy {
+    pub(super) resource: Arc<Resource>,
+    pub(super) parsed: OnceCell<Option<Box<Parsed<Dataplane>>>>,
+}
+
+impl Proxy {
+    pub(super) fn parsed(&self) -> Option<&Parsed<Dataplane>> {
+        let parse = || {
+            let (resource, spec) = (self.resource.clone(), self.resource.spec.read().ok()?);
+            Some(Box::new(Parsed { resource, spec }))
+        };
+        self.parsed.get_or_init(parse).as_deref()
+    }
+
+    /// Returns the proxy with an empty spec, for code that reads only its labels.
+    pub(super) fn without_spec(&self) -> Parsed<Dataplane> {
+        Parsed {
+            resource: self.resource.clone(),
+            spec: Dataplane::default(),
+        }
+    }
+}
+
+impl Survey {
+    /// Creates an empty survey of a mesh.
+    pub fn new(catalog: &Catalog, mesh: &str) -> Self {
+        let itself = ResourceKey::mesh_itself(mesh).ok().and_then(|key| catalog.get(&key));
+        Self {
+            catalog: catalog.clone(),
+            mesh: mesh.to_owned(),
+            closes_guards: itself.is_some_and(|mesh| closes_guards(&mesh.labels)),
+            proxies: OnceCell::new(),
+            gateways: OnceCell::new(),
+            external_services: OnceCell::new(),
+            identities: OnceCell::new(),
+            authorizations: OnceCell::new(),
+            policies: RefCell::default(),
+            services: RefCell::default(),
+        }
+    }
+
+    pub(super) fn list(&self, kind: Kind) -> Vec<Arc<Resource>> {
+        self.catalog.list_in(kind, &self.mesh)
+    }
+
+    fn parsed<T: Spec>(&self, kind: Kind) -> Vec<Arc<Parsed<T>>> {
+        let all = self.list(kind).into_iter();
+        all.filter_map(|stored| Parsed::parse(stored).ok()).map(Arc::new).collect()
+    }
+
+    /// Returns a resource's name for messages, such as `web.shop in east`.
+    pub(super) fn title(&self, resource: &Resource) -> String {
+        self.placed(resource.display_name(), resource)
+    }
+
+    /// Adds the namespace of `resource` to `name`. At the global control plane, it also adds the zone.
+    pub(super) fn placed(&self, name: &str, resource: &Resource) -> String {
+        let mut title = name.to_owned();
+        if let Some(namespace) = namespace(resource) {
+            title.extend([".", namespace]);
+        }
+        if let Some(zone) = resource.zone().filter(|_| self.catalog.role == Role::Global) {
+            title.extend([" in ", zone]);
+        }
+        title
+    }
+
+    fn index(&self) -> &Proxies {
+        self.proxies.get_or_init(|| {
+            let unparsed = |resource| Proxy {
+                resource,
+                parsed: OnceCell::new(),
+            };
+            let all: Vec<Proxy> = self.list(Kind::Dataplane).into_iter().map(unparsed).collect();
+            let mut by_workload: HashMap<String, Vec<usize>> = HashMap::new();
+            for (i, proxy) in all.iter().enumerate() {
+                let workload = proxy.resource.label(labels::WORKLOAD).unwrap_or_default();
+                by_workload.entry(workload.to_owned()).or_default().push(i);
+            }
+            Proxies { all, by_workload }
+        })
+    }
+
+    pub(super) fn proxies(&self) -> &[Proxy] {
+        &self.index().all
+    }
+
+    /// Returns the proxies that a policy may select, judged by their labels, zone and namespace. No spec is parsed.
+    pub(super) fn candidates(&self, policy: &Policy) -> Vec<&Proxy> {
+        let Proxies { all, by_workload } = self.index();
+        let target = policy.target.as_ref().filter(|target| target.kind == TargetKind::Dataplane);
+        let wanted = target.and_then(|target| target.labels.as_ref());
+        let fits = |proxy: &&Proxy| {
+            wanted.is_none_or(|wanted| has_labels(&proxy.resource, wanted))
+                && selects(&policy.resource, None, &proxy.without_spec()).is_ok_and(|selected| !selected.is_empty())
+        };
+        match wanted.and_then(|wanted| wanted.get(labels::WORKLOAD)) {
+            Some(workload) => {
+                let own = by_workload.get(workload).into_iter().flatten();
+                own.filter_map(|i| all.get(*i)).filter(fits).collect()
+            }
+            None => all.iter().filter(fits).collect(),
+        }
+    }
+
+    /// Returns the stored policies of a kind, without shadow policies.
+    fn policies(&self, kind: Kind) -> Arc<[Policy]> {
+        let read = || {
+            let stored = self.list(kind).into_iter().filter(|stored| !is_shadow(stored));
+            stored.filter_map(|stored| Policy::parse(stored).ok()).collect()
+        };
+        self.policies.borrow_mut().entry(kind).or_insert_with(read).clone()
+    }
+
+    /// Returns a test whether the merged policies of `policy`'s kind switch a feature off at a port. `is_on` reads the feature's field of one rule, and
+    /// returns `None` if the rule does not set it. `policy` replaces its stored version.
+    pub(super) fn switched_off(&self, policy: &Policy, is_on: fn(&Value) -> Option<bool>) -> impl Fn(&Port<'_>) -> bool + use<> {
+        let stored = self.policies(policy.kind());
+        let all = stored
+            .iter()
+            .filter(|other| other.resource.key != policy.resource.key)
+            .chain([policy]);
+        let setting = |policy: &Policy| policy.rules.iter().rev().find_map(|rule| is_on(&rule.conf));
+        let mut setting: Vec<(&Policy, bool)> = all.filter_map(|policy| Some((policy, setting(policy)?))).collect();
+        setting.sort_by(|(a, _), (b, _)| rank(a).cmp(&rank(b)));
+        // Policies below the lowest one that switches the feature off cannot change the result.
+        let deciding = setting.into_iter().skip_while(|(_, is_on)| *is_on);
+        let deciding: Vec<(Policy, bool)> = deciding.map(|(policy, is_on)| (policy.clone(), is_on)).collect();
+        move |port: &Port<'_>| {
+            let last = deciding.iter().rev().find(|(policy, _)| port.is_selected_by(policy));
+            last.is_some_and(|(_, is_on)| !is_on)
+        }
+    }
+
+    /// Returns the MeshGateways, in rising precedence.
+    pub(super) fn gateways(&self) -> &[(Policy, MeshGateway)] {
+        self.gateways.get_or_init(|| {
+            let policies = self.policies(Kind::MeshGateway);
+            let typed = |policy: &Policy| Some((policy.clone(), policy.resource.spec().ok()?));
+            let mut all: Vec<(Policy, MeshGateway)> = policies.iter().filter_map(typed).collect();
+            all.sort_by(|(a, _), (b, _)| rank(a).cmp(&rank(b)));
+            all
+        })
+    }
+
+    pub(super) fn external_services(&self) -> &[Arc<Parsed<MeshExternalService>>] {
+        self.external_services.get_or_init(|| self.parsed(Kind::MeshExternalService))
+    }
+
+    pub(super) fn identities(&self) -> &[Arc<Parsed<MeshIdentity>>] {
+        self.identities.get_or_init(|| self.parsed(Kind::MeshIdentity))
+    }
+
+    /// Returns the stored MeshTrafficPermissions that have external authorization.
+    pub(super) fn authorizations(&self) -> &[(Policy, Vec<Authorization>)] {
+        self.authorizations.get_or_init(|| {
+            let stored = self
+                .list(Kind::MeshTrafficPermission)
+                .into_iter()
+                .filter(|stored| !is_shadow(stored));
+            let read = |stored: Arc<Resource>| {
+                let all = Some(Authorization::all_of(&stored)).filter(|all| !all.is_empty())?;
+                Some((Policy::parse(stored).ok()?, all))
+            };
+            stored.filter_map(read).collect()
+        })
+    }
+
+    /// Returns the services of a kind as the proxies of `zone` see them. With a display name, returns only the services of that name.
+    pub(super) fn services(&self, kind: Kind, name: Option<&str>, zone: &str) -> Arc<Destinations> {
+        let read = || {
+            let is_named = |resource: &Resource| name.is_none_or(|name| resource.display_name() == name);
+            let is_wanted = |resource: &Resource| resource.kind() == kind && is_named(resource);
+            let multi_zone = self.seen_in::<MeshMultiZoneService>(zone, Kind::MeshMultiZoneService, is_wanted);
+            let is_member = |service: &Resource| {
+                let mut selectors = multi_zone.iter().map(|multi| &multi.spec.selector.mesh_service.match_labels);
+                selectors.any(|wanted| service.matches_labels(wanted))
+            };
+            let services = self.seen_in(zone, Kind::MeshService, |service| is_wanted(service) || is_member(service));
+            let external = self.seen_in(zone, Kind::MeshExternalService, is_wanted);
+            Arc::new(Destinations::new(services, multi_zone).with_external(external))
+        };
+        let key = (kind, name.map(str::to_owned), zone.to_owned());
+        self.services.borrow_mut().entry(key).or_insert_with(read).clone()
+    }
+
+    /// Returns the resources of a kind as `zone` stores them. A zone gets the MeshServices of other zones with the origin `global`, and does not get
+    /// their other services.
+    fn seen_in<T: Spec>(&self, zone: &str, kind: Kind, is_wanted: impl Fn(&Resource) -> bool) -> Vec<Arc<Parsed<T>>> {
+        let seen = |stored: Arc<Resource>| {
+            if self.catalog.role == Role::Zone || is_known_in(&stored, zone) {
+                return Some(stored);
+            }
+            let mut copy = (kind == Kind::MeshService).then(|| Resource::clone(&stored))?;
+            copy.labels.insert(labels::ORIGIN.to_owned(), "global".to_owned());
+            Some(Arc::new(copy))
+        };
+        let wanted = self.list(kind).into_iter().filter(|stored| is_wanted(stored)).filter_map(seen);
+        wanted.filter_map(|seen| Parsed::parse(seen).ok()).map(Arc::new).collect()
+    }
+}
+
+fn rank(policy: &Policy) -> Rank<'_> {
+    Rank::of_rule(&policy.resource, policy.target.as_ref(), 0)
+}
+
+/// Returns the Kubernetes namespace of a resource, if it has one.
+pub(super) fn namespace(resource: &Resource) -> Option<&str> {
+    resource.label(labels::K8S_NAMESPACE).filter(|namespace| !namespace.is_empty())
+}
+
+/// Whether a resource was created at the global control plane or in `zone`. An empty `zone` stands for an unknown one, which has every resource.
+pub(super) fn is_known_in(resource: &Resource, zone: &str) -> bool {
+    zone.is_empty() || resource.origin() != Some(Origin::Zone) || resource.zone().is_none_or(|own| own == zone)
+}

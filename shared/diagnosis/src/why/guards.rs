@@ -1,0 +1,111 @@
+//! Says what the MeshJWTs and the external authorization of a called port do to a call. The rules are those of [`crate::hazards`].
+
+use ursa_model::{
+    Kind,
+    kind::{common::selected, mesh_jwt, mesh_traffic_permission::RuleConf},
+};
+use ursa_policy::{Matched, policy::GUARD_KINDS};
+
+use super::called::{ServingProxy, Target};
+use crate::{
+    Finding, Verdict,
+    hazards::{Authorization, Entrance, Outcome, Port, Survey, checks_tokens, is_http},
+};
+
+/// The effect of one port's guards on a call.
+#[derive(Default)]
+pub(super) struct Guards {
+    /// Whether the proxy handles the port as HTTP. The inbound decides that, even if the called service names another protocol.
+    pub(super) is_http: bool,
+    /// Why a guard refuses every call.
+    pub(super) refusal: Option<Finding>,
+    /// Why a guard lets calls pass without checking them.
+    pub(super) gap: Option<Finding>,
+    /// One sentence for each authorization service that decides about the requests.
+    pub(super) deciders: Vec<String>,
+}
+
+/// Evaluates the guards of the port that receives a call. `matched` holds the policies of the port's proxy.
+pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served: &ServingProxy) -> Guards {
+    let (proxy, section) = (&*served.proxy, served.section.clone());
+    let inbound = proxy.spec.networking.inbound.iter().find(|inbound| inbound.section() == section);
+    let (entrance, is_http) = match inbound.filter(|_| !target.is_outside()) {
+        Some(inbound) => (Entrance::Inbound(inbound), is_http(inbound.protocol())),
+        None => (
+            Entrance::Egress(target.backend.destination.resource()),
+            target.backend.port.is_http_like(),
+        ),
+    };
+    let port = Port { proxy, section, entrance };
+    let checks = authorizations(survey, matched, &port);
+    let mut guards = Guards {
+        is_http,
+        ..Guards::default()
+    };
+    let rules = |kind: Kind| {
+        matched
+            .inbound
+            .get(&port.section)?
+            .get(&kind)
+            .filter(|_| kind != Kind::MeshJWT || port.takes_tokens())
+    };
+    if let Some((kind, policy)) = GUARD_KINDS.into_iter().find_map(|kind| Some((kind, rules(kind)?.unreadable()?))) {
+        let message = format!(
+            "{kind} {} cannot be read, so {} refuses every call",
+            policy.name,
+            port.title(survey)
+        );
+        guards.refusal = Some(Finding::new(Verdict::Failed, message, "Apply the policy again, or delete it"));
+        return guards;
+    }
+    if !is_http {
+        let jwt = rules(Kind::MeshJWT).filter(|rules| rules.for_all::<mesh_jwt::Conf>().is_some_and(|conf| checks_tokens(&conf)));
+        let jwt = jwt
+            .and_then(|rules| rules.iter().last())
+            .map(|rule| format!("MeshJWT {}", rule.origin.policy.name));
+        let guard = jwt.or_else(|| checks.first().map(|check| format!("The external authorization of {}", check.title)));
+        let finding = guard.and_then(|guard| survey.unguarded(&guard, &[port]));
+        match survey.closes_guards {
+            true => guards.refusal = finding,
+            false => guards.gap = finding,
+        }
+        return guards;
+    }
+    let zone = proxy.resource.zone().unwrap_or_default();
+    for check in checks {
+        let field = format!("The authorization service of {}", check.title);
+        match check.of_service(&field, survey, zone) {
+            Some((Outcome::Refused, finding)) => guards.refusal = Some(finding),
+            Some((Outcome::Unchecked, finding)) => guards.gap = Some(finding),
+            Some((Outcome::Checked, _)) | None => {
+                let backend = check.auth.backend_ref;
+                let service = selected(backend.kind.as_str(), &backend.labels.unwrap_or_default());
+                guards
+                    .deciders
+                    .push(format!("{} lets {service} decide about each request", check.title));
+            }
+        }
+    }
+    guards
+}
+
+/// Returns the external authorizations that apply to a port.
+fn authorizations(survey: &Survey, matched: &Matched, port: &Port<'_>) -> Vec<Authorization> {
+    let rules = matched
+        .inbound
+        .get(&port.section)
+        .and_then(|kinds| kinds.get(&Kind::MeshTrafficPermission));
+    let all = rules.into_iter().flat_map(|rules| rules.iter()).filter_map(|rule| {
+        Some(Authorization {
+            title: format!("MeshTrafficPermission {}", rule.origin.policy.name),
+            auth: rule.conf::<RuleConf>()?.external_auth?,
+            namespace: rule.origin.policy.namespace.clone(),
+            gateway: None,
+        })
+    });
+    let mut all: Vec<Authorization> = all.collect();
+    let exempt = all.iter().filter(|one| one.is_served_at(port, survey));
+    let exempt: Vec<String> = exempt.map(|one| one.namespace.clone()).collect();
+    all.retain(|one| !exempt.contains(&one.namespace));
+    all
+}
