@@ -1,25 +1,40 @@
 //! Reads resources from files: YAML with several documents, JSON, lists, whole folders, standard input.
 //!
 //! All files are read and checked before anything is changed, so that a mistake in the last one does not leave half of the work done.
+//! An input that is empty or was skipped is unknown, not empty: [`Files::whole`] refuses it, so that `--prune` deletes nothing for it.
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, Result};
+use ursa_model::{kind::Encoding, labels, read};
 use ursa_runtime::{document, text};
 
+use self::sources::{MAX_FILE, Sources};
 use crate::kinds::{Kind, Kinds};
+use crate::terminal::warn;
 
 mod kubernetes;
+mod sources;
+#[cfg(test)]
+mod tests;
 
-/// Maximum size of an input file. A control plane accepts at most 2 MiB for one resource.
-const MAX_FILE: u64 = 64 * 1024 * 1024;
 /// Maximum number of resources per command.
 const MAX_RESOURCES: usize = 100_000;
-/// Maximum folder depth, which stops symbolic link loops.
-const MAX_DEPTH: usize = 32;
 /// Keys that every resource has. They are matched case-insensitively.
 const IDENTITY: [&str; 4] = ["type", "mesh", "name", "labels"];
+/// The keys that a resource with a `spec` may have besides [`IDENTITY`]. All but the first appear in the output of `get`.
+const BESIDE_IDENTITY: [&str; 6] = ["spec", "status", "creationTime", "modificationTime", "kri", "snis"];
+
+/// The annotation with which a Kubernetes object asks for a rollout. It is also the prefix of the other [`ROLLOUT_ANNOTATIONS`].
+const ROLLOUT: &str = "ursa.io/rollout";
+/// The rollout annotations, each with the flag that has the same meaning.
+pub(crate) const ROLLOUT_ANNOTATIONS: [(&str, &str); 4] = [
+    (ROLLOUT, "--rollout"),
+    ("ursa.io/rollout-bake", "--bake"),
+    ("ursa.io/rollout-min-calls", "--min-calls"),
+    ("ursa.io/rollout-ignore", "--ignore"),
+];
 
 /// One resource as it was written.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,6 +46,17 @@ pub(crate) struct Document {
     pub value: Value,
     /// The file that the resource came from, and its position in that file.
     pub origin: String,
+    /// The annotations of a Kubernetes object that ask for a rollout, such as `ursa.io/rollout`.
+    pub rollout: BTreeMap<String, String>,
+}
+
+/// The resources of all files.
+#[derive(Debug, Default)]
+pub(crate) struct Input {
+    /// The resources that were read, sorted so that each comes after those it depends on.
+    pub documents: Vec<Document>,
+    /// The resources in files that were skipped because of their names, such as `b.yaml.txt`.
+    pub skipped: Vec<Document>,
 }
 
 /// Which files to read, and how.
@@ -51,32 +77,70 @@ pub(crate) struct Files {
 const FIRST: [&str; 4] = ["Mesh", "Zone", "GlobalSecret", "Secret"];
 
 impl Files {
-    /// Reads the resources of all files, sorted so that each comes after those it depends on.
+    /// Reads the resources of all files, sorted so that each comes after those it depends on. Warns of an empty file and of a broken link.
     pub(crate) fn in_order(&self, kinds: &Kinds, mesh: &str) -> Result<Vec<Document>> {
-        let mut documents = self.read(kinds, mesh)?;
-        let place = |document: &Document| FIRST.iter().position(|kind| *kind == document.kind.name).unwrap_or(FIRST.len());
-        documents.sort_by_key(place);
+        let (documents, gaps) = self.read(&Sources::read(&self.files, self.recursive)?, kinds, mesh)?;
+        gaps.iter().for_each(|gap| warn(gap));
         Ok(documents)
     }
 
-    /// The resources of all files, in their order.
-    fn read(&self, kinds: &Kinds, mesh: &str) -> Result<Vec<Document>> {
+    /// Reads the resources of all files, for a caller that deletes what is not among them.
+    ///
+    /// # Errors
+    /// Also fails if resources may be missing: a file or a subfolder is empty, a link is broken, or a subfolder was not read.
+    pub(crate) fn whole(&self, kinds: &Kinds, mesh: &str) -> Result<Input> {
+        let mut sources = Sources::read(&self.files, self.recursive)?;
+        let (documents, mut gaps) = self.read(&sources, kinds, mesh)?;
+        gaps.extend(sources.folder_gaps()?);
+        if !gaps.is_empty() {
+            return Err(Error::usage(format!(
+                "--prune needs all files of the set, and some may be missing. Nothing was changed:\n{}",
+                gaps.join("\n")
+            )));
+        }
         let variables = variables(&self.variables)?;
-        let mut all: Vec<Document> = Vec::new();
-        for file in &self.files {
-            for (origin, text) in texts(file, self.recursive)? {
-                let text = if variables.is_empty() {
-                    text
-                } else {
-                    filled(&text, &variables).map_err(|error| error.about(&origin))?
-                };
-                for (origin, value) in values(&origin, &text)? {
-                    all.push(identify(value, &origin, kinds, mesh).map_err(|error| error.about(&origin))?);
-                    if all.len() > MAX_RESOURCES {
-                        return Err(Error::usage(format!(
-                            "there are more than {MAX_RESOURCES} resources: apply them in parts"
-                        )));
-                    }
+        let mut skipped = Vec::new();
+        // Most of these files are no resources, such as a README, so their errors mean nothing.
+        for file in sources.other_files.iter().filter(|file| file.is_file()) {
+            let origin = file.display().to_string();
+            let text = text::read(file, MAX_FILE).unwrap_or_default();
+            let values = values(&origin, &filled(&text, &variables).unwrap_or(text)).unwrap_or_default();
+            skipped.extend(
+                values
+                    .into_iter()
+                    .filter_map(|(_, value)| identify(value, &origin, kinds, mesh).ok()),
+            );
+        }
+        Ok(Input { documents, skipped })
+    }
+
+    /// Returns the resources of `sources` in the order of [`Files::in_order`], and a message for each empty text and each broken link.
+    fn read(&self, sources: &Sources, kinds: &Kinds, mesh: &str) -> Result<(Vec<Document>, Vec<String>)> {
+        let variables = variables(&self.variables)?;
+        let (mut all, mut gaps): (Vec<Document>, _) = (Vec::new(), sources.broken_links.clone());
+        for file in sources.other_files.iter().filter(|file| sources::has_second_ending(file)) {
+            warn(&format!(
+                "{} is not read: its name does not end with .yaml, .yml or .json",
+                file.display()
+            ));
+        }
+        for (origin, text) in &sources.texts {
+            let values = if variables.is_empty() {
+                values(origin, text)?
+            } else {
+                values(origin, &filled(text, &variables).map_err(|error| error.about(origin))?)?
+            };
+            if values.is_empty() && !has_only_comments(text) {
+                gaps.push(format!(
+                    "{origin} has no resource: check the command that wrote it. If it is meant to be empty, remove it, or put only a comment in it"
+                ));
+            }
+            for (origin, value) in values {
+                all.push(identify(value, &origin, kinds, mesh).map_err(|error| error.about(&origin))?);
+                if all.len() > MAX_RESOURCES {
+                    return Err(Error::usage(format!(
+                        "there are more than {MAX_RESOURCES} resources: apply them in parts"
+                    )));
                 }
             }
         }
@@ -94,65 +158,16 @@ impl Files {
                 )));
             }
         }
-        Ok(all)
+        all.sort_by_key(|document| FIRST.iter().position(|kind| *kind == document.kind.name).unwrap_or(FIRST.len()));
+        Ok((all, gaps))
     }
 }
 
-/// Reads a file, a folder or standard input. Returns each text with the name of its source.
-fn texts(path: &Path, recursive: bool) -> Result<Vec<(String, String)>> {
-    if path == Path::new("-") {
-        let text =
-            text::read_from(std::io::stdin(), MAX_FILE).map_err(|error| Error::usage(format!("cannot read standard input: {error}")))?;
-        return Ok(vec![("standard input".to_owned(), text)]);
-    }
-    let url = path.to_string_lossy();
-    if url.starts_with("https://") || url.starts_with("http://") {
-        return Err(Error::usage(format!(
-            "URLs are not supported: download the file (`curl -fsS {url} -o FILE`), review it, then apply it"
-        )));
-    }
-    let mut files = Vec::new();
-    if path.is_dir() {
-        walk(path, recursive, 0, &mut files)?;
-        if files.is_empty() {
-            let hint = if recursive { "" } else { "; -R also reads subfolders" };
-            return Err(Error::usage(format!(
-                "there is no file with .yaml, .yml or .json in {}{hint}",
-                path.display()
-            )));
-        }
-    } else {
-        files.push(path.to_owned());
-    }
-    let read = |file: PathBuf| match text::read(&file, MAX_FILE) {
-        Ok(text) => Ok((file.display().to_string(), text)),
-        Err(error) => Err(Error::usage(format!("cannot read {}: {error}", file.display()))),
-    };
-    files.into_iter().map(read).collect()
-}
-
-fn walk(folder: &Path, recursive: bool, depth: usize, files: &mut Vec<PathBuf>) -> Result<()> {
-    let failed = |error: std::io::Error| Error::usage(format!("cannot read {}: {error}", folder.display()));
-    let entries = std::fs::read_dir(folder).map_err(failed)?;
-    let mut entries = entries
-        .map(|entry| entry.map(|entry| entry.path()))
-        .collect::<std::io::Result<Vec<_>>>()
-        .map_err(failed)?;
-    entries.sort();
-    for entry in entries {
-        let name = entry.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-        if name.starts_with('.') {
-            continue;
-        }
-        if entry.is_dir() {
-            if recursive && depth < MAX_DEPTH {
-                walk(&entry, recursive, depth + 1, files)?;
-            }
-        } else if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end)) {
-            files.push(entry);
-        }
-    }
-    Ok(())
+/// Whether a text has comments and nothing else. Somebody has then removed its resources on purpose.
+fn has_only_comments(text: &str) -> bool {
+    let lines = text.split(['\n', '\r']).map(|line| line.strip_prefix("---").unwrap_or(line).trim());
+    let mut lines = lines.filter(|line| !matches!(*line, "" | "...")).peekable();
+    lines.peek().is_some() && lines.all(|line| line.starts_with('#'))
 }
 
 /// Parses the variables. As in kumactl, one flag may set several, separated by commas.
@@ -242,6 +257,11 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
             Value::Object(mut list)
                 if !list.keys().any(|key| key.eq_ignore_ascii_case("type")) && list.get("items").is_some_and(Value::is_array) =>
             {
+                if list.get("next").and_then(Value::as_str).is_some_and(|next| !next.is_empty()) {
+                    return Err(Error::usage(format!(
+                        "{place}: this is only one page of a list, because it has `next`: get the whole list with `ursactl get`, or remove `next`"
+                    )));
+                }
                 if let Some(Value::Array(items)) = list.remove("items") {
                     found.extend((1..).zip(items).map(|(number, item)| (format!("{place}, item {number}"), item)));
                 }
@@ -267,8 +287,17 @@ fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Doc
         ));
     };
     let is_object = map.contains_key("apiVersion") && map.contains_key("kind");
-    let map = if is_object { kubernetes::to_resource(map)? } else { map };
-    let mut map: Map<String, Value> = map.into_iter().map(|(key, value)| (as_known(key), value)).collect();
+    let (written, rollout) = match is_object {
+        true => kubernetes::to_resource(map).map(|object| (object.resource, object.rollout))?,
+        false => (map, BTreeMap::new()),
+    };
+    let mut map = Map::new();
+    for (key, value) in written {
+        let key = as_known(key);
+        if map.insert(key.clone(), value).is_some() {
+            return Err(Error::usage(format!("the key `{key}` is there twice, in different letter case")));
+        }
+    }
     let text = |map: &Map<String, Value>, field: &str| match map.get(field) {
         None | Some(Value::Null) => Ok(String::new()),
         Some(Value::String(text)) => Ok(text.trim().to_owned()),
@@ -282,12 +311,13 @@ fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Doc
     if name.is_empty() {
         return Err(Error::usage(format!("`name` is missing in this {}", kind.name)));
     }
-    map.insert("type".to_owned(), kind.name.clone().into());
-    map.insert("name".to_owned(), name.clone().into());
+    check_keys(&map, &kind)?;
     let mesh = match kind.is_in_mesh() {
-        true => Some(own_mesh).filter(|mesh| !mesh.is_empty()).unwrap_or_else(|| mesh.to_owned()),
+        true => mesh_of(&map, own_mesh, mesh)?,
         false => String::new(),
     };
+    map.insert("type".to_owned(), kind.name.clone().into());
+    map.insert("name".to_owned(), name.clone().into());
     if kind.is_in_mesh() {
         map.insert("mesh".to_owned(), mesh.clone().into());
     }
@@ -297,111 +327,53 @@ fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Doc
         name,
         value: Value::Object(map),
         origin: origin.to_owned(),
+        rollout,
     })
+}
+
+/// Refuses a top-level key that may have been meant to say where the resource belongs. The control plane checks only what it gets, and it
+/// gets no document from `delete -f`.
+fn check_keys(resource: &Map<String, Value>, kind: &Kind) -> Result<()> {
+    let known = [IDENTITY.as_slice(), &BESIDE_IDENTITY].concat();
+    let model = kind.name.parse::<ursa_model::Kind>();
+    // The other kinds have the fields of their specs at the top level.
+    let has_spec = model.is_ok_and(|kind| kind.descriptor().encoding == Encoding::Json);
+    let is_misplaced =
+        |key: &str| key.contains('/') || read::nearest(key, &["mesh", "labels", "namespace", "metadata", "annotations"]).is_some();
+    match resource
+        .keys()
+        .find(|key| !known.contains(&key.as_str()) && (has_spec || is_misplaced(key)))
+    {
+        Some(key) => Err(Error::usage(format!("`{key}`: {}", read::unknown_field(key, &known)))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the mesh of a resource: `named`, or else `default`. Fails if the resource seems to be meant for another mesh.
+fn mesh_of(resource: &Map<String, Value>, named: String, default: &str) -> Result<String> {
+    let is_named = resource.contains_key("mesh");
+    if is_named && named.is_empty() {
+        return Err(Error::usage(format!(
+            "the name of the mesh is empty: write it, or remove the line to use the mesh {default:?}"
+        )));
+    }
+    let mesh = if is_named { named } else { default.to_owned() };
+    let is_like_mesh = |label: &str| {
+        let label = label.to_lowercase();
+        label.rsplit(['/', '.']).next() == Some("mesh") || strsim::damerau_levenshtein(&label, labels::MESH) <= 2
+    };
+    let mut written = resource.get("labels").and_then(Value::as_object).into_iter().flatten();
+    match written.find(|(label, value)| **value != mesh && (*label == labels::MESH || (!is_named && is_like_mesh(label)))) {
+        Some((label, value)) => Err(Error::usage(format!(
+            "the label `{label}` is {value}, but the resource would be in the mesh {mesh:?}: name one mesh, with `mesh:`, or in a Kubernetes object with the label `{}`",
+            labels::MESH
+        ))),
+        None => Ok(mesh),
+    }
 }
 
 /// Normalizes the case of a key in [`IDENTITY`], such as `Type` to `type`.
 fn as_known(key: String) -> String {
     let known = IDENTITY.iter().find(|known| known.eq_ignore_ascii_case(&key));
     known.map_or(key, |known| (*known).to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::kinds::testing::kinds;
-
-    fn read(text: &str, variables: &[&str]) -> Result<Vec<Document>> {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("f.yaml");
-        std::fs::write(&file, text).unwrap();
-        let files = Files {
-            files: vec![file],
-            variables: variables.iter().map(|v| (*v).to_owned()).collect(),
-            ..Files::default()
-        };
-        files.read(&kinds(), "here")
-    }
-
-    fn paths(documents: &[Document]) -> Vec<String> {
-        documents.iter().map(|d| d.kind.item(&d.mesh, &d.name)).collect()
-    }
-
-    #[test]
-    fn several_documents_of_every_form_are_read() {
-        let text = "# first\n---\ntype: Mesh\nname: a\n--- # second\nType: meshtimeout\nNAME: b\n---\n\n---\n{\"type\": \"Zone\", \"name\": \"c\"}\n...\n";
-        let all = read(text, &[]).unwrap();
-        assert_eq!(paths(&all), ["/meshes/a", "/meshes/here/meshtimeouts/b", "/zones/c"]);
-        assert_eq!(all[1].value, json!({"type": "MeshTimeout", "mesh": "here", "name": "b"}));
-        let list = read("{\"total\": 1, \"items\": [{\"type\": \"Zone\", \"name\": \"c\"}]}", &[]).unwrap();
-        assert_eq!(paths(&list), ["/zones/c"]);
-    }
-
-    #[test]
-    fn objects_for_kubernetes_are_the_same_resources() {
-        let objects = "apiVersion: kuma.io/v1alpha1\nkind: Mesh\nmetadata: {name: a}\nspec: {skipCreatingInitialPolicies: ['*']}\n---\n\
-            apiVersion: kuma.io/v1alpha1\nkind: MeshTimeout\nmetadata: {name: b, namespace: ursa-system, labels: {kuma.io/mesh: a}}\nspec: {to: []}\n";
-        let resources = "type: Mesh\nname: a\nskipCreatingInitialPolicies: ['*']\n---\n\
-            type: MeshTimeout\nmesh: a\nname: b\nlabels: {kuma.io/mesh: a}\nspec: {to: []}\n";
-        let values = |text| Vec::from_iter(read(text, &[]).unwrap().into_iter().map(|document| document.value));
-        assert_eq!(values(objects), values(resources));
-    }
-
-    #[test]
-    fn mistakes_are_named_with_file_and_line() {
-        for (text, wanted) in [
-            ("", "no resource"),
-            ("name: x\n", "`type` is missing"),
-            ("type: Mesh\n", "`name` is missing in this Mesh"),
-            ("type: Mesh\nname: 12\n", "write \"12\", with quotes"),
-            ("type: Mesh\nname: x\n---\ntype: Mesh\nname: x\n", "is there twice: in"),
-            ("type: Mesh\nname: x\n---\ntype: Mesh\nname: [\n", "line 5"),
-            ("apiVersion: v1\nkind: Secret\n", "kubectl"),
-            (
-                "apiVersion: kuma.io/v1alpha1\nkind: MeshTimeout\nmetadata: {name: a, namespace: shop}\n",
-                "whole mesh",
-            ),
-            ("just text", "no resource"),
-        ] {
-            let error = read(text, &[]).unwrap_err().to_string();
-            assert!(error.contains(wanted), "{text:?}: {error}");
-        }
-    }
-
-    #[test]
-    fn variables_are_filled_in_and_templates_of_the_control_plane_stay() {
-        let text = "type: MeshTimeout\nname: {{ name }}\nspec: {path: '/{{ .Zone }}', x: '{{y}}'}\n";
-        let all = read(text, &["name=a,y=b"]).unwrap();
-        assert_eq!(
-            (all[0].name.as_str(), &all[0].value["spec"]),
-            ("a", &json!({"path": "/{{ .Zone }}", "x": "b"}))
-        );
-        let error = read(text, &["name=a"]).unwrap_err().to_string();
-        assert!(error.contains("add --var y=VALUE"), "{error}");
-        assert!(read(text, &["name"]).is_err());
-        // A comma may be part of a value.
-        assert_eq!(variables(&["a=1,2".to_owned()]).unwrap()["a"], "1,2");
-    }
-
-    #[test]
-    fn folders_are_read_in_order_and_deeper_only_when_wanted() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::create_dir(folder.path().join("in")).unwrap();
-        for name in ["b.YAML", "a.json", "c.txt", ".d.yaml", "in/e.yml"] {
-            std::fs::write(folder.path().join(name), "type: Mesh\nname: x\n").unwrap();
-        }
-        let names = |recursive: bool| -> Vec<String> {
-            let all = texts(folder.path(), recursive).unwrap();
-            all.iter()
-                .map(|(name, _)| name.rsplit('/').next().unwrap_or_default().to_owned())
-                .collect()
-        };
-        assert_eq!(names(false), ["a.json", "b.YAML"]);
-        assert_eq!(names(true), ["a.json", "b.YAML", "e.yml"]);
-        assert!(texts(&folder.path().join("none"), false).is_err());
-        let url = texts(Path::new("https://example.com/a.yaml"), false).unwrap_err().to_string();
-        assert!(url.contains("curl"), "{url}");
-    }
 }

@@ -3,14 +3,15 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use hyper::Method;
 use serde_json::{Value, json};
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_model::labels::{ORIGIN, is_label_value};
 
-use crate::documents::Document;
+use crate::documents::{Document, Files, Input};
 use crate::kinds::{Kind, Kinds, part};
-use crate::resource::{label, text};
+use crate::resource::{items, label, text};
 use crate::terminal::{safe, warn};
 
 /// Label with the name of the set that applied a resource.
@@ -52,6 +53,48 @@ impl Pruned {
     pub(crate) fn reference(&self) -> Value {
         json!({"type": self.kind.name, "mesh": self.mesh(), "name": self.stored["name"]})
     }
+
+    /// Fails if the files show that this resource is still wanted: a skipped file has it, or it is the Mesh of a resource in the files.
+    fn check_unwanted(&self, input: &Input) -> Result<()> {
+        let name = text(&self.stored, "/name");
+        let is_this = |one: &&Document| one.kind.name == self.kind.name && one.mesh == self.mesh() && one.name == name;
+        if let Some(skipped) = input.skipped.iter().find(is_this) {
+            return Err(Error::usage(format!(
+                "{} is only in {}, which is not read because of its name. Nothing was changed: give the file a name such as NAME.yaml, or remove it",
+                self.title(),
+                skipped.origin
+            )));
+        }
+        match input.documents.iter().find(|one| self.kind.name == "Mesh" && one.mesh == name) {
+            Some(member) => Err(Error::usage(format!(
+                "{} is not in the files, but {} ({}) is, and would be deleted with it. Nothing was changed: restore the Mesh's file, or remove this one too",
+                self.title(),
+                member.kind.title(&member.mesh, &member.name),
+                member.origin
+            ))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns the titles of the resources that the control plane deletes together with `pruned`, such as everything in a Mesh.
+pub(crate) fn dependents(client: &mut Client, pruned: &[Pruned], force: bool) -> Result<Vec<String>> {
+    let owners: Vec<String> = pruned.iter().filter(|one| !one.kind.is_in_mesh()).map(Pruned::title).collect();
+    if owners.is_empty() {
+        return Ok(Vec::new());
+    }
+    let body = json!({"delete": Value::from_iter(pruned.iter().map(Pruned::reference))});
+    let answer = client.call(Method::POST, &format!("/changesets?dryRun=true&force={force}"), Some(&body));
+    let answer = answer.map_err(|error| error.about(format!("cannot list what is deleted together with {}", owners.join(", "))))?;
+    let listed: BTreeSet<String> = pruned.iter().map(Pruned::title).collect();
+    let title = |change: &Value| match text(change, "/mesh") {
+        "" => safe(&format!("{} {}", text(change, "/type"), text(change, "/name"))),
+        mesh => safe(&format!("{} {mesh}/{}", text(change, "/type"), text(change, "/name"))),
+    };
+    let deleted = items(&answer.body, "/changes")
+        .iter()
+        .filter(|change| text(change, "/operation") == "delete");
+    Ok(deleted.map(title).filter(|title| !listed.contains(title)).collect())
 }
 
 fn name(text: &str) -> std::result::Result<String, &'static str> {
@@ -81,13 +124,21 @@ impl Set {
         }
     }
 
-    /// Returns the resources that `--prune` deletes. Resources that were synced from another control plane are skipped, even if they have
-    /// the set's label.
-    pub(crate) fn pruned<'a>(&self, client: &mut Client, kinds: &Kinds, kept: impl Iterator<Item = &'a Document>) -> Result<Vec<Pruned>> {
+    /// Reads the files. Returns their resources, and the stored resources that `--prune` deletes.
+    pub(crate) fn read(&self, client: &mut Client, kinds: &Kinds, files: &Files, mesh: &str) -> Result<(Vec<Document>, Vec<Pruned>)> {
         let Some(name) = self.name.as_ref().filter(|_| self.prune) else {
-            return Ok(Vec::new());
+            return Ok((files.in_order(kinds, mesh)?, Vec::new()));
         };
-        let kept: BTreeSet<(&str, &str, &str)> = kept.map(|one| (&*one.kind.name, &*one.mesh, &*one.name)).collect();
+        let input = files.whole(kinds, mesh)?;
+        let pruned = self.pruned(client, kinds, name, &input.documents)?;
+        pruned.iter().try_for_each(|one| one.check_unwanted(&input))?;
+        Ok((input.documents, pruned))
+    }
+
+    /// Returns the members of the set `name` that are not `kept`. Resources that were synced from another control plane are skipped, even if they have
+    /// the set's label.
+    fn pruned(&self, client: &mut Client, kinds: &Kinds, name: &str, kept: &[Document]) -> Result<Vec<Pruned>> {
+        let kept: BTreeSet<(&str, &str, &str)> = kept.iter().map(|one| (&*one.kind.name, &*one.mesh, &*one.name)).collect();
         let origin = match text(&client.get("/")?, "/mode") {
             "" => return Err(Error::failed("--prune needs a control plane of Ursa")),
             mode => mode.to_owned(),

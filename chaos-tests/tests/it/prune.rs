@@ -55,6 +55,13 @@ async fn only_what_the_set_has_applied_and_no_longer_has_is_deleted() {
     assert!(run(&["apply"]).await.0 && run(&["diff"]).await.0);
     assert_eq!(names().await, "a b by-hand of-zone");
 
+    std::fs::rename(folder.join("b.yaml"), folder.join("b.yaml.txt")).unwrap();
+    assert!(!run(&["apply"]).await.0, "a file that is not read");
+    std::fs::remove_file(folder.join("b.yaml.txt")).unwrap();
+    std::fs::write(folder.join("b.yaml"), "").unwrap();
+    assert!(!run(&["apply"]).await.0, "an empty file");
+    assert_eq!(names().await, "a b by-hand of-zone");
+
     std::fs::remove_file(folder.join("b.yaml")).unwrap();
     let (is_same, difference) = run(&["diff"]).await;
     assert!(!is_same && difference.contains("- name: b"), "{difference}");
@@ -67,7 +74,33 @@ async fn only_what_the_set_has_applied_and_no_longer_has_is_deleted() {
 
     std::fs::remove_file(folder.join("mesh.yaml")).unwrap();
     assert!(!run(&["apply"]).await.0 && global.get("/meshes/other").await.is_ok());
-    assert!(run(&["apply", "--prune-also", "mesh"]).await.1.contains("Mesh other deleted"));
+    let mut of_others = timeout("of-others");
+    of_others["mesh"] = json!("other");
+    std::fs::write(folder.join("still.yaml"), of_others.to_string()).unwrap();
+    assert!(
+        clouds
+            .ursactl(&["apply", "--set", "others", "-f", "git/still.yaml"])
+            .await
+            .unwrap()
+            .0
+    );
+    assert!(
+        !run(&["apply", "--prune-also", "mesh"]).await.0,
+        "the files have a resource in the mesh"
+    );
+    std::fs::remove_file(folder.join("still.yaml")).unwrap();
+    for words in [&["diff"][..], &["apply", "--dry-run"]] {
+        let (_, shown) = run(&[words, &["--prune-also", "mesh"]].concat()).await;
+        assert!(
+            shown.contains("MeshTimeout other/of-others would be deleted with its owner"),
+            "{shown}"
+        );
+    }
+    let (_, shown) = run(&["apply", "--prune-also", "mesh"]).await;
+    assert!(
+        shown.contains("Mesh other deleted\n") && shown.contains("MeshTimeout other/of-others deleted"),
+        "{shown}"
+    );
     assert!(global.get("/meshes/other").await.is_err());
 
     std::fs::write(folder.join("c.yaml"), timeout("c").to_string()).unwrap();

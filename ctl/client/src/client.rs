@@ -153,7 +153,7 @@ impl Client {
         }
     }
 
-    /// Fetches a list page by page, and returns at most `limit` items.
+    /// Fetches a list page by page, and returns at most `limit` items. A response that is no list is an error, not an empty list.
     pub fn list(&mut self, path: &str, limit: usize) -> Result<Vec<Value>> {
         let limit = limit.min(MAX_ITEMS);
         let joint = if path.contains('?') { '&' } else { '?' };
@@ -161,10 +161,19 @@ impl Client {
         let mut items = Vec::new();
         while let Some(path) = next.filter(|_| items.len() < limit) {
             let mut page = self.get(&path)?;
-            next = page["next"].as_str().and_then(path_of);
-            match page["items"].take() {
-                Value::Array(more) if !more.is_empty() => items.extend(more),
-                _ => break,
+            let malformed = || {
+                Error::failed(format!(
+                    "the response to {path} is not a list: is {} a control plane?",
+                    self.address()
+                ))
+            };
+            let link = page["next"].as_str().filter(|link| !link.is_empty());
+            next = link.map(|link| path_of(link).ok_or_else(malformed)).transpose()?;
+            match page.get_mut("items").map(Value::take) {
+                Some(Value::Array(more)) if !more.is_empty() => items.extend(more),
+                // Go writes an empty list as `null`.
+                Some(Value::Array(_) | Value::Null) => break,
+                _ => return Err(malformed()),
             }
         }
         items.truncate(limit);

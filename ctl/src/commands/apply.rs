@@ -14,7 +14,7 @@ use crate::documents::{Document, Files};
 use crate::kinds::{Kinds, Target, part};
 use crate::plan;
 use crate::resource::{items, text, written};
-use crate::sets::{Pruned, Set};
+use crate::sets::{Pruned, Set, dependents};
 use crate::terminal::{Colour, Paint, note, print, print_step, safe, warn};
 use crate::wait::Wait;
 
@@ -119,8 +119,7 @@ fn steps(client: &mut Client, files: &Files, set: &Set, mesh: &str, is_dry: bool
         return Err(Error::usage("name the files: -f FILE, a folder, or - for standard input"));
     }
     let kinds = Kinds::read(client)?;
-    let documents = files.in_order(&kinds, mesh)?;
-    let pruned = set.pruned(client, &kinds, documents.iter())?;
+    let (documents, pruned) = set.read(client, &kinds, files, mesh)?;
     let step = |mut document: Document| {
         let before = client.find(&document.kind.item(&document.mesh, &document.name))?;
         set.claim(&mut document, before.as_ref());
@@ -153,6 +152,17 @@ fn find_rollouts(client: &mut Client, steps: &mut [Step]) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Passes on an error that must stop a write. A dry run changes nothing, so it only warns, and continues with an empty result.
+fn unless_dry<T: Default>(result: Result<T>, is_dry: bool) -> Result<T> {
+    match result {
+        Err(error) if is_dry && error.exit() != Exit::Unreachable => {
+            warn(&error.to_string());
+            Ok(T::default())
+        }
+        result => result,
+    }
 }
 
 /// Returns `&force=true` if `force` is set, for appending to a non-empty query.
@@ -201,6 +211,9 @@ impl Apply {
             warnings(&preview?);
         }
         let new: Vec<&Document> = steps.iter().filter(|step| step.needs_write()).map(|step| &step.document).collect();
+        for document in &new {
+            unless_dry(self.waves.check_annotations(document), is_dry)?;
+        }
         let changes = Changes {
             put: &new,
             delete: &pruned,
@@ -210,6 +223,7 @@ impl Apply {
             request["plan"] = json!(self.plan);
             return self.waves.start(&mut client, if first.is_empty() { &mesh } else { first }, request);
         }
+        let dependents = unless_dry(dependents(&mut client, &pruned, self.waves.force), is_dry)?;
         let together = if is_dry { None } else { self.together(&mut client, &changes)? };
         let is_written = together.is_some();
         let mut last = together.unwrap_or_default();
@@ -237,12 +251,12 @@ impl Apply {
                 Err(error) => failed.push(error.about(format!("{} ({})", step.title(), step.document.origin))),
             }
         }
+        let deleted = if is_dry { "would be deleted" } else { "deleted" };
         for one in &pruned {
-            print_step(&format!(
-                "{} {}\n",
-                one.title(),
-                if is_dry { "would be deleted" } else { "deleted" }
-            ))?;
+            print_step(&format!("{} {deleted}\n", one.title()))?;
+        }
+        for title in dependents {
+            print_step(&format!("{title} {deleted} with its owner\n"))?;
         }
         if shows_plan && changes.first_mesh().is_some() {
             show_plan(&mut client, &changes, self.waves.force)?;
@@ -440,6 +454,9 @@ impl Diff {
             for one in &pruned {
                 let lines = difference::lines(Some(&written(&one.stored, None)), None, paint)?;
                 out += &format!("{}\n{lines}", paint.paint(Colour::Bold, &one.title()));
+            }
+            for title in unless_dry(dependents(&mut client, &pruned, true), true)? {
+                out += &format!("{} would be deleted with its owner\n", paint.paint(Colour::Bold, &title));
             }
         }
         if out.is_empty() {

@@ -11,6 +11,7 @@ use super::apply::warnings;
 use ursa_model::kind::rollout::Phase;
 
 use crate::access::InMesh;
+use crate::documents::{Document, ROLLOUT_ANNOTATIONS};
 use crate::durations::age;
 use crate::kinds::part;
 use crate::resource::{self, items, text};
@@ -57,6 +58,38 @@ impl InWaves {
     /// Returns the query string for a direct write, which does not use a rollout: `?force=true` with `--force`, and otherwise empty.
     pub(crate) fn query(&self) -> &'static str {
         if self.force { "?force=true" } else { "" }
+    }
+
+    /// Compares the flags with the rollout annotations of a resource that changes. Warns if a flag has another value than its annotation.
+    ///
+    /// # Errors
+    /// An annotation has no flag, so the change would reach the zones in another way than its author asked for.
+    pub(crate) fn check_annotations(&self, document: &Document) -> Result<()> {
+        let annotation = |name: &str| document.rollout.get(name).map(|text| text.trim());
+        let [waves, bake, min_calls, ignore] = ROLLOUT_ANNOTATIONS.map(|(name, _)| annotation(name).unwrap_or_default());
+        let is_equal = [
+            self.rollout.as_ref().map(|flag| flag.trim() == waves),
+            self.bake.map(|flag| duration(bake) == Ok(flag)),
+            self.min_calls.map(|flag| min_calls.parse() == Ok(flag)),
+            (!self.ignore.is_empty()).then(|| self.ignore.join(",").eq_ignore_ascii_case(&ignore.replace(' ', ""))),
+        ];
+        let title = document.kind.title(&document.mesh, &document.name);
+        let mut missing = Vec::new();
+        for ((name, flag), is_equal) in ROLLOUT_ANNOTATIONS.into_iter().zip(is_equal) {
+            match (annotation(name), is_equal) {
+                (Some(text), None) => missing.push(format!("{flag} {text:?}")),
+                (Some(text), Some(false)) => warn(&format!("{title} has the annotation `{name}: {text}`, but {flag} applies")),
+                _ => {}
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Error::usage(format!(
+            "{title} ({}) asks for a rollout in its annotations, but ursactl follows only flags: add {}, or remove the annotations",
+            document.origin,
+            missing.join(" ")
+        )))
     }
 
     /// Starts the rollout. `request` is an object with the field `put`, `delete` or both.

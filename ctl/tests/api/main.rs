@@ -9,6 +9,7 @@ use serde_json::json;
 
 mod bed;
 mod mock;
+mod prune;
 mod rollouts;
 
 use bed::Bed;

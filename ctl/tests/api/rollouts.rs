@@ -50,3 +50,37 @@ fn diff_names_the_rollout() {
     assert!(done.err.contains("rollout of-b is changing MeshTimeout default/b"), "{}", done.err);
     assert!(!done.err.contains("of-c"), "{}", done.err);
 }
+
+#[test]
+fn a_change_whose_annotation_asks_for_a_rollout_is_not_stored_at_once() {
+    let bed = Bed::new();
+    let object = |annotations: &str| {
+        let metadata = format!("metadata: {{name: a, annotations: {{{annotations}}}}}");
+        bed.file(
+            "a.yaml",
+            &format!("apiVersion: kuma.io/v1alpha1\nkind: MeshTimeout\n{metadata}\nspec: {{idle: 1s}}\n"),
+        )
+    };
+    let file = object("ursa.io/rollout: east; rest, ursa.io/rollout-bake: 1m");
+    for (flags, advice) in [
+        (&[][..], "add --rollout \"east; rest\" --bake \"1m\""),
+        (&["--rollout", "east; rest"], "add --bake \"1m\""),
+    ] {
+        let done = bed.run(&[&["apply", "-f", &file], flags].concat());
+        assert!(done.code == 2 && done.err.contains(advice), "{}", done.err);
+    }
+    let done = bed.run(&["apply", "-f", &file, "--dry-run"]);
+    assert!(done.code == 0 && done.err.contains("add --rollout"), "{}", done.err);
+    assert_eq!(bed.seen("PUT"), []);
+    let done = bed.run(&["apply", "-f", &file, "--rollout", "west; rest", "--bake", "60s"]);
+    assert!(
+        done.err.contains("but --rollout applies") && !done.err.contains("--bake"),
+        "{}",
+        done.err
+    );
+    assert!(bed.seen("POST").iter().any(|(path, _)| path == "/meshes/default/rollouts"));
+    // A resource that does not change needs no rollout.
+    assert_eq!(bed.run(&["apply", "-f", &object("")]).code, 0);
+    let done = bed.run(&["apply", "-f", &object("ursa.io/rollout: rest")]);
+    assert_eq!((done.code, &*done.out, &*done.err), (0, "MeshTimeout default/a unchanged\n", ""));
+}
