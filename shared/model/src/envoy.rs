@@ -24,6 +24,11 @@ const MAX_DEPTH: usize = 64;
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(ursa_proto::ENVOY_DESCRIPTOR_SET).expect("envoy-types comes with a valid descriptor set"));
 
+/// Returns the descriptors of Envoy's configuration messages. Those of its bootstrap and admin interface are not among them.
+pub fn descriptors() -> &'static DescriptorPool {
+    &POOL
+}
+
 fn descriptor(name: &str) -> Result<MessageDescriptor, String> {
     POOL.get_message_by_name(name)
         .ok_or_else(|| format!("there is no message {name:?} in Envoy"))
@@ -124,9 +129,51 @@ pub fn pack(message: &DynamicMessage) -> Result<DynamicMessage, String> {
     Ok(any)
 }
 
+/// Removes the copies of a configuration from one of Envoy's error messages, and keeps the cause. A configuration may contain credentials.
+///
+/// Protobuf begins each copy with `goo.gle/debug`, and escapes the line ends within its strings. Source: Envoy's
+/// `source/common/protobuf/utility.cc` and `yaml_utility.cc`.
+pub fn without_dumps(message: &str) -> String {
+    const OMITTED: &str = "(configuration omitted)";
+    let (mut kept, mut rest) = (String::new(), message);
+    while let Some((before, dump)) = rest.split_once("goo.gle/debug") {
+        kept.extend([before, OMITTED]);
+        let end = dump.find("\n: Proto constraint validation failed");
+        rest = end.and_then(|end| dump.get(end + 1..)).unwrap_or_default();
+    }
+    kept += rest;
+    let json = kept
+        .find("Unable to parse JSON as proto")
+        .and_then(|at| Some(at + kept.get(at..)?.find('{')?));
+    if let Some(start) = json {
+        kept.replace_range(start.., OMITTED);
+    }
+    kept
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_keeps_its_cause_and_loses_the_configuration() {
+        let dump = "goo.gle/debugstr  \nheader {\n  value: \"Basic a\\n: Proto constraint validation failed b\"\n}\n";
+        let cause = ": Proto constraint validation failed (StatPrefix: too short)\n";
+        for (message, kept) in [
+            (format!("a: {dump}{cause}b: {dump}{cause}"), format!("a: (…){cause}b: (…){cause}")),
+            (
+                format!("Unable to unpack as a.B: {dump}"),
+                "Unable to unpack as a.B: (…)".to_owned(),
+            ),
+            (
+                "Unable to parse JSON as proto (why): {\"a\":1}".to_owned(),
+                "Unable to parse JSON as proto (why): (…)".to_owned(),
+            ),
+            ("cannot bind '0.0.0.0:80'".to_owned(), "cannot bind '0.0.0.0:80'".to_owned()),
+        ] {
+            assert_eq!(without_dumps(&message), kept.replace('…', "configuration omitted"));
+        }
+    }
 
     /// This case occurs in practice: the routes of a gateway that authenticates users have an empty filter configuration like this one.
     #[test]

@@ -263,6 +263,7 @@ impl Machine {
                     self.snapshot = Some(self.refusals.served(newest));
                 }
                 state.refuse(kind, &answered.sent, &message);
+                let message = ursa_model::envoy::without_dumps(&error.message).chars().take(MAX_MESSAGE).collect();
                 actions.push(Action::Report(Report::Nacked { kind, names, message }));
             }
         }
