@@ -1,7 +1,7 @@
 //! `ursactl support-bundle`: writes one JSON file with the information that somebody else needs to diagnose a problem.
 //!
-//! The command reads a fixed list of routes, none of which returns Secrets, and passes every response through [`redact`]. The
-//! bundle lists each part that could not be read, with the reason.
+//! The command reads a fixed list of routes, and the resources that everybody may read, so no Secrets. [`redact`] then removes whatever
+//! is not known to be harmless. The bundle lists each part that could not be read, with the reason.
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -18,7 +18,7 @@ use ursa_runtime::version;
 
 use super::check;
 use crate::access::InMesh;
-use crate::kinds::Kinds;
+use crate::kinds::{Kind, Kinds};
 use crate::terminal::{line, note, print_data};
 
 mod redact;
@@ -76,13 +76,25 @@ struct Bundle {
 impl Bundle {
     fn add(&mut self, name: &str, part: Result<Value>) {
         match part {
-            Ok(mut part) => {
-                redact::value(&mut part);
-                self.parts.insert(name.to_owned(), part);
-            }
+            Ok(part) => drop(self.parts.insert(name.to_owned(), part)),
             Err(error) => drop(self.missing.insert(name.to_owned(), error.to_string())),
         }
     }
+
+    fn add_list(&mut self, client: &mut Client, name: &str, path: &str) {
+        let items = client.list(path, MAX_ITEMS);
+        if items.as_ref().is_ok_and(|items| items.len() == MAX_ITEMS) {
+            self.missing
+                .insert(format!("{name}, in part"), format!("only the first {MAX_ITEMS} are included"));
+        }
+        self.add(name, items.map(Value::Array));
+    }
+}
+
+/// Whether the bundle lists the resources of a kind. [`LISTS`] already has the proxies and the zones.
+fn is_included(kind: &Kind) -> bool {
+    let model = kind.name.parse::<ursa_model::Kind>().map(ursa_model::Kind::descriptor);
+    !kind.has_overview() && model.is_ok_and(|model| !model.admin_only && !model.read_only)
 }
 
 /// Fetches one route. A plain text response becomes a list of lines.
@@ -124,7 +136,7 @@ impl SupportBundle {
             ))
         })?;
         note(&format!(
-            "Wrote {} ({} KiB). Keys, tokens and header values are left out. It has the names and addresses of your services: read it before you send it.",
+            "Wrote {} ({} KiB). Texts that could be secret are replaced with ***. It has the names and addresses of your services: read it before you send it.",
             path.display(),
             text.len().div_ceil(1024)
         ));
@@ -155,14 +167,15 @@ impl SupportBundle {
             bundle.add(name, read(&mut client, path));
         }
         for (name, path) in LISTS {
-            let items = client.list(path, MAX_ITEMS);
-            if items.as_ref().is_ok_and(|items| items.len() == MAX_ITEMS) {
-                bundle
-                    .missing
-                    .insert(format!("{name}, in part"), format!("only the first {MAX_ITEMS} are included"));
-            }
-            bundle.add(name, items.map(Value::Array));
+            bundle.add_list(&mut client, name, path);
         }
+        for kind in kinds.all().iter().filter(|kind| is_included(kind)) {
+            bundle.add_list(&mut client, &format!("{}{}", redact::RESOURCES, kind.path), &kind.list(""));
+        }
+        // Leave out the kinds that nobody uses, which are most.
+        let is_unused = |name: &str, part: &Value| name.starts_with(redact::RESOURCES) && part.as_array().is_some_and(Vec::is_empty);
+        bundle.parts.retain(|name, part| !is_unused(name, part));
+        redact::bundle(&mut bundle.parts, &mut bundle.missing);
         Ok(bundle)
     }
 }

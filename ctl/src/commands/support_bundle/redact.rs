@@ -1,119 +1,83 @@
-//! Removes possible credentials from the responses in a support bundle.
+//! Reduces a support bundle to what is known to be harmless.
 //!
-//! Control planes already mask their own secrets. But users can write credentials into policies, as header values or in patches,
-//! and these reach Envoy's configuration. So this module removes values both by field name and by their format. If a value might
-//! be a credential, it is removed.
+//! Users can write a credential into almost any text of a policy. From there it reaches Envoy's configuration, in any encoding, and the
+//! messages of events and checks. So nothing here looks for secrets.
+//!
+//! Invariant: a text is removed unless a list allows it. [`resources`] and [`envoy`] list fields, [`NAMES`] lists the fields of other
+//! responses, and [`filter`] lists the words of messages. The tests plant a secret in every text field of every kind and Envoy message.
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
-const REDACTED: &str = "***";
-/// If a field's name contains one of these words, all strings in and under the field are removed. Names are compared in lower
-/// case, without `_` and `-`.
-const SECRET_FIELDS: [&str; 14] = [
-    "password",
-    "credential",
-    "privatekey",
-    "apikey",
-    "accesskey",
-    "authorization",
-    "inline",
-    "headers",
-    "queryparameters",
-    "initialmetadata",
-    "customtags",
-    "resourceattributes",
-    "configuration",
-    "dynamicmetadata",
-];
-/// A string is removed if the name of its own field ends with one of these words.
-const SECRET_ENDINGS: [&str; 3] = ["token", "secret", "key"];
-/// Fields that are kept even inside a secret field, because they only name or describe the secret value.
-const LABELS: [&str; 4] = ["key", "name", "@type", "appendaction"];
+use self::filter::Filter;
 
-/// Removes credentials from a JSON value.
-pub(super) fn value(value: &mut Value) {
-    walk(value, "", false);
-}
-
-fn walk(value: &mut Value, field: &str, is_below_secret: bool) {
-    match value {
-        Value::String(text) => {
-            let is_label = LABELS.contains(&field);
-            let is_secret = is_below_secret || SECRET_ENDINGS.iter().any(|ending| field.ends_with(ending));
-            *text = if is_secret && !is_label {
-                REDACTED.to_owned()
-            } else {
-                without_credentials(text)
-            };
-        }
-        Value::Array(items) => items.iter_mut().for_each(|item| walk(item, field, is_below_secret)),
-        Value::Object(fields) => {
-            for (name, value) in fields {
-                let name = name.to_ascii_lowercase().replace(['_', '-'], "");
-                walk(
-                    value,
-                    &name,
-                    is_below_secret || SECRET_FIELDS.iter().any(|secret| name.contains(secret)),
-                );
-            }
-        }
-        _ => {}
-    }
-}
-
-/// Removes private keys, JSON web tokens, and the user, password and query of URLs from a text.
-fn without_credentials(text: &str) -> String {
-    if text.contains("PRIVATE KEY") {
-        return REDACTED.to_owned();
-    }
-    let word = |word: &str| {
-        let (word, end) = word.split_at(word.trim_end().len());
-        let word = match word.split_once("://") {
-            Some((scheme, rest)) => {
-                let (rest, query) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?***"));
-                let host = rest
-                    .rsplit_once('@')
-                    .map_or_else(|| rest.to_owned(), |(_, host)| format!("{REDACTED}@{host}"));
-                format!("{scheme}://{host}{query}")
-            }
-            None => word.to_owned(),
-        };
-        // A JSON web token begins with `eyJ`, which is `{"` in base64.
-        match word.split_once("eyJ") {
-            Some((before, rest)) if rest.len() >= 20 => format!("{before}{REDACTED}{end}"),
-            _ => word + end,
-        }
-    };
-    text.split_inclusive(char::is_whitespace).map(word).collect()
-}
-
+mod envoy;
+mod filter;
+mod resources;
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
+mod tests;
 
-    use super::*;
+/// The prefix of the parts that are lists of resources.
+pub(super) const RESOURCES: &str = "resources/";
 
-    #[test]
-    fn credentials_go_and_what_explains_a_fault_stays() {
-        let mut dump = json!({
-            "request_headers_to_add": [{"header": {"key": "x-team", "value": "hunter2"}}],
-            "match": {"prefix": "/pay", "headers": [{"name": "x-key", "string_match": {"exact": "hunter2"}}]},
-            "lua": {"default_source_code": {"inline_string": "hunter2"}},
-            "otlp": {"endpoint": "https://me:hunter2@collector:4318/v1?key=hunter2", "token_file": "/etc/token", "client_secret": "hunter2"},
-            "message": "refused eyJhbGciOiJSUzI1NiJ9.hunter2.c2ln for spiffe://default/web\n",
-            "pem": "-----BEGIN EC PRIVATE KEY-----\nhunter2",
-        });
-        value(&mut dump);
-        let text = dump.to_string();
-        assert!(!text.contains("hunter2"), "{text}");
-        for kept in [
-            "x-team",
-            "/pay",
-            "x-key",
-            "collector:4318/v1",
-            "/etc/token",
-            "refused *** for spiffe://default/web\\n",
-        ] {
-            assert!(text.contains(kept), "{kept}: {text}");
+/// The fields that hold a name, an address or a version, in the responses that a control plane or an Envoy writes itself.
+#[rustfmt::skip]
+const NAMES: &[&str] = &[
+    "name", "mesh", "zone", "zones", "kri", "sni", "service", "workload", "namespace", "check", "issuedBackend", "supportedBackends",
+    "id", "instanceId", "clusterId", "controlPlaneInstanceId", "globalInstanceId", "zoneInstanceId", "history",
+    "address", "addresses", "hostname", "ip", "listen", "endpoint", "issuer_url", "extra_sans", "data_dir", "sidecar_image",
+    "version", "reported_version", "gitTag", "gitCommit", "build", "buildDate",
+    "cluster", "cluster_name", "version_info", "serial_number", "uri", "dns", "@type", "category", "type_urls", "socketPath", "workdir",
+];
+
+/// Redacts all parts of a bundle, and the reasons for its missing parts.
+pub(super) fn bundle(parts: &mut BTreeMap<String, Value>, missing: &mut BTreeMap<String, String>) {
+    let mut filter = Filter::new();
+    // A message may use a name that only a later part has, so collect the names from copies first.
+    for (name, value) in parts.iter() {
+        part(&mut filter, name, &mut value.clone());
+    }
+    filter.restart_placeholders();
+    for (name, value) in parts {
+        part(&mut filter, name, value);
+    }
+    missing.values_mut().for_each(|reason| filter.message(reason));
+}
+
+fn part(filter: &mut Filter, name: &str, value: &mut Value) {
+    match value {
+        Value::Array(all) if name.starts_with(RESOURCES) => all.iter_mut().for_each(|one| resources::resource(filter, one)),
+        Value::Array(lines) if name.ends_with("/stats") || name.ends_with("/clusters") => {
+            lines.iter_mut().for_each(|line| envoy::statistic(filter, line));
         }
+        value => response(filter, value, ""),
+    }
+}
+
+/// Redacts what a control plane or an Envoy has written itself. `field` is the name of the field that holds `value`.
+fn response(filter: &mut Filter, value: &mut Value, field: &str) {
+    if value["type"] == "Dataplane" || value["type"] == "DataplaneOverview" {
+        return resources::resource(filter, value);
+    }
+    if value["@type"].as_str().is_some_and(|url| !url.starts_with(envoy::ADMIN)) {
+        return envoy::any(filter, value);
+    }
+    match value {
+        Value::Object(_) if matches!(field, "labels" | "tags") => resources::labels(filter, value),
+        Value::Object(fields) => {
+            fields.iter_mut().for_each(|(field, value)| response(filter, value, field));
+            filter.keys(fields, filter::is_name);
+        }
+        Value::Array(items) => items.iter_mut().for_each(|item| response(filter, item, field)),
+        Value::String(text) if NAMES.contains(&field) || field.ends_with("_file") => filter.name(text),
+        // A zone reports its settings as a string of JSON, and a proxy reports its Dataplane so.
+        Value::String(text) => match serde_json::from_str::<Value>(text) {
+            Ok(mut inner) if inner.is_object() && matches!(field, "config" | "dataplane.resource") => {
+                response(filter, &mut inner, field);
+                *text = inner.to_string();
+            }
+            _ => filter.message(text),
+        },
+        _ => {}
     }
 }
