@@ -120,8 +120,10 @@ impl Features {
     /// The peer supports hidden zones, which open no port and are reached through the ingress of another zone (their relay). The peer can
     /// tell the relay which hidden zone a request is for, see [`ursa_model::relay`].
     pub const HIDDEN_ZONES: Self = Self(1 << 11);
+    /// The peer closes a port that cannot run its guards, see [`ursa_model::kind::mesh::closes_guards`].
+    pub const CLOSED_GUARDS: Self = Self(1 << 12);
 
-    const NAMES: [(Self, &'static str); 12] = [
+    const NAMES: [(Self, &'static str); 13] = [
         (Self::HASH_SUFFIX, "hash-suffix"),
         (Self::HG_MZ_SELECTOR, "hg-mz-selector"),
         (Self::PRODUCER_POLICY_FLOW, "producer-policy-flow"),
@@ -134,6 +136,7 @@ impl Features {
         (Self::REQUEST_RULES, "ursa-request-rules"),
         (Self::ZONE_DRAINS, "ursa-zone-drains"),
         (Self::HIDDEN_ZONES, "ursa-hidden-zones"),
+        (Self::CLOSED_GUARDS, "ursa-closed-guards"),
     ];
 
     /// The features that our node metadata announces, in a zone and at the global.
@@ -143,7 +146,8 @@ impl Features {
             .with(Self::GATEWAY_ROUTES)
             .with(Self::REQUEST_RULES)
             .with(Self::ZONE_DRAINS)
-            .with(Self::HIDDEN_ZONES);
+            .with(Self::HIDDEN_ZONES)
+            .with(Self::CLOSED_GUARDS);
     /// The features that our zone's gRPC metadata announces.
     pub const OURS_IN_METADATA: Self = Self(Self::ZONE_PING_HEALTH.0 | Self::HASH_SUFFIX.0 | Self::PROGRESS.0);
 

@@ -21,7 +21,7 @@ mod tests;
 
 pub(crate) use authorization::{Authorization, Outcome};
 pub use identities::of_changes;
-pub(crate) use ports::{Entrance, Port, checks_tokens, is_http};
+pub(crate) use ports::{Denials, Entrance, Port, checks_tokens, is_http};
 pub use survey::Survey;
 
 /// Maximum number of findings of one check.
@@ -38,7 +38,12 @@ pub fn of(resource: &Resource, survey: &Survey) -> Vec<Finding> {
     let policy = || Policy::parse(Arc::new(resource.clone())).ok();
     let found = match resource.kind() {
         Kind::MeshJWT => policy().map(|policy| Vec::from_iter(ports::without_token_check(&policy, survey))),
-        Kind::MeshTrafficPermission | Kind::MeshHTTPRoute => Some(authorization::findings(resource, survey)),
+        Kind::MeshTrafficPermission => {
+            let mut found = authorization::findings(resource, survey);
+            found.extend(ports::without_denial(resource, survey));
+            Some(found)
+        }
+        Kind::MeshHTTPRoute => Some(authorization::findings(resource, survey)),
         Kind::MeshTLS => policy().map(|policy| plain_text::of_permissive(&policy, survey)),
         Kind::MeshIdentity => Some(Vec::from_iter(identities::shared_ids(resource, survey))),
         Kind::Mesh => Some(of_mesh(resource, survey)),

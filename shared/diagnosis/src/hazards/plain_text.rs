@@ -7,25 +7,45 @@ use std::{
 };
 
 use serde_json::Value;
-use ursa_model::kind::dataplane::{Inbound, Networking};
+use ursa_model::{
+    Kind,
+    kind::dataplane::{Inbound, Networking},
+};
 use ursa_policy::Policy;
 
 use super::{
     identities::has_identity,
     ports::Port,
-    survey::{Proxy, Survey},
+    survey::{Proxy, Survey, rank},
 };
 use crate::{Finding, Verdict, hidden_zones, listed};
 
 const TRUSTS_LOOPBACK: &str = "Some applications trust local callers, such as Redis without a password: make sure that yours do not";
 
+/// Whether a rule of a MeshTLS sets the mode `Permissive`. Returns `None` if it sets no mode.
+fn sets_permissive(conf: &Value) -> Option<bool> {
+    Some(conf.get("mode")? == "Permissive")
+}
+
+/// Returns a test whether the stored MeshTLS policies make a port `Permissive`.
+pub(super) fn is_permissive(survey: &Survey) -> impl Fn(&Port<'_>) -> bool + use<> {
+    let mut policies = survey.policies(Kind::MeshTLS).to_vec();
+    policies.sort_by(|a, b| rank(b).cmp(&rank(a)));
+    move |port: &Port<'_>| {
+        let mut rules = policies
+            .iter()
+            .filter(|policy| port.is_selected_by(policy))
+            .flat_map(|policy| policy.rules.iter().rev());
+        rules.find_map(|rule| sets_permissive(&rule.conf)) == Some(true)
+    }
+}
+
 /// Returns the findings about a MeshTLS, if it makes inbounds `Permissive`.
 pub(super) fn of_permissive(policy: &Policy, survey: &Survey) -> Vec<Finding> {
-    let is_permissive = |conf: &Value| Some(conf.get("mode")? == "Permissive");
-    if policy.rules.iter().rev().find_map(|rule| is_permissive(&rule.conf)) != Some(true) {
+    if policy.rules.iter().rev().find_map(|rule| sets_permissive(&rule.conf)) != Some(true) {
         return Vec::new();
     }
-    let is_strict = survey.switched_off(policy, is_permissive);
+    let is_strict = survey.switched_off(policy, sets_permissive);
     let inbounds = survey
         .candidates(policy)
         .into_iter()

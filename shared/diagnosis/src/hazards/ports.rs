@@ -1,9 +1,10 @@
-//! Finds the ports that a guard selects but cannot protect, because they are not HTTP. A guard is a MeshJWT or an `externalAuth`. Such a port
-//! refuses every connection if the Mesh has the label `ursa.io/guards: closed`, and passes connections unchecked otherwise.
+//! Finds the ports that a guard selects but cannot protect, because they are not HTTP. A guard is a MeshJWT, an `externalAuth`, or the denial of
+//! a path or method. Such a port refuses every connection if the Mesh has the label `ursa.io/guards: closed`, and passes connections unchecked otherwise.
 //! Source of the proxies' behaviour: `zone-cp/envoy/src/guard.rs`.
 
-use std::collections::BTreeSet;
+use std::{cell::OnceCell, collections::BTreeSet, sync::Arc};
 
+use serde::Deserialize;
 use serde_json::Value;
 use ursa_model::{
     Resource,
@@ -13,11 +14,16 @@ use ursa_model::{
         mesh_external_service::EGRESS_ZONE,
         mesh_gateway::Protocol,
         mesh_jwt::Conf,
+        mesh_traffic_permission::Access,
     },
 };
 use ursa_policy::{Parsed, Policy, selects};
 
-use super::survey::{Proxy, Survey, is_known_in};
+use super::{
+    identities::has_identity,
+    plain_text,
+    survey::{Proxy, Survey, is_known_in},
+};
 use crate::{Finding, Verdict, listed};
 
 /// A place where a proxy accepts connections.
@@ -100,6 +106,12 @@ impl<'a> Port<'a> {
         !matches!(self.entrance, Entrance::Egress(_))
     }
 
+    /// Whether no caller of the port has a certificate.
+    pub(crate) fn lacks_identity(&self, survey: &Survey) -> bool {
+        let (resource, parsed) = (self.proxy.resource.clone(), OnceCell::new());
+        matches!(self.entrance, Entrance::Gateway(_)) || !has_identity(survey.identities(), &Proxy { resource, parsed })
+    }
+
     pub(super) fn is_selected_by(&self, policy: &Policy) -> bool {
         let selected = selects(&policy.resource, policy.target.as_ref(), self.proxy).unwrap_or_default();
         selected.sections.contains(&self.section) || (selected.whole && policy.includes(&self.section))
@@ -131,10 +143,7 @@ pub(super) fn selected_not_http<'a>(policy: &Policy, survey: &'a Survey) -> Vec<
 
 /// Returns the finding for the ports at which a MeshJWT cannot check tokens.
 pub(super) fn without_token_check(policy: &Policy, survey: &Survey) -> Option<Finding> {
-    let mut confs = policy
-        .rules
-        .iter()
-        .filter_map(|rule| <Conf as serde::Deserialize>::deserialize(&*rule.conf).ok());
+    let mut confs = policy.rules.iter().filter_map(|rule| Conf::deserialize(&*rule.conf).ok());
     confs.find(checks_tokens)?;
     let mut ports = selected_not_http(policy, survey);
     ports.retain(Port::takes_tokens);
@@ -146,10 +155,54 @@ pub(super) fn without_token_check(policy: &Policy, survey: &Survey) -> Option<Fi
     survey.unguarded("spec.rules", &ports)
 }
 
+/// The denials of a MeshTrafficPermission. Reading only these skips long lists of allowed callers.
+#[derive(Deserialize)]
+struct Outline {
+    rules: Vec<OutlineRule>,
+}
+
+#[derive(Deserialize)]
+struct OutlineRule {
+    default: Denials,
+}
+
+/// The `deny` list of one rule of a MeshTrafficPermission.
+#[derive(Deserialize)]
+pub(crate) struct Denials {
+    #[serde(default)]
+    deny: Vec<Access>,
+}
+
+impl Denials {
+    /// Whether an entry names requests but no caller. Such an entry applies to callers without a certificate too.
+    pub(crate) fn apply_to_plain_text(&self) -> bool {
+        self.deny.iter().any(|entry| entry.names_requests() && !entry.names_callers())
+    }
+}
+
+/// Returns the finding for the ports at which a MeshTrafficPermission cannot deny a path or method to callers without a certificate.
+pub(super) fn without_denial(permission: &Resource, survey: &Survey) -> Option<Finding> {
+    let Outline { rules } = permission.spec.read().ok()?;
+    rules.iter().find(|rule| rule.default.apply_to_plain_text())?;
+    let policy = &Policy::parse(Arc::new(permission.clone())).ok()?;
+    let is_permissive = plain_text::is_permissive(survey);
+    let mut ports = selected_not_http(policy, survey);
+    ports.retain(|port| port.lacks_identity(survey) || matches!(port.entrance, Entrance::Inbound(_)) && is_permissive(port));
+    survey.unguarded("spec.rules, which denies a path or method to every caller,", &ports)
+}
+
 impl Survey {
-    /// Returns the finding for ports that `guard` selects and that are not HTTP. Returns `None` if there are no ports.
+    /// Whether a port refuses every connection if it cannot run a guard. Kuma and earlier versions of Ursa ignore the Mesh's label.
+    pub(crate) fn closes(&self, port: &Port<'_>) -> bool {
+        self.closes_guards && port.proxy.resource.zone().is_none_or(|zone| !self.older_zones().contains(zone))
+    }
+
+    /// Returns the finding for ports that `guard` selects and that are not HTTP. If some of them stay open, it names only those. Returns `None`
+    /// if there are no ports.
     pub(crate) fn unguarded(&self, guard: &str, ports: &[Port<'_>]) -> Option<Finding> {
-        let titles: BTreeSet<String> = ports.iter().map(|port| port.title(self)).collect();
+        let is_closed = ports.iter().all(|port| self.closes(port));
+        let named = ports.iter().filter(|port| self.closes(port) == is_closed);
+        let titles: BTreeSet<String> = named.map(|port| port.title(self)).collect();
         let (are, refuse, pass) = match titles.len() {
             0 => return None,
             1 => ("is", "it refuses", "it lets"),
@@ -158,16 +211,21 @@ impl Survey {
         let cause = format!("{guard} cannot check {}, which {are} not HTTP", listed(&titles));
         let advice = "If a port speaks HTTP, declare its protocol: `appProtocol` of the Service's port, or `protocol` in the Dataplane or the \
                       MeshExternalService. Otherwise narrow the policy with `targetRef.sectionName` or `targetRef.labels`";
-        Some(match self.closes_guards {
-            true => Finding::new(Verdict::Warning, format!("{cause}, so {refuse} every connection"), advice),
-            false => Finding::new(
-                Verdict::Failed,
-                format!("{cause}, so {pass} connections pass unchecked"),
-                format!(
-                    "{advice}. To make such ports refuse connections, run `ursactl edit mesh {}` and add the label `{GUARDS}: closed`",
-                    self.mesh
-                ),
-            ),
-        })
+        if is_closed {
+            return Some(Finding::new(
+                Verdict::Warning,
+                format!("{cause}, so {refuse} every connection"),
+                advice,
+            ));
+        }
+        let way = match self.closes_guards {
+            true => format!("upgrade their zone, which ignores the Mesh's label `{GUARDS}`"),
+            false => format!("run `ursactl edit mesh {}` and add the label `{GUARDS}: closed`", self.mesh),
+        };
+        Some(Finding::new(
+            Verdict::Failed,
+            format!("{cause}, so {pass} connections pass unchecked"),
+            format!("{advice}. To make such ports refuse connections, {way}"),
+        ))
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{
     cell::{OnceCell, RefCell},
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -12,7 +12,7 @@ use ursa_model::{
     Kind, Origin, Resource, ResourceKey, Spec,
     kind::{
         common::TargetKind, dataplane::Dataplane, mesh::closes_guards, mesh_external_service::MeshExternalService,
-        mesh_gateway::MeshGateway, mesh_identity::MeshIdentity, mesh_multi_zone_service::MeshMultiZoneService,
+        mesh_gateway::MeshGateway, mesh_identity::MeshIdentity, mesh_multi_zone_service::MeshMultiZoneService, zone_insight::ZoneInsight,
     },
     labels,
 };
@@ -35,6 +35,7 @@ pub struct Survey {
     pub(super) mesh: String,
     /// Whether a port refuses every connection if its guard cannot be built.
     pub(crate) closes_guards: bool,
+    older_zones: OnceCell<BTreeSet<String>>,
     proxies: OnceCell<Proxies>,
     gateways: OnceCell<Vec<(Policy, MeshGateway)>>,
     external_services: OnceCell<Vec<Arc<Parsed<MeshExternalService>>>>,
@@ -82,6 +83,7 @@ impl Survey {
             catalog: catalog.clone(),
             mesh: mesh.to_owned(),
             closes_guards: itself.is_some_and(|mesh| closes_guards(&mesh.labels)),
+            older_zones: OnceCell::new(),
             proxies: OnceCell::new(),
             gateways: OnceCell::new(),
             external_services: OnceCell::new(),
@@ -94,6 +96,15 @@ impl Survey {
 
     pub(super) fn list(&self, kind: Kind) -> Vec<Arc<Resource>> {
         self.catalog.list_in(kind, &self.mesh)
+    }
+
+    /// Returns the zones that are not known to follow the Mesh label `ursa.io/guards`. A zone control plane knows of none.
+    pub(super) fn older_zones(&self) -> &BTreeSet<String> {
+        self.older_zones.get_or_init(|| {
+            let insights = self.catalog.list_in(Kind::ZoneInsight, "").into_iter();
+            let older = insights.filter(|zone| !zone.spec::<ZoneInsight>().is_ok_and(|insight| insight.ursa_closed_guards));
+            older.map(|zone| zone.name().to_owned()).collect()
+        })
     }
 
     fn parsed<T: Spec>(&self, kind: Kind) -> Vec<Arc<Parsed<T>>> {
@@ -157,7 +168,7 @@ impl Survey {
     }
 
     /// Returns the stored policies of a kind, without shadow policies.
-    fn policies(&self, kind: Kind) -> Arc<[Policy]> {
+    pub(super) fn policies(&self, kind: Kind) -> Arc<[Policy]> {
         let read = || {
             let stored = self.list(kind).into_iter().filter(|stored| !is_shadow(stored));
             stored.filter_map(|stored| Policy::parse(stored).ok()).collect()
@@ -253,7 +264,7 @@ impl Survey {
     }
 }
 
-fn rank(policy: &Policy) -> Rank<'_> {
+pub(super) fn rank(policy: &Policy) -> Rank<'_> {
     Rank::of_rule(&policy.resource, policy.target.as_ref(), 0)
 }
 

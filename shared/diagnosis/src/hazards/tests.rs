@@ -109,6 +109,57 @@ fn tcp_backend(mesh: &Mesh) {
 }
 
 #[test]
+fn a_tcp_port_in_an_older_zone_is_never_reported_as_closed() {
+    let mut mesh = mesh(CLOSED);
+    tcp_backend(&mesh);
+    let older = json!({"subscriptions": [{"connectTime": "2026-01-01T00:00:00Z"}]});
+    mesh.observe(Kind::ZoneInsight, "east", Labels::new(), older);
+    let open = ["of backend in east", "pass unchecked", "upgrade their zone"];
+    one(
+        &write(&mut mesh, Kind::MeshJWT, "guard", Labels::new(), of_workload("backend", tokens())),
+        &open,
+    );
+    one(&checked(&mesh, "guards"), &[&open[..], &["Failed: "]].concat());
+    one(&why(&mesh, "backend"), &open);
+}
+
+#[test]
+fn a_denied_path_on_a_tcp_port_is_told_if_callers_need_no_certificate() {
+    let mut mesh = mesh(&[]);
+    tcp_backend(&mesh);
+    let denial = of_workload("backend", json!({"deny": [{"path": {"type": "Prefix", "value": "/admin"}}]}));
+    none(&write(
+        &mut mesh,
+        Kind::MeshTrafficPermission,
+        "guard",
+        Labels::new(),
+        denial.clone(),
+    ));
+    mesh.store(
+        Kind::MeshTLS,
+        "plain",
+        Labels::new(),
+        of_workload("backend", json!({"mode": "Permissive"})),
+    );
+    let open = ["Failed: ", "cannot check port 8080 (http) of backend in east", "pass unchecked"];
+    one(
+        &write(&mut mesh, Kind::MeshTrafficPermission, "guard", Labels::new(), denial),
+        &open,
+    );
+    mesh.delete(Kind::MeshTLS, "plain");
+    mesh.delete(Kind::MeshIdentity, "identity");
+    one(&checked(&mesh, "guards"), &open);
+    mesh.store(Kind::Mesh, "default", plain(CLOSED), json!({}));
+    let found = why(&mesh, "backend");
+    assert!(
+        found
+            .iter()
+            .any(|step| step.starts_with("Failed: ") && step.contains("refuses every connection")),
+        "{found:#?}"
+    );
+}
+
+#[test]
 fn a_guard_on_a_tcp_port_fails_an_open_mesh_and_refuses_in_a_closed_one() {
     for (kind, conf) in [(Kind::MeshJWT, tokens()), (Kind::MeshTrafficPermission, asks(&[]))] {
         let mut mesh = mesh(&[]);

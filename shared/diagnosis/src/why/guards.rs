@@ -9,7 +9,7 @@ use ursa_policy::{Matched, policy::GUARD_KINDS};
 use super::called::{ServingProxy, Target};
 use crate::{
     Finding, Verdict,
-    hazards::{Authorization, Entrance, Outcome, Port, Survey, checks_tokens, is_http},
+    hazards::{Authorization, Denials, Entrance, Outcome, Port, Survey, checks_tokens, is_http},
 };
 
 /// The effect of one port's guards on a call.
@@ -64,8 +64,14 @@ pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served
             .and_then(|rules| rules.iter().last())
             .map(|rule| format!("MeshJWT {}", rule.origin.policy.name));
         let guard = jwt.or_else(|| checks.first().map(|check| format!("The external authorization of {}", check.title)));
+        let mut permissions = rules(Kind::MeshTrafficPermission).into_iter().flat_map(|rules| rules.iter());
+        let denial = permissions
+            .find(|rule| rule.conf::<Denials>().is_some_and(|denials| denials.apply_to_plain_text()))
+            .filter(|_| port.lacks_identity(survey));
+        let guard = guard.or_else(|| denial.map(|rule| format!("MeshTrafficPermission {}", rule.origin.policy.name)));
+        let is_closed = survey.closes(&port);
         let finding = guard.and_then(|guard| survey.unguarded(&guard, &[port]));
-        match survey.closes_guards {
+        match is_closed {
             true => guards.refusal = finding,
             false => guards.gap = finding,
         }

@@ -55,7 +55,7 @@ impl Mesh {
             "provider": {"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}});
         mesh.store(Kind::MeshIdentity, "identity", Labels::new(), identity);
         for zone in ["east", "west"] {
-            let online = json!({"subscriptions": [{"connectTime": EARLIER}]});
+            let online = json!({"subscriptions": [{"connectTime": EARLIER}], "ursaClosedGuards": true});
             mesh.observe(Kind::ZoneInsight, zone, Labels::new(), online);
             let name = format!("backend-{zone}");
             let own = [("kuma.io/display-name", "backend"), ("kuma.io/workload", "backend")];

@@ -34,6 +34,9 @@ pub struct ZoneInsight {
     /// proxy must tell the relay which hidden zone it calls. An Ursa extension.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ursa_hidden_zones: bool,
+    /// Whether the zone follows the Mesh label `ursa.io/guards`. An Ursa extension.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ursa_closed_guards: bool,
 }
 
 /// The zone's sync progress, as revisions of the global control plane in decimal strings.
