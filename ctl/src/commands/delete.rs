@@ -110,6 +110,9 @@ impl Delete {
         let body = json!({"delete": references.collect::<Vec<_>>()});
         let others = match client.call(Method::POST, "/changesets?dryRun=true", Some(&body)) {
             Ok(answer) => others(items(&answer.body, "/changes"), targets),
+            Err(error) if matches!(error.exit(), Exit::Failed | Exit::Denied) && owners.iter().any(|target| target.kind.name == "Mesh") => {
+                Some("everything in it, which could not be listed".to_owned())
+            }
             // Skip the prompt. Either the control plane does not support dry runs, or the deletion itself will report the error.
             Err(error) if matches!(error.exit(), Exit::Failed | Exit::NotFound | Exit::Denied) => None,
             Err(error) => return Err(error),
