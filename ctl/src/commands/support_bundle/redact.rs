@@ -20,6 +20,9 @@ mod tests;
 /// The prefix of the parts that are lists of resources.
 pub(super) const RESOURCES: &str = "resources/";
 
+/// The prefix of a trace collector's cluster. The type of the backend follows, and then its whole URL, whose path may have a token.
+const TRACE_CLUSTER: &str = "system_meshtrace_";
+
 /// The fields that hold a name, an address or a version, in the responses that a control plane or an Envoy writes itself.
 #[rustfmt::skip]
 const NAMES: &[&str] = &[
@@ -33,6 +36,11 @@ const NAMES: &[&str] = &[
 /// Redacts all parts of a bundle, and the reasons for its missing parts.
 pub(super) fn bundle(parts: &mut BTreeMap<String, Value>, missing: &mut BTreeMap<String, String>) {
     let mut filter = Filter::new();
+    for value in parts.values_mut() {
+        if let Some(shorter) = without_collector_urls(&value.to_string()) {
+            *value = serde_json::from_str(&shorter).unwrap_or_default();
+        }
+    }
     // A message may use a name that only a later part has, so collect the names from copies first.
     for (name, value) in parts.iter() {
         part(&mut filter, name, &mut value.clone());
@@ -42,6 +50,19 @@ pub(super) fn bundle(parts: &mut BTreeMap<String, Value>, missing: &mut BTreeMap
         part(&mut filter, name, value);
     }
     missing.values_mut().for_each(|reason| filter.message(reason));
+}
+
+/// Cuts the URLs from the names of the clusters of trace collectors, in any text. Returns `None` if the text has no such name.
+fn without_collector_urls(text: &str) -> Option<String> {
+    let mut pieces = text.split(TRACE_CLUSTER);
+    let mut kept = pieces.next()?.to_owned();
+    for piece in pieces {
+        let is_of_name = |sign: char| sign.is_ascii_alphanumeric() || "-_".contains(sign);
+        let (name, rest) = piece.split_at(piece.find(|sign| !is_of_name(sign)).unwrap_or(piece.len()));
+        let backend = name.split('_').next().unwrap_or_default();
+        kept.extend([TRACE_CLUSTER, backend, rest]);
+    }
+    (kept.len() < text.len()).then_some(kept)
 }
 
 fn part(filter: &mut Filter, name: &str, value: &mut Value) {

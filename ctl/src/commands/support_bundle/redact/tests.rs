@@ -167,6 +167,19 @@ fn no_message_keeps_a_secret_in_any_encoding() {
 }
 
 #[test]
+fn the_name_of_a_trace_collector_loses_its_url() {
+    let parts = |name: &str| {
+        json!({
+            "proxy/a/configDump": {"@type": "type.googleapis.com/envoy.config.cluster.v3.Cluster", "name": name},
+            "proxy/a/stats": [format!("cluster.{name}.upstream_rq_total: 7")],
+            "proxy/a/clusters": [format!("{name}::10.0.0.7:9411::rq_total::7")],
+        })
+    };
+    let with_token = parts("system_meshtrace_zipkin_http-10-0-0-7-9411-v1-9f8e7d6c5b4a-spans");
+    assert_eq!(redacted(with_token), parts("system_meshtrace_zipkin"));
+}
+
+#[test]
 fn what_explains_a_fault_stays() {
     let service = json!({"kind": "MeshService", "labels": {"kuma.io/display-name": "zebra"}});
     let cluster = json!({
