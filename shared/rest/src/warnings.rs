@@ -4,7 +4,10 @@
 //! backend. Kuma's `Deprecations` warnings are included too; among Ursa's kinds, only MeshService has any. The warnings that `ursactl check` shows too
 //! come from [`hazards`].
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -14,7 +17,7 @@ use ursa_diagnosis::{
     hazards::{self, Survey},
 };
 use ursa_model::{
-    Kind, Resource,
+    Kind, Resource, ResourceKey,
     kind::{
         common::{TargetRef, selected},
         dataplane::Dataplane,
@@ -22,14 +25,14 @@ use ursa_model::{
         mesh_service::MeshService,
         zone_insight::ZoneInsight,
     },
-    labels::K8S_NAMESPACE,
+    labels::{EFFECT, K8S_NAMESPACE},
     read::ParsedSpec,
     request_rules::{self, Fallback},
     sni::sni,
     validate::Violation,
 };
 use ursa_pki::token::{Family, stored::Purpose};
-use ursa_policy::select::Role;
+use ursa_policy::select::{Role, is_shadow};
 use ursa_state::{Catalog, Op};
 
 use crate::{error::MAX_VIOLATIONS, gateway_certificates};
@@ -62,13 +65,49 @@ fn surveyed(resource: &Resource, catalog: &Catalog, survey: &Survey) -> Vec<Stri
         Kind::Dataplane => about_dataplane(resource),
         Kind::MeshHTTPRoute => backends::about(resource, catalog),
         Kind::Mesh => about_mesh(resource, catalog).into_iter().collect(),
+        Kind::MeshLoadBalancingStrategy => about_excluded_zones(resource, catalog),
         Kind::MeshGateway => gateway_certificates::warnings(resource, catalog),
         _ => Vec::new(),
     };
     found.extend(hazards::of(resource, survey).iter().map(text));
     found.extend(about_destinations(resource, catalog));
     found.extend(about_older_zones(resource, catalog));
+    found.extend(about_effect(resource));
     found
+}
+
+/// Warns if a policy was probably meant as a shadow policy, but applies.
+fn about_effect(resource: &Resource) -> Option<String> {
+    resource.kind().descriptor().policy?;
+    let value = resource.label(EFFECT).filter(|value| !value.is_empty() && !is_shadow(resource))?;
+    Some(format!(
+        "the policy applies: only the value shadow of the label {EFFECT} switches it off, not {value:?}"
+    ))
+}
+
+/// Warns about each zone that a failover rule excludes, and that does not exist. Only the global control plane knows all zones.
+fn about_excluded_zones(resource: &Resource, catalog: &Catalog) -> Vec<String> {
+    if catalog.role != ursa_state::Role::Global {
+        return Vec::new();
+    }
+    fn items<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+        value.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
+    }
+    let spec = resource.spec.value();
+    let rules = items(&spec, "/to").flat_map(|item| items(item, "/default/localityAwareness/crossZone/failover"));
+    let excluding = rules.filter(|rule| rule["to"]["type"] == "AnyExcept");
+    let excluded: BTreeSet<&str> = excluding
+        .flat_map(|rule| items(rule, "/to/zones"))
+        .filter_map(Value::as_str)
+        .collect();
+    let exists = |zone: &str| ResourceKey::new(Kind::Zone, "", zone).is_ok_and(|key| catalog.get(&key).is_some());
+    let warning = |zone| format!("AnyExcept excludes the zone {zone:?}, which does not exist: `ursactl zones` lists the zones");
+    excluded
+        .into_iter()
+        .filter(|zone| !exists(zone))
+        .take(MAX_VIOLATIONS)
+        .map(warning)
+        .collect()
 }
 
 /// Warns if a policy authorizes individual HTTP requests while some zones run Kuma or an older Ursa. Those zones lack this feature, so they

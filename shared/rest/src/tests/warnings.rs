@@ -37,6 +37,23 @@ fn store_backend(server: &Server) {
 }
 
 #[tokio::test]
+async fn a_misspelt_effect_or_excluded_zone_gets_a_warning() {
+    let server = Server::global().await;
+    server.store(Kind::Zone, "", "west", &[], json!({}));
+    let warnings = async |effect: &str, zone: &str| {
+        let conf = json!({"localityAwareness": {"crossZone": {"failover": [{"to": {"type": "AnyExcept", "zones": [zone]}}]}}});
+        let policy = json!({"type": "MeshLoadBalancingStrategy", "mesh": "default", "name": "a", "labels": {"kuma.io/effect": effect},
+            "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}});
+        let answer = server.put("/meshes/default/meshloadbalancingstrategies/a", policy).await.json();
+        answer["warnings"].as_array().cloned().unwrap_or_default()
+    };
+    let found = warnings("shadwo", "wset").await;
+    let says = |part: &str| found.iter().any(|warning| warning.as_str().unwrap().contains(part));
+    assert!(found.len() == 2 && says("\"shadwo\"") && says("\"wset\""), "{found:?}");
+    assert_eq!(warnings("shadow", "west").await, Vec::<Value>::new());
+}
+
+#[tokio::test]
 async fn a_warning_is_a_condition_until_its_reason_is_gone() {
     let server = Server::global().await;
     let route = a_route(&json!({"backendRefs": [to("backend", &json!({"port": 80}))]}));
