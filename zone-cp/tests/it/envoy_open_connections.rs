@@ -281,7 +281,14 @@ async fn a_client_cannot_forge_the_headers_of_an_authorization_service_on_an_ope
     ]);
     it.zone.put_policy(Kind::MeshHTTPRoute, "all", json!({"to": [to("", &[], rules)]}));
     it.push().await;
-    let forged = ["x-told", "x-forwarded-uri", "x-original-uri", "x-forwarded-prefix"].map(|name| (name, "forged"));
+    let forged = [
+        "x-told",
+        "x-forwarded-uri",
+        "x-original-uri",
+        "x-original-host",
+        "x-forwarded-prefix",
+    ]
+    .map(|name| (name, "forged"));
     let answer = wait_answer("the open route answers", &at, "/public", &forged, |answer| answer.status == 200).await;
     assert!(!answer.body.contains("forged"), "{answer:?}");
     let answer = get(&at, "/a", &[&forged[..], &[("authorization", "good")]].concat()).await.unwrap();

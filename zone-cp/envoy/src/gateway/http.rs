@@ -35,14 +35,16 @@ const FORWARDED: [&str; 5] = [
     "x-forwarded-server",
 ];
 /// Headers that describe the original request to an authorization service. Load balancers do not set them, so they are never trusted.
-const ORIGINAL_REQUEST: [&str; 6] = [
+const ORIGINAL_REQUEST: [&str; 5] = [
     "x-forwarded-method",
     "x-forwarded-uri",
     "x-original-method",
     "x-original-uri",
-    "x-original-url",
     "x-rewrite-url",
 ];
+/// Headers that describe the original request, and that a trusted proxy may set.
+/// Source: <https://learn.microsoft.com/en-us/azure/application-gateway/how-application-gateway-works#modifications-to-the-request>.
+const ORIGINAL_BY_PROXY: [&str; 2] = ["x-original-host", "x-original-url"];
 /// The protocols to which a client may always upgrade: WebSocket, and those of `kubectl exec`, `docker attach` and Tailscale. Envoy answers 403 to
 /// an upgrade that is not listed, and has no wildcard.
 const UPGRADES: [&str; 5] = ["websocket", "spdy/3.1", "tcp", "tailscale-control-protocol", "derp"];
@@ -170,7 +172,8 @@ fn before_checks(host: &HostRoutes, source: AddressSource) -> impl Iterator<Item
         paths: host.has_checks,
         upgrades: false,
     });
-    let untrusted = FORWARDED.into_iter().filter(|_| source != AddressSource::XForwardedFor);
+    let of_proxies = FORWARDED.into_iter().chain(ORIGINAL_BY_PROXY);
+    let untrusted = of_proxies.filter(|_| source != AddressSource::XForwardedFor);
     let written = host.written_headers.iter().map(String::as_str);
     check
         .into_iter()
