@@ -39,7 +39,10 @@ pub(crate) fn findings(evidence: &Evidence) -> Vec<Finding> {
         let events = evidence.object_events.iter().filter(is_of_zone);
         let zones: std::collections::BTreeSet<&str> = events.map(|event| event.subject.name.as_str()).collect();
         if !zones.is_empty() {
-            let message = format!("In the last minutes, {what}, so changes do not apply: zone {}", listed(zones));
+            let message = format!(
+                "In the last minutes, {what}, so some changes may be missing: zone {}",
+                listed(zones)
+            );
             let advice = format!("`ursactl events --reason {}` says which", reason.name());
             found.push(Finding::new(Verdict::Warning, message, advice));
         }

@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::Namespace;
 use kube::{Api, Client, api::DynamicObject};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use ursa_model::{Kind, Origin, Violations, kind::mesh::GUARDS, labels};
+use ursa_model::{Kind, Origin, ResourceKey, Violations, kind::mesh::GUARDS, labels};
 use ursa_plane::Host;
 use ursa_runtime::{error::Chain, tls::Versions};
 use ursa_state::View;
@@ -342,6 +342,12 @@ fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View)
     if is_person && marked(&new) && !old.as_ref().is_some_and(marked) {
         return refused("label kuma.io/managed-by is reserved for resources generated from Services and Pods: remove it");
     }
+    // A new object may come before its mesh, as GitOps tools apply them. An object that applies must not leave its mesh by a typing error.
+    let has_mesh = |mesh: &str| ResourceKey::mesh_itself(mesh).is_ok_and(|key| view.get(&key).is_some());
+    let mesh = objects::mesh(kind, &new);
+    if is_person && !has_mesh(mesh) && old.as_ref().is_some_and(|old| has_mesh(objects::mesh(kind, old))) {
+        return Err((422, objects::missing_mesh(mesh)));
+    }
     match objects::read(kind, &new, place) {
         Ok(_) if is_person => judge_content(kind, &new, old.as_ref(), place),
         Ok(_) => Ok(examine(kind, &new, place).0),
@@ -351,7 +357,7 @@ fn judge(request: &Value, place: &Installation, is_federated: bool, view: &View)
 
 #[cfg(test)]
 mod tests {
-    use ursa_state::State;
+    use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
 
     use super::*;
 
@@ -397,6 +403,31 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn an_object_cannot_move_to_a_mesh_that_does_not_exist() {
+        let put = Put {
+            key: ResourceKey::mesh_itself("default").unwrap(),
+            labels: ursa_model::Labels::new(),
+            spec: json!({}),
+            status: None,
+            owner: None,
+            expect: Expect::Any,
+        };
+        let mut state = State::default();
+        let set = Changeset::atomic(RequestId::default(), ursa_model::Timestamp(1), vec![Op::Put(put)]);
+        assert_eq!(state.apply(1, &Command::Change(set)).rejected, None);
+        let object = |mesh: &str| {
+            json!({"metadata": {"name": "slow", "namespace": "shop", "labels": {"kuma.io/mesh": mesh}},
+                "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}})
+        };
+        let review = |new: &str, old: Option<&str>| {
+            let request = json!({"kind": {"kind": "MeshTimeout"}, "object": object(new), "oldObject": old.map(object)});
+            judge(&request, &objects::tests::place(), true, state.view())
+        };
+        assert_eq!(review("defualt", Some("default")), Err((422, objects::missing_mesh("defualt"))));
+        assert!(review("later", None).is_ok() && review("default", Some("defualt")).is_ok());
     }
 
     #[test]

@@ -173,7 +173,7 @@ pub(super) async fn start(
             other => later.push(other),
         }
     }
-    lists.sort_by_key(|(kind, _)| *kind != Kind::Secret);
+    lists.sort_by_key(|(kind, _)| (*kind != Kind::Secret, *kind != Kind::Mesh));
     if missing.is_empty() {
         let (mut all, mut unusable) = (Vec::new(), Vec::new());
         for (kind, list) in lists.drain(..) {

@@ -321,6 +321,11 @@ pub(super) fn key_in_zone(kind: Kind, object: &DynamicObject, place: &Installati
     key.map(Some).map_err(|why| wrong(field, &why.to_string()))
 }
 
+/// Returns the violation of an object that was moved to a mesh that the zone does not have.
+pub(super) fn missing_mesh(mesh: &str) -> String {
+    format!("metadata.labels[\"kuma.io/mesh\"]: mesh {mesh:?} does not exist")
+}
+
 /// Builds the violation of one field.
 pub(super) fn wrong(field: &str, why: &str) -> Violations {
     let mut found = Violations::default();

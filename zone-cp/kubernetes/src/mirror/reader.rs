@@ -29,6 +29,8 @@ pub(super) struct Reader {
     pub(super) last_valid: LastValid,
     /// The subject and the message of the event for each invalid object, by its kind and `namespace/name`.
     invalid: BTreeMap<(Kind, String), (Subject, String)>,
+    /// The meshes in the last list. At the start, the store does not have them yet.
+    listed_meshes: BTreeSet<ResourceKey>,
 }
 
 impl Reader {
@@ -38,11 +40,12 @@ impl Reader {
             events,
             last_valid: LastValid::default(),
             invalid: BTreeMap::new(),
+            listed_meshes: BTreeSet::new(),
         }
     }
 
     /// Returns what a watch event means for the zone's store, which has the content `view`. At the start, pass the list of
-    /// [`Kind::Secret`] first, because it has the last valid versions.
+    /// [`Kind::Secret`] first, because it has the last valid versions, and then that of [`Kind::Mesh`].
     pub(super) fn news(&mut self, kind: Kind, update: &Update<DynamicObject>, view: &View) -> Option<News> {
         if kind == Kind::Secret {
             self.last_valid.apply_secrets(update);
@@ -52,10 +55,12 @@ impl Reader {
             Update::Applied(object) => self.read(kind, object, view).map(|resource| News::There(Box::new(resource))),
             Update::Deleted(object) => {
                 // An invalid version may name another mesh than the version that applies.
-                let key = self.read_quietly(kind, object).0.map(|resource| resource.put.key);
+                let key = self.read_quietly(kind, object, view).0.map(|resource| resource.put.key);
                 self.last_valid.forget(kind, object);
                 self.clear(&(kind, objects::path(object)));
-                key.or_else(|| self.key(kind, object)).map(|key| News::Gone {
+                let key = key.or_else(|| self.key(kind, object))?;
+                self.listed_meshes.remove(&key);
+                Some(News::Gone {
                     key,
                     version: objects::version(object),
                 })
@@ -76,6 +81,9 @@ impl Reader {
 
     fn read_list(&mut self, kind: Kind, listed: &[DynamicObject], view: &View) -> News {
         self.last_valid.keep_only(kind, listed);
+        if kind == Kind::Mesh {
+            self.listed_meshes = listed.iter().filter_map(|mesh| self.key(kind, mesh)).collect();
+        }
         let paths: BTreeSet<String> = listed.iter().map(objects::path).collect();
         let gone = self.invalid.keys().filter(|(of, path)| *of == kind && !paths.contains(path));
         for id in Vec::from_iter(gone.cloned()) {
@@ -98,7 +106,7 @@ impl Reader {
 
     /// Returns the version of an object that applies, and reports an invalid object. With `None`, the stored resource stays.
     fn read(&mut self, kind: Kind, object: &DynamicObject, view: &View) -> Option<ClusterResource> {
-        let (resource, violations) = self.read_quietly(kind, object);
+        let (resource, violations) = self.read_quietly(kind, object, view);
         let id = (kind, objects::path(object));
         let Some(violations) = violations else {
             self.clear(&id);
@@ -126,9 +134,19 @@ impl Reader {
     }
 
     /// Returns the version of an object that applies, and the object's violations if it is invalid.
-    fn read_quietly(&mut self, kind: Kind, object: &DynamicObject) -> (Option<ClusterResource>, Option<String>) {
+    fn read_quietly(&mut self, kind: Kind, object: &DynamicObject, view: &View) -> (Option<ClusterResource>, Option<String>) {
         let (as_written, violations) = match objects::read(kind, object, &self.place) {
             Ok(Some(resource)) if resource.defects.is_empty() => {
+                // A misspelt mesh must not take a policy out of the mesh that it was in.
+                let mesh = resource.put.key.mesh();
+                let is_missing = |key: ResourceKey| !self.listed_meshes.contains(&key) && view.get(&key).is_none();
+                if !mesh.is_empty()
+                    && ResourceKey::mesh_itself(mesh).is_ok_and(is_missing)
+                    && let Some(earlier) = self.last_valid.recall(kind, object, &self.place)
+                    && earlier.put.key.mesh() != mesh
+                {
+                    return (Some(earlier), Some(objects::missing_mesh(mesh)));
+                }
                 self.last_valid.remember(object, &resource);
                 return (Some(resource), None);
             }

@@ -112,6 +112,28 @@ fn the_last_valid_version_of_every_bad_document_survives_restarts() {
 }
 
 #[test]
+fn a_policy_stays_in_its_mesh_if_its_new_mesh_does_not_exist() {
+    let (mut cluster, (kind, good, _)) = (Cluster::new(), permission());
+    let applied = cluster.start_with(kind, &[&good]);
+    let mut moved = good.clone();
+    moved.labels_mut().insert("kuma.io/mesh".into(), "defualt".into());
+    for _ in 0..2 {
+        assert_eq!(cluster.start_with(kind, &[&moved]), applied);
+        assert!(
+            cluster
+                .events()
+                .contains("its last valid version applies: metadata.labels[\"kuma.io/mesh\"]")
+        );
+    }
+    let mesh = serde_json::from_value(json!({"metadata": {"name": "defualt"}, "spec": {}})).unwrap();
+    cluster.apply(Kind::Mesh, &Update::Listed(vec![mesh], Availability::Served));
+    let Some(News::There(resource)) = cluster.apply(kind, &Update::Applied(Box::new(moved))) else {
+        panic!("the object is valid")
+    };
+    assert_eq!(resource.put.key.mesh(), "defualt");
+}
+
+#[test]
 fn an_invalid_object_is_reported_until_it_is_corrected() {
     let (mut cluster, (kind, good, bad)) = (Cluster::new(), permission());
     cluster.start_with(kind, &[&bad]);
