@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use tokio::io::AsyncReadExt;
-use tokio::net::TcpListener;
+use tokio::net::TcpSocket;
 use ursa_test_kit::wait;
 
 use super::*;
@@ -49,8 +49,13 @@ struct HiddenZone {
 }
 
 async fn hidden_zone(relay: &Arc<Relay>, zone: &str) -> HiddenZone {
-    let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (entrance, ingress, work_dir) = (bind().await, bind().await, tempfile::tempdir().unwrap());
+    // `TcpListener::bind` queues only 128 connections. A test opens 200 at once, and Linux would drop the rest.
+    let bind = || {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket.listen(1024).unwrap()
+    };
+    let (entrance, ingress, work_dir) = (bind(), bind(), tempfile::tempdir().unwrap());
     let context = context(Settings {
         relay_addresses: vec![entrance.local_addr().unwrap().to_string()],
         ..Settings::default()
@@ -179,7 +184,8 @@ async fn stalled_readers_use_limited_memory_lose_nothing_and_stall_no_other_call
         socket.write_all(b"!").await.unwrap();
     }
     let (metrics, window) = (&relay.context.metrics, relay.context.backlog.window());
-    wait::until("the windows are smallest", async || window.now() < MIB as u32).await;
+    let state = async || (window.now(), metrics.streams.get(), metrics.buffered.get());
+    wait::for_state("the windows are smallest", state, |(window, ..)| *window < MIB as u32).await;
     let text = "x".repeat(MIB);
     assert!(call(&relay, "a.shop.via", &text).await == format!("shop{text}"));
     echo(&mut older, 1000).await;
