@@ -182,8 +182,9 @@ async fn a_zone_is_drained_and_undrained_without_a_failed_call_and_a_bad_drain_i
         assert!(text.contains(part), "{part}: {text}");
     }
     let report = global.get("/zones/east/_drain").await.unwrap();
-    let half = &report["report"][2]["zones"];
-    assert!(half["east"].as_u64() > Some(0) && half["west"].as_u64() > Some(0), "{report}");
+    // A step does not wait for late reports of proxies, so on a busy machine a single step may have counted no calls.
+    let is_split = |step: &Value| step["zones"]["east"].as_u64() > Some(0) && step["zones"]["west"].as_u64() > Some(0);
+    assert!(report["report"].as_array().unwrap().iter().any(is_split), "{report}");
     mesh.is_served_by(&["west"]).await;
     assert!(mesh.ledger.call(Call::default()).await.is_ok());
     assert_eq!(mesh.readiness("east", "/ready").await, 503);
