@@ -212,7 +212,7 @@ impl Inner {
         // If the local database cannot be checked, assume that it is not encrypted with the active key yet.
         let local = key.is_some() && self.is_local_foreign().await.unwrap_or(true);
         let settled = old_keys.is_empty() && log_files == 0 && foreign == Some(0) && !local && problem.is_none();
-        self.encryption.told.send_replace(EncryptionStatus {
+        let status = EncryptionStatus {
             settled,
             key,
             old_keys,
@@ -220,6 +220,14 @@ impl Inner {
             log_files: log_files as u64,
             snapshots: foreign.unwrap_or(0) as u64,
             problem,
+        };
+        // A rotation may have begun while the files were checked. The status of the earlier key would then report it as finished.
+        self.encryption.told.send_if_modified(|told| {
+            let is_current = self.keys.active_id() == key;
+            if is_current {
+                *told = status;
+            }
+            is_current
         });
     }
 }
