@@ -24,7 +24,7 @@ use crate::{Finding, Verdict, inspect::serves_port, listed};
 
 /// One `externalAuth` of a policy.
 pub(crate) struct Authorization {
-    /// What messages call it: the path of its field, or the name of its policy.
+    /// The check's name in messages: the path of its field, or the name of its policy.
     pub(crate) title: String,
     pub(crate) auth: ExternalAuth,
     /// The policy's namespace. Empty outside Kubernetes.
@@ -33,7 +33,7 @@ pub(crate) struct Authorization {
     pub(crate) gateway: Option<TargetRef>,
 }
 
-/// What a reference to an authorization service means for requests.
+/// The effect that a reference to an authorization service has on requests.
 #[derive(Clone, Copy)]
 pub(crate) enum Outcome {
     Checked,

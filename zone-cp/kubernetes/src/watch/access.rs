@@ -34,7 +34,7 @@ const ADDED_LATER: [&str; 8] = [
     "ValidatingWebhookConfiguration",
 ];
 
-/// What the zone may expect to read, and where it reports that it cannot. The default is an older chart, and reports nothing.
+/// The kinds that the chart grants, and the recorder for failed reads. The default stands for an older chart, and reports nothing.
 #[derive(Clone, Default)]
 pub(crate) struct Access {
     granted: Arc<BTreeSet<String>>,

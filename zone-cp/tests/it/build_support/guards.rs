@@ -27,7 +27,7 @@ pub enum Tokens {
     Unreadable,
 }
 
-/// What the `backendRef` of an `externalAuth` finds.
+/// The result of resolving the `backendRef` of an `externalAuth`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Service {
     Found,

@@ -20,7 +20,7 @@ const MAX_DIGITS: usize = 7;
 /// The units that may follow a number directly.
 const UNITS: [&str; 13] = ["ns", "us", "ms", "s", "m", "h", "d", "days", "y", "xx", "Ki", "Mi", "Gi"];
 
-/// What is known to be harmless in one bundle.
+/// The words and names that may stay in one bundle, and the placeholders of the removed texts.
 pub(super) struct Filter {
     /// [`WORDS`], the words of Envoy's API, and the parts of `names`, all in lower case.
     words: HashSet<String>,
