@@ -14,6 +14,7 @@
 //! timeouts.get(&destination)?.conf::<mesh_timeout::Conf>();          // the configuration for one port, by its KRI
 //! matched.proxy[&Kind::MeshPassthrough].conf::<mesh_passthrough::Conf>();    // the configuration for the whole proxy
 //! ```
+//! [`http_route`], [`tcp_route`], [`paths`] and [`zones`] decide where a call goes. Both the proxies' configuration and `ursactl why` use them.
 //! The crate also defines the default policies of a new Mesh ([`defaults`]) and selects a proxy's MeshIdentity ([`identity`]).
 #![cfg_attr(
     test,
@@ -22,6 +23,7 @@
 
 pub mod defaults;
 pub mod destinations;
+pub mod http_route;
 pub mod identity;
 pub mod inbound;
 pub mod matching;
@@ -29,12 +31,15 @@ pub mod merge;
 pub mod order;
 pub mod outbound;
 pub mod parsed;
+pub mod paths;
 pub mod policy;
 pub mod proxy;
 pub mod select;
 pub mod shared;
+pub mod tcp_route;
 mod text;
 mod typed;
+pub mod zones;
 
 #[cfg(test)]
 mod testing;

@@ -18,7 +18,10 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{Backend, Parsed};
+use ursa_policy::{
+    Backend, Parsed,
+    zones::{LOCAL_PRIORITY, REMOTE_PRIORITY, SILENT_PRIORITY},
+};
 use ursa_zone_world::{
     addresses::{Names, UnreachableIngresses},
     instances,
@@ -42,13 +45,6 @@ mod remote;
 
 /// Tag with the protocol of an inbound.
 const PROTOCOL: &str = "kuma.io/protocol";
-/// Priority of the endpoints in the caller's own zone. They are used first.
-pub(super) const LOCAL_PRIORITY: u32 = 0;
-/// Priority of all other zones.
-const REMOTE_PRIORITY: u32 = 1;
-/// The lowest endpoint priority. It is for ingresses of other zones that are unreachable or lead to no ready instance. If no other ingress
-/// is available, these ingresses get `REMOTE_PRIORITY` instead.
-pub(super) const SILENT_PRIORITY: u32 = 2;
 /// Endpoints of deleted destinations are pruned only when the cache has more than twice this many entries.
 const LEFT_OVER: usize = 64;
 

@@ -4,7 +4,10 @@
 use std::collections::BTreeMap;
 
 use ursa_model::kind::mesh_http_route::{Filter, HeaderModifier, PathRewrite as ModelRewrite, PathRewriteType, RequestRedirect};
-use ursa_policy::Backend;
+use ursa_policy::{
+    Backend,
+    paths::{Matched, replaced_prefix, rooted},
+};
 
 use super::{
     Builder, names,
@@ -15,7 +18,7 @@ use super::{
     policy::{
         self, holds,
         http_route::{Route as PolicyRoute, RouteBackend},
-        matches::{Matched, WHOLE, matcher, paths, percentage},
+        matches::{WHOLE, matcher, paths, percentage},
     },
 };
 
@@ -195,22 +198,6 @@ fn to_rewrite(rewrite: &ModelRewrite, matched: Matched) -> Option<PathRewrite> {
         }
         PathRewriteType::ReplacePrefixMatch => Some(PathRewrite::Prefix(replaced_prefix(rewrite, matched)?)),
     }
-}
-
-/// Returns the replacement for the matched part of the path. It ends in a slash if the matched part does.
-fn replaced_prefix(rewrite: &ModelRewrite, matched: Matched) -> Option<String> {
-    let prefix = rooted(rewrite.replace_prefix_match.as_deref()?);
-    let trimmed = prefix.trim_end_matches('/');
-    Some(match (matched, trimmed) {
-        (Matched::UpToSlash, trimmed) => format!("{trimmed}/"),
-        (Matched::Whole, "") => "/".into(),
-        (Matched::Whole, trimmed) => trimmed.into(),
-    })
-}
-
-/// Adds the leading slash to a path if the user left it out.
-fn rooted(path: &str) -> String {
-    if path.starts_with('/') { path.into() } else { format!("/{path}") }
 }
 
 fn to_redirect(redirect: &RequestRedirect, matched: Matched) -> Redirect {

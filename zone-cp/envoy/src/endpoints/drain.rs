@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use ursa_model::drain::DRAINED;
+use ursa_policy::zones::{self, Standing};
 
 use super::remote::greatest_common_divisor;
 use crate::plan::{Endpoints, Socket, endpoint::Group};
@@ -31,15 +32,17 @@ pub(crate) fn shift(endpoints: &Endpoints, unusable: &Unusable, percent: impl Fn
     if endpoints.groups.iter().all(|group| percent(&group.zone) == 0) {
         return None;
     }
-    let mut groups: Vec<(Option<u8>, Group)> = endpoints.groups.iter().map(|group| (moved(group), group.clone())).collect();
-    if !groups.iter().any(|(moved, _)| moved.is_some_and(|moved| moved < DRAINED)) {
-        return None;
+    let standing = |group: &Group| Standing {
+        moved: moved(group),
+        priority: group.priority,
+    };
+    let standings = zones::after_full_drains(&Vec::from_iter(endpoints.groups.iter().map(standing)))?;
+    let first = standings.iter().map(|standing| standing.priority).min()?;
+    let renumbered = |(&Standing { moved, priority }, group): (&Standing, &Group)| (moved, Group { priority, ..group.clone() });
+    let mut groups: Vec<(Option<u8>, Group)> = standings.iter().zip(&endpoints.groups).map(renumbered).collect();
+    if let Some(best) = zones::taking_priority(&standings) {
+        share_first_priority(&mut groups, first, best);
     }
-    let first = groups.iter().map(|(_, group)| group.priority).min()?;
-    if groups.iter().any(|(moved, _)| *moved == Some(DRAINED)) {
-        make_last_resort(&mut groups, first);
-    }
-    share_first_priority(&mut groups, first);
     let mut groups: Vec<Group> = groups.into_iter().map(|(_, group)| group).collect();
     groups.sort_by(|a, b| (a.priority, &a.zone, &a.sub_zone).cmp(&(b.priority, &b.zone, &b.sub_zone)));
     let shifted = Endpoints {
@@ -49,24 +52,9 @@ pub(crate) fn shift(endpoints: &Endpoints, unusable: &Unusable, percent: impl Fn
     (shifted != *endpoints).then_some(shifted)
 }
 
-/// Renumbers the priorities, so that the endpoint groups of fully drained zones come after all other usable groups. Groups without a usable
-/// endpoint come last.
-fn make_last_resort(groups: &mut [(Option<u8>, Group)], first: u32) {
-    let rank = |moved: Option<u8>, group: &Group| (moved.is_none(), moved == Some(DRAINED), group.priority);
-    let ranks: BTreeSet<_> = groups.iter().map(|(moved, group)| rank(*moved, group)).collect();
-    for (moved, group) in groups {
-        let earlier = ranks.range(..rank(*moved, group)).count();
-        group.priority = first.saturating_add(u32::try_from(earlier).unwrap_or(u32::MAX));
-    }
-}
-
 /// Moves calls away from the partly drained zones in the highest priority, `first`. The drained share of their calls goes to the undrained
-/// endpoint groups that have the best priority. Those groups are moved into priority `first`.
-fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32) {
-    let takers = groups.iter().filter(|(moved, _)| *moved == Some(0));
-    let Some(best) = takers.map(|(_, group)| group.priority).min() else {
-        return;
-    };
+/// endpoint groups of priority `best`. Those groups are moved into priority `first`.
+fn share_first_priority(groups: &mut [(Option<u8>, Group)], first: u32, best: u32) {
     let is_taker = |moved: Option<u8>, group: &Group| moved == Some(0) && group.priority == best;
     let (mut given, mut of_takers) = (0, 0);
     for (moved, group) in groups.iter_mut() {
@@ -192,6 +180,30 @@ mod tests {
         assert_eq!(after(&groups, &[("east", 100)], &["north"]), "west 100 > east 100 > north 100");
         let two = [("east", 10), ("north", 100)];
         assert_eq!(after(&groups, &two, &[]), "east 90, west 10 > north 100");
+    }
+
+    /// `ursactl why` names the zones of [`zones::serving`].
+    #[test]
+    fn the_zones_of_the_first_priority_are_those_that_a_diagnosis_names() {
+        let names = ["east", "north", "west"];
+        for case in 0..729 {
+            let digit = |place: usize| case / 3_usize.pow(place as u32) % 3;
+            let drains = [0, 1, 2].map(|at| (names[at], [0, 50, 100][digit(at)]));
+            let groups = [0, 1, 2].map(|at| group(names[at], digit(3 + at) as u32, 1));
+            let standings = [0, 1, 2].map(|at| Standing {
+                moved: Some(drains[at].1),
+                priority: groups[at].priority,
+            });
+            let endpoints = Endpoints {
+                groups: groups.to_vec(),
+                overprovisioning: None,
+            };
+            let percent = |zone: &str| drains.iter().find(|(name, _)| *name == zone).unwrap().1;
+            let shifted = shift(&endpoints, &Unusable::new(), percent).unwrap_or(endpoints).groups;
+            let first = shifted.iter().map(|group| group.priority).min().unwrap();
+            let served = names.map(|name| shifted.iter().any(|group| group.zone == name && group.priority == first));
+            assert_eq!(zones::serving(&standings), served, "{standings:?}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Converts request matches and percentages from the policy model to the plan's types. Several policy kinds use these conversions.
 
-use ursa_model::kind::mesh_http_route::{HeaderMatch, IntOrString, Match, PathMatchType, QueryParamMatchType};
+use ursa_model::kind::mesh_http_route::{HeaderMatch, IntOrString, Match, QueryParamMatchType};
+use ursa_policy::paths::{Matched, Pattern, patterns};
 
 use crate::plan::{
     TextMatch,
@@ -10,32 +11,18 @@ use crate::plan::{
 /// 100 %, in millionths.
 pub(crate) const WHOLE: u32 = 1_000_000;
 
-/// Which part of a path a match covers. A rewrite replaces that part.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Matched {
-    /// The whole path.
-    Whole,
-    /// The start of the path, up to and including a slash.
-    UpToSlash,
-}
-
-/// Returns Envoy's matches for a path. A prefix matches whole segments: the path itself, and everything below it.
+/// Returns Envoy's matches for a path, each with the part of the path that it covers.
 pub(crate) fn paths(matching: &Match) -> Vec<(PathMatch, Matched)> {
-    let Some(path) = &matching.path else {
-        return vec![(PathMatch::Prefix("/".into()), Matched::UpToSlash)];
+    let convert = |pattern: Pattern| {
+        let part = pattern.part();
+        let path = match pattern {
+            Pattern::Exact(path) => PathMatch::Exact(path),
+            Pattern::Prefix(prefix) => PathMatch::Prefix(prefix),
+            Pattern::Regex(regex) => PathMatch::Regex(regex),
+        };
+        (path, part)
     };
-    let value = path.value.clone();
-    match path.kind {
-        PathMatchType::Exact => vec![(PathMatch::Exact(value), Matched::Whole)],
-        PathMatchType::RegularExpression => vec![(PathMatch::Regex(value), Matched::Whole)],
-        PathMatchType::PathPrefix => match value.trim_end_matches('/') {
-            "" => vec![(PathMatch::Prefix("/".into()), Matched::UpToSlash)],
-            trimmed => vec![
-                (PathMatch::Exact(trimmed.into()), Matched::Whole),
-                (PathMatch::Prefix(format!("{trimmed}/")), Matched::UpToSlash),
-            ],
-        },
-    }
+    patterns(matching).into_iter().map(convert).collect()
 }
 
 /// Returns Envoy's route matches for a policy's match.

@@ -30,7 +30,6 @@ mod global_rate_limit;
 pub(super) mod guard;
 pub mod health_check;
 pub(super) mod holds;
-pub mod http_route;
 pub(super) mod jwt;
 pub mod load_balancing;
 pub(super) mod matches;
@@ -41,9 +40,10 @@ pub mod permission;
 pub(super) mod proxy_patch;
 mod rate_limit;
 pub mod retry;
-pub(super) mod tcp_route;
 mod timeout;
 pub(super) mod trace;
+
+pub use ursa_policy::{http_route, tcp_route};
 
 #[cfg(test)]
 #[path = "../../../../shared/policy/src/testing.rs"]

@@ -6,17 +6,17 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
     Kind, Labels, Resource,
-    kind::mesh_load_balancing_strategy::{AffinityTag, Conf, CrossZone, Failover, ToZone, ToZoneType},
+    kind::mesh_load_balancing_strategy::{AffinityTag, Conf, CrossZone},
     service_labels::preferred_topology,
 };
-use ursa_policy::{Backend, Destinations, Matched};
+use ursa_policy::{
+    Backend, Destinations, Matched,
+    zones::{self, LOCAL_PRIORITY, OtherZones, SILENT_PRIORITY},
+};
 
-use crate::{
-    endpoints::{LOCAL_PRIORITY, SILENT_PRIORITY},
-    plan::{
-        Endpoints,
-        endpoint::{Endpoint, Group},
-    },
+use crate::plan::{
+    Endpoints,
+    endpoint::{Endpoint, Group},
 };
 
 /// Default overprovisioning factor, in percent: failover begins when half of the endpoints are unhealthy.
@@ -32,7 +32,7 @@ pub(crate) struct Order {
     /// The caller's topology labels and their values, most preferred first. Endpoints that match one of these labels get that label's
     /// priority level. These levels come before the other endpoints in the caller's zone.
     nearest: Vec<(&'static str, String)>,
-    far: Far,
+    far: OtherZones,
     /// Whether groups have weights. If so, every group needs a weight, because Envoy sends nothing
     /// to a group without one.
     is_weighted: bool,
@@ -45,18 +45,6 @@ struct Near {
     label: String,
     value: String,
     weight: u32,
-}
-
-/// When the endpoints of other zones are used.
-#[derive(Clone, Debug, Default, PartialEq)]
-enum Far {
-    /// Other zones are tried after the endpoints of the caller's zone. This is the default.
-    #[default]
-    Last,
-    /// Other zones have the same priority as the caller's zone.
-    Alike,
-    /// Other zones are tried in the order of these failover rules. A zone that no rule matches is never used.
-    By(Vec<ToZone>),
 }
 
 pub(super) fn tags(conf: &Conf) -> &[AffinityTag] {
@@ -88,7 +76,11 @@ impl Order {
             .filter_map(|label| Some((*label, caller.label(label)?.to_owned())))
             .collect();
         // A policy's preference within the zone overrides the Service's `trafficDistribution`.
-        if nearest.is_empty() || order.as_ref().is_some_and(|order| order.is_weighted || order.far == Far::Alike) {
+        if nearest.is_empty()
+            || order
+                .as_ref()
+                .is_some_and(|order| order.is_weighted || order.far == OtherZones::Alike)
+        {
             return order;
         }
         Some(Self {
@@ -98,26 +90,10 @@ impl Order {
     }
 
     fn of_policy(matched: &Matched, to: &Backend<'_>, caller: &Resource, zone: &Arc<str>) -> Option<Self> {
-        let rules = matched.outbound.get(&Kind::MeshLoadBalancingStrategy)?;
-        let mut conf: Conf = rules.get(&to.kri()).and_then(|rule| rule.conf()).unwrap_or_default();
-        // Calls to the ordinary name of a joined service fail over as its MeshMultiZoneService does. A rule for a MeshService cannot have
-        // `crossZone`.
-        let of_all_zones = to.multi_zone_kri().and_then(|kri| rules.exactly(&kri)?.conf::<Conf>());
-        if let Some(cross) = of_all_zones.and_then(|conf| conf.locality_awareness?.cross_zone) {
-            conf.locality_awareness.get_or_insert_default().cross_zone = Some(cross);
-        }
+        let conf = zones::strategy(matched, to)?;
         let locality = conf.locality_awareness.as_ref().filter(|_| to.destination.outside().is_none())?;
         let cross = locality.cross_zone.as_ref();
-        let holds = |rule: &&Failover| rule.from.as_ref().is_none_or(|from| from.zones.iter().any(|z| **z == **zone));
-        let far = match cross.map(|cross| &cross.failover) {
-            // A service that has only one zone is always called in that zone.
-            _ if !to.destination.spans_zones() => Far::Last,
-            Some(Some(rules)) => Far::By(rules.iter().filter(holds).map(|rule| rule.to.clone()).collect()),
-            Some(None) => Far::Last,
-            None if locality.local_zone.is_some() => Far::By(Vec::new()),
-            None if locality.disabled == Some(true) => Far::Alike,
-            None => Far::Last,
-        };
+        let far = OtherZones::of(locality, to, zone);
         let tags = tags(&conf);
         let near = tags.iter().zip((0..tags.len()).rev()).filter_map(|(tag, after)| {
             Some(Near {
@@ -134,7 +110,7 @@ impl Order {
             is_weighted: !tags.is_empty(),
             overprovisioning: is_said.then(|| overprovisioning(cross)),
         };
-        (is_said || order.far != Far::Last).then_some(order)
+        (is_said || order.far != OtherZones::Last).then_some(order)
     }
 
     pub(crate) fn arrange(&self, endpoints: &Endpoints) -> Endpoints {
@@ -168,7 +144,7 @@ impl Order {
                         endpoint,
                     );
                 }
-            } else if let Some(priority) = self.priority(group) {
+            } else if let Some(priority) = self.far.priority(&group.zone, group.priority == SILENT_PRIORITY) {
                 // Give the group the sum of its endpoints' weights, so that each endpoint gets the same share of traffic as it would
                 // without groups.
                 let weight = group.endpoints.iter().fold(0, |sum: u32, e| sum.saturating_add(e.weight));
@@ -181,30 +157,6 @@ impl Order {
             groups: groups.into_values().collect(),
             overprovisioning: self.overprovisioning,
         }
-    }
-
-    /// Returns the priority of another zone's group, or `None` if it is never called. Unreachable ingresses come after all reachable ones.
-    fn priority(&self, group: &Group) -> Option<u32> {
-        let is_silent = group.priority == SILENT_PRIORITY;
-        match &self.far {
-            Far::Last => Some(group.priority),
-            Far::Alike => Some(if is_silent { LOCAL_PRIORITY + 1 } else { LOCAL_PRIORITY }),
-            Far::By(rules) => {
-                let turn = (1..).zip(rules).find(|(_, to)| leads_to(to, &group.zone))?.0;
-                let all = u32::try_from(rules.len()).unwrap_or(u32::MAX / 2);
-                Some(if is_silent { all + turn } else { turn })
-            }
-        }
-    }
-}
-
-fn leads_to(to: &ToZone, zone: &str) -> bool {
-    let is_named = to.zones.iter().flatten().any(|named| named == zone);
-    match to.kind {
-        ToZoneType::None => false,
-        ToZoneType::Any => true,
-        ToZoneType::Only => is_named,
-        ToZoneType::AnyExcept => !is_named,
     }
 }
 

@@ -4,10 +4,8 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use ursa_model::Kind;
 
-use super::{
-    super::testing::{destinations, kri, matched, policy, west},
-    *,
-};
+use super::*;
+use crate::testing::{destinations, kri, matched, policy, west};
 
 const EAST: &str = "kri_msvc_default_east__backend_http";
 const WEST: &str = "kri_msvc_default_west__backend_http";

@@ -1,5 +1,4 @@
-//! MeshTCPRoute sends the connections for a destination to weighted backends. It builds the TCP
-//! proxy that other policies change, so it is not among [`super::EFFECTS`].
+//! MeshTCPRoute sends the connections for a destination to weighted backends.
 //!
 //! If a backend does not exist, its share of the connections is refused, as in the Gateway API's
 //! TCPRoute. Source: Kuma, `pkg/plugins/policies/meshtcproute/plugin`.
@@ -12,17 +11,16 @@ use ursa_model::{
         mesh_tcp_route::{Rule, RuleConf},
     },
 };
-use ursa_policy::{Backend, Destinations, Matched, resolve_backend_near};
 
-use super::http_route::RouteBackend;
+use crate::{Backend, Destinations, Matched, http_route::RouteBackend, resolve_backend_near};
 
 /// The weighted backends of TCP connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Split {
+pub struct Split {
     /// The backends that exist and have a weight above 0.
-    pub(crate) backends: Vec<RouteBackend>,
+    pub backends: Vec<RouteBackend>,
     /// Total weight of the backends that do not exist. Above 0 if no backend exists.
-    pub(crate) nowhere: u32,
+    pub nowhere: u32,
 }
 
 /// The merged rules of a policy's `to` item, without its `targetRef`.
@@ -32,7 +30,7 @@ struct Rules {
 }
 
 /// Returns the backends that policies give to a port, if any. A MeshHTTPRoute takes precedence.
-pub(crate) fn split(matched: &Matched, to: &Backend<'_>, destinations: &Destinations) -> Option<Split> {
+pub fn split(matched: &Matched, to: &Backend<'_>, destinations: &Destinations) -> Option<Split> {
     let own = to.kri();
     let rule = |kind| matched.outbound.get(&kind)?.exactly(&own);
     let merged = rule(Kind::MeshTCPRoute)?;
@@ -48,7 +46,7 @@ pub(crate) fn split(matched: &Matched, to: &Backend<'_>, destinations: &Destinat
 
 impl Split {
     /// Builds the split from a rule's backends. `resolve` gives the cluster of a backend.
-    pub(crate) fn of(backends: &[BackendRef], mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Self {
+    pub fn of(backends: &[BackendRef], mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Self {
         let mut split = Self {
             backends: Vec::new(),
             nowhere: 0,
@@ -72,11 +70,11 @@ impl Split {
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use ursa_policy::Policies;
 
-    use super::{
-        super::testing::{destinations, kri, matched, policies, west},
-        *,
+    use super::*;
+    use crate::{
+        Policies,
+        testing::{destinations, kri, matched, policies, west},
     };
 
     fn to(name: &str, zone: &str, section: &str, weight: u32) -> Value {

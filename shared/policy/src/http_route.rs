@@ -1,4 +1,4 @@
-//! MeshHTTPRoute: the HTTP routes to a destination, ordered, with their backends resolved. [`crate::routes`] turns them into Envoy's routes.
+//! MeshHTTPRoute: the HTTP routes to a destination, ordered, with their backends resolved. `zone-cp/envoy` turns them into Envoy's routes.
 //! Source: Kuma, `pkg/plugins/policies/meshhttproute/{api,plugin}/v1alpha1`, `pkg/plugins/policies/core/xds/meshroute`.
 
 use std::time::Duration;
@@ -14,7 +14,8 @@ use ursa_model::{
     kind::mesh_http_route::{BackendRef, Filter, FilterType, Match, NO_MATCHING_RULE, PathMatch, PathMatchType, Rule, UNRESOLVED},
     labels,
 };
-use ursa_policy::{Backend, Destinations, ResourceRules, RuleOrigin, resolve_backend_near};
+
+use crate::{Backend, Destinations, ResourceRules, RuleOrigin, resolve_backend_near};
 
 /// Name of the default catch-all route. As in Kuma, it is the hash of the route's matches.
 pub const DEFAULT_ROUTE: &str = "9Zuf5Tg79OuZcQITwBbQykxAk2u4fRKrwYn3//AL4Yo=";
@@ -160,7 +161,7 @@ fn root() -> PathMatch {
 /// Builds one route for each match of a rule, with its backends and mirrors resolved. `origin` is
 /// the policy with the highest precedence that has a rule with these matches. `resolve` returns the
 /// cluster of a backend.
-pub(crate) fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Vec<Route> {
+pub fn routes_of(rule: &Rule, origin: &RuleOrigin, mut resolve: impl FnMut(&BackendRef) -> Option<Kri>) -> Vec<Route> {
     let policy = &origin.policy;
     let mut cluster = |backend: &BackendRef| if backend.weight > 0 { resolve(backend) } else { None };
     let named = rule.default.backend_refs.as_deref().unwrap_or_default();
@@ -221,12 +222,13 @@ fn error_status(backends: &[BackendRef], unresolved_weight: u64) -> u32 {
     }
 }
 
-pub(crate) type Precedence = (u8, Reverse<usize>, bool, Reverse<usize>, Reverse<usize>);
+/// The sort key of a match. [`precedence`] computes it.
+pub type Precedence = (u8, Reverse<usize>, bool, Reverse<usize>, Reverse<usize>);
 
 /// Returns the sort key for the Gateway API's precedence; a smaller key is tried first. The order is: exact paths, prefixes, regular expressions,
 /// no path. Among prefixes and expressions, the longer comes first. Ties go to the match with a method, then with more headers, then with more
 /// query parameters.
-pub(crate) fn precedence(m: &Match) -> Precedence {
+pub fn precedence(m: &Match) -> Precedence {
     let (kind, len) = match &m.path {
         Some(p) if p.kind == PathMatchType::Exact => (0, 0),
         Some(p) if p.kind == PathMatchType::PathPrefix => (1, p.value.len()),

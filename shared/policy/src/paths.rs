@@ -1,0 +1,63 @@
+//! The paths that a route's match covers, and how a rewrite replaces them. Source: Gateway API, `HTTPPathMatch` and `HTTPPathModifier`.
+
+use ursa_model::kind::mesh_http_route::{Match, PathMatchType, PathRewrite};
+
+/// A test of a request's path, without its query.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Pattern {
+    Exact(String),
+    /// The path begins with this text, which ends in a slash.
+    Prefix(String),
+    /// The whole path matches this regular expression.
+    Regex(String),
+}
+
+/// Which part of a path a match covers. A rewrite replaces that part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Matched {
+    /// The whole path.
+    Whole,
+    /// The start of the path, up to and including a slash.
+    UpToSlash,
+}
+
+impl Pattern {
+    /// Returns the part of a path that this pattern covers.
+    pub fn part(&self) -> Matched {
+        match self {
+            Self::Prefix(_) => Matched::UpToSlash,
+            Self::Exact(_) | Self::Regex(_) => Matched::Whole,
+        }
+    }
+}
+
+/// Returns the patterns of a match. A prefix matches whole segments: the path itself, and everything below it.
+pub fn patterns(matching: &Match) -> Vec<Pattern> {
+    let Some(path) = &matching.path else {
+        return vec![Pattern::Prefix("/".into())];
+    };
+    match path.kind {
+        PathMatchType::Exact => vec![Pattern::Exact(path.value.clone())],
+        PathMatchType::RegularExpression => vec![Pattern::Regex(path.value.clone())],
+        PathMatchType::PathPrefix => match path.value.trim_end_matches('/') {
+            "" => vec![Pattern::Prefix("/".into())],
+            trimmed => vec![Pattern::Exact(trimmed.into()), Pattern::Prefix(format!("{trimmed}/"))],
+        },
+    }
+}
+
+/// Returns the replacement for the matched part of the path. It ends in a slash if the matched part does.
+pub fn replaced_prefix(rewrite: &PathRewrite, matched: Matched) -> Option<String> {
+    let prefix = rooted(rewrite.replace_prefix_match.as_deref()?);
+    let trimmed = prefix.trim_end_matches('/');
+    Some(match (matched, trimmed) {
+        (Matched::UpToSlash, trimmed) => format!("{trimmed}/"),
+        (Matched::Whole, "") => "/".into(),
+        (Matched::Whole, trimmed) => trimmed.into(),
+    })
+}
+
+/// Adds the leading slash to a path if the user left it out.
+pub fn rooted(path: &str) -> String {
+    if path.starts_with('/') { path.into() } else { format!("/{path}") }
+}
