@@ -3,7 +3,7 @@ use clap::{Args, ValueEnum};
 use serde_json::Value;
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::why::{Answer, Step};
+use ursa_diagnosis::why::{Answer, Outcome};
 use ursa_diagnosis::{Finding, Verdict};
 
 use crate::access::InMesh;
@@ -64,25 +64,25 @@ fn explain(client: &mut Client, mesh: &str, caller: &str, service: &str) -> Resu
     }
 }
 
+/// Formats an answer: the headline, the steps from the worst to the best, and the resources that would help.
 fn text(answer: &Answer) -> Result<String> {
     let (width, paint) = (width(), Paint::stdout());
-    let mut out = String::new();
+    // A control plane of an earlier version sends no headline.
+    let mut answer = match answer.headline.is_empty() {
+        true => Answer::of(answer.steps.clone()),
+        false => answer.clone(),
+    };
+    let colour = match answer.outcome {
+        Outcome::Works => Colour::Green,
+        Outcome::MayFail | Outcome::Unknown => Colour::Yellow,
+        Outcome::Fails => Colour::Red,
+    };
+    let mut out = paint.paint(colour, &line(&answer.headline)) + "\n\n";
+    answer.steps.sort_by_key(|step| std::cmp::Reverse(step.verdict));
     for step in &answer.steps {
         out += &render(&Finding::new(step.verdict, &step.message, &step.advice), width, paint);
     }
-    let has = |verdict| answer.steps.iter().any(|step| step.verdict == verdict);
-    let (is_sure, has_warnings) = (!has(Verdict::Unknown), has(Verdict::Warning));
-    // Build the summary from the first failed step, which says what to fix, and from the alarm step, which says what caused the failure.
-    let failed = answer.steps.iter().filter(|step| step.verdict == Verdict::Failed).enumerate();
-    let failed = failed.filter(|(index, step)| *index == 0 || step.step == Step::Alarm);
-    let last = failed.map(|(_, step)| step.message.as_str()).collect::<Vec<_>>().join(". ");
     let examples = answer.steps.iter().filter_map(|step| step.example.as_ref());
-    out += &match (answer.works, is_sure) {
-        (true, true) if has_warnings => "\nThe call should work; if it does not, see the warnings.\n".to_owned(),
-        (true, true) => paint.paint(Colour::Green, "\nThe call should work.\n"),
-        (true, false) => "\nThe call should work, as far as this control plane knows.\n".to_owned(),
-        (false, _) => format!("\n{} {}\n", paint.paint(Colour::Red, "The call does not work:"), line(&last)),
-    };
     for example in examples {
         out += &format!(
             "\n{}\n{}",
@@ -99,7 +99,12 @@ pub(crate) fn verdicts(client: &mut Client, mesh: &str, caller: &str, services: 
     let mut verdict = |service: &&str| {
         let answer: Answer = client.read_as(&(path(mesh, caller, service) + "?statistics=false")).ok()?;
         let failed = answer.steps.iter().find(|step| step.verdict == Verdict::Failed);
-        Some(failed.map_or_else(|| "yes".to_owned(), |step| format!("no: {}", step.message)))
+        Some(match (failed, answer.headline.split_once(": "), answer.outcome) {
+            (Some(step), ..) => format!("no: {}", step.message),
+            (_, Some((_, reason)), Outcome::MayFail) => format!("partly: {reason}"),
+            (_, Some((_, reason)), Outcome::Unknown) => format!("not known: {reason}"),
+            _ => "yes".to_owned(),
+        })
     };
     services.iter().map(&mut verdict).collect()
 }
@@ -111,13 +116,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_explanation_ends_with_its_result_and_what_would_help() {
+    fn an_explanation_begins_with_the_cause_and_ends_with_what_would_help() {
         let text = |answer: &Value| text(&typed(answer).unwrap());
         let step = |verdict: &str, message: &str| json!({"step": "name", "verdict": verdict, "message": message});
         let mut refused = step("failed", "nobody lets it in");
         refused["example"] = json!({"type": "MeshTrafficPermission", "name": "a"});
         let shown = text(&json!({"works": false, "steps": [step("ok", "a is there"), refused]})).unwrap();
-        assert!(shown.contains("\nThe call does not work: nobody lets it in\n"), "{shown}");
+        let start = "The call does not work: nobody lets it in\n\nfailed   nobody lets it in\nok       a is there\n";
+        assert!(shown.starts_with(start), "{shown}");
         assert!(shown.ends_with("type: MeshTrafficPermission\nname: a\n"), "{shown}");
         let unsure = text(&json!({"works": true, "steps": [step("unknown", "far away")]})).unwrap();
         assert!(unsure.contains("as far as this control plane knows"), "{unsure}");

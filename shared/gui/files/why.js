@@ -12,10 +12,13 @@ const Step = ({ verdict, message, advice, example }) => html`<li>
   ${example && html`<p>This would help:</p><${Editor} text=${toYaml({ type: example.type, ...example })} />`}
 </li>`;
 
-/** Shows the verdict and the steps. They are reloaded after each change, so the user sees whether a fix worked. */
-const Way = ({ works, steps }) => html`
-  <p class=${works ? 'done' : 'problem'} role="status">${works ? 'The call should work.' : 'The call does not work.'}</p>
-  <ol class="steps">${steps.map((step) => html`<${Step} ...${step} />`)}</ol>`;
+/** The verdicts of steps, from the worst to the best. */
+const ORDER = ['failed', 'warning', 'unknown', 'ok'];
+
+/** Shows the headline, and then the steps with the cause first. They are reloaded after each change, so the user sees whether a fix worked. */
+const Way = ({ outcome, headline, steps }) => html`
+  <p class=${outcome === 'works' ? 'done' : 'problem'} role="status"><${Words} text=${headline} /></p>
+  <ol class="steps">${ORDER.flatMap((verdict) => steps.filter((step) => step.verdict === verdict)).map((step) => html`<${Step} ...${step} />`)}</ol>`;
 
 /** Converts a KRI from a link to `name:port` for the input field. Any other text is returned unchanged. */
 function readable(service) {

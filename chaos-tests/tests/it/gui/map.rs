@@ -94,6 +94,11 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
         tab.screenshot(Path::new(&file), "light").await?;
     }
     tab.check_layout(&pictures, "map-outage").await?;
+    anyhow::ensure!(
+        ursa_harness::mesh::final_checks::at_rest(&mut demo).await,
+        "{:?}",
+        demo.report.failures()
+    );
 
     // Press Enter on the service that is marked as the root cause. The map must then show the whole call chain of that service.
     tab.run("document.querySelector('.node.bad.root').focus()").await?;
@@ -105,7 +110,7 @@ async fn outage(options: &Options, driver: &Path) -> anyhow::Result<()> {
     tab.shows("Calls to pay in west fail").await?;
     tab.click("//section[contains(h3, 'Calls to pay in west fail')]//a[.='Why?']")
         .await?;
-    tab.shows("The call does not work.").await?;
+    tab.shows("The call does not work: ").await?;
     tab.shows("got gRPC status INTERNAL").await?;
     let fields = "return [...document.querySelectorAll('main input')].map(({ value }) => value)";
     tab.returns(fields, &json!(["checkout", "pay"])).await?;

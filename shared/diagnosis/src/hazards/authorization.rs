@@ -96,6 +96,12 @@ impl Authorization {
         Some(survey.services(kind.kind()?, self.label(DISPLAY_NAME), zone))
     }
 
+    /// Returns the port that the proxies of a zone ask, if the reference means exactly one.
+    pub(crate) fn resolve(&self, survey: &Survey, zone: &str) -> Option<Kri> {
+        let services = self.services(survey, zone)?;
+        Some(resolve_guard(&self.auth.backend_ref, &self.namespace, &services).ok()?.kri())
+    }
+
     /// Whether `port` is a port of the authorization service. It skips the checks of all policies in this policy's namespace, to avoid a loop.
     pub(crate) fn is_served_at(&self, port: &Port<'_>, survey: &Survey) -> bool {
         let proxy = &port.proxy.resource;

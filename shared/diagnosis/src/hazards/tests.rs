@@ -181,7 +181,9 @@ fn a_guard_on_a_tcp_port_fails_an_open_mesh_and_refuses_in_a_closed_one() {
         none(&write(&mut mesh, Kind::Mesh, "default", plain(CLOSED), json!({})));
         one(&checked(&mesh, "guards"), &[&closed[..], &["Warning: "]].concat());
         one(&why(&mesh, "backend"), &[&closed[..], &["Failed: "]].concat());
-        assert!(mesh.why("frontend", "backend-west").answer().works);
+        // In west, the port is HTTP. The call passes its guard, unless that must ask `opa`, which has no proxy.
+        let at_opa = (kind == Kind::MeshTrafficPermission).then_some(Step::Authorization);
+        assert_eq!(mesh.why("frontend", "backend-west").answer().ends_at, at_opa);
 
         none(&write(
             &mut mesh,
@@ -347,7 +349,9 @@ fn each_zone_prefers_its_own_service() {
         &checked(&mesh, "guards"),
         &["Failed: ", "opa in east, opa in north (for the proxies in west)"],
     );
-    assert!(mesh.why("frontend", "backend").answer().works && !mesh.why("frontend", "backend-west").answer().works);
+    // East finds its own `opa`, which has no proxy. West cannot choose one.
+    let ends = ["backend", "backend-west"].map(|service| mesh.why("frontend", service).answer().ends_at);
+    assert_eq!(ends, [Some(Step::Authorization), Some(Step::Permission)]);
     add_opa(&mut mesh, "west", "");
     none(&checked(&mesh, "guards"));
     let mut conf = asks(&[]);

@@ -9,32 +9,13 @@ use ursa_policy::{Parsed, callable, names_of_callable, resolve_outbound};
 use super::{
     CallEndpoints, Finding, Step,
     called::Target,
+    follow::Call,
     mesh::{Connection, MeshState, listed},
     name::Found,
 };
 use crate::hidden_zones::{self, HiddenZone};
 
 const BY_NAME: &str = "calls it by name";
-
-/// Checks that the caller's proxy has an outbound for the service. The finding also names the routes that apply to it.
-pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found<'_>) -> Finding {
-    let finding = way_out(state, caller, found);
-    let matched = state.picture.matched(caller);
-    let kri = found.backend.kri();
-    let routes = [Kind::MeshHTTPRoute, Kind::MeshTCPRoute].into_iter().filter_map(|kind| {
-        let rule = matched.outbound.get(&kind)?.get(&kri)?;
-        let names = rule.origins.iter().map(|origin| origin.policy.name.as_str());
-        Some(format!("{kind} {} may send its calls elsewhere", listed(names)))
-    });
-    let routes: Vec<String> = routes.collect();
-    if routes.is_empty() {
-        return finding;
-    }
-    Finding {
-        message: format!("{}; {}", finding.message, routes.join("; ")),
-        ..finding
-    }
-}
 
 /// Adds text to the finding of [`Step::Outbound`] if the caller's proxy loads destinations on demand. The text says either why the proxy
 /// has already loaded the service, or that it will load the service at the first call.
@@ -48,12 +29,18 @@ pub fn add_loading(steps: &mut [Finding], ends: &CallEndpoints, loaded: &Loaded)
     steps.iter_mut().filter(is_by_name).for_each(|finding| finding.message += &text);
 }
 
-fn way_out(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found<'_>) -> Finding {
+/// Checks that the caller's proxy has an outbound for the service.
+pub(super) fn outbound(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found<'_>) -> Finding {
     let (name, networking) = (caller.resource.display_name(), &caller.spec.networking);
     let (kri, destinations) = (found.backend.kri(), &state.picture.destinations);
     if caller.spec.is_zone_proxy() {
         let message = format!("{name} is an ingress or egress of its zone: it makes no calls of its own");
         return Finding::failed(Step::Outbound, message, "Name the proxy of an application as the caller");
+    }
+    if let Some(gateway) = &state.matched(caller).gateway {
+        let gateway = gateway.resource.display_name();
+        let message = format!("{name} runs MeshGateway {gateway}, whose listeners and routes were not checked");
+        return Finding::unknown(Step::Outbound, message, format!("`ursactl inspect proxy {name}` shows its routes"));
     }
     let namespace = caller.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
     let own = networking.outbound.iter().find(|outbound| {
@@ -108,9 +95,9 @@ fn way_out(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, found: &Found
 }
 
 /// Checks the ingress of the called zone, and the egress for a server outside the mesh. Returns `None` if the call needs neither.
-pub(super) fn gateway(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Target<'_>) -> Option<Finding> {
-    let zone = &target.zone;
-    let ingress = target.is_other_zone.then(|| ingress(state, zone));
+pub(super) fn gateway(call: &Call<'_>, target: &Target<'_>) -> Option<Finding> {
+    let (state, caller, zone) = (call.state, call.caller, &target.zone);
+    let ingress = target.is_other_zone.then(|| ingress(call, zone));
     if !target.is_outside() {
         return ingress;
     }
@@ -149,7 +136,8 @@ fn online(state: &MeshState<'_>, proxies: &[Arc<Parsed<Dataplane>>]) -> bool {
         .any(|proxy| !matches!(state.connection(&proxy.resource), Connection::Offline(_)))
 }
 
-fn ingress(state: &MeshState<'_>, zone: &str) -> Finding {
+fn ingress(call: &Call<'_>, zone: &str) -> Finding {
+    let (state, own) = (call.state, call.state.zone(&call.caller.resource));
     let hidden = hidden_zones::of_mesh(state.catalog, state.mesh)
         .into_iter()
         .find(|one| one.zone == zone);
@@ -181,6 +169,18 @@ fn ingress(state: &MeshState<'_>, zone: &str) -> Finding {
         );
     }
     let addresses = listed(addresses.iter().map(String::as_str));
+    if call.reports.cannot_reach(zone, zone) {
+        let message = format!("Hidden zone {zone} has no tunnel to its relay");
+        return Finding::failed(Step::Gateway, message, hidden_zones::TUNNEL_ADVICE);
+    }
+    if call.reports.cannot_reach(own, zone) {
+        let message = format!("The ingress of zone {zone}, at {addresses}, does not answer the probes of zone {own}");
+        return Finding::failed(
+            Step::Gateway,
+            message,
+            "Check the ingress, and the network and the firewall between the zones",
+        );
+    }
     let message = match hidden {
         Some(HiddenZone { relay, .. }) => format!("Zone {zone} is hidden, and reached through its relay {relay}, at {addresses}"),
         None => format!("It is reached through the ingress of zone {zone}, at {addresses}"),

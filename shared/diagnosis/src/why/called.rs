@@ -29,6 +29,10 @@ pub(super) struct Target<'a> {
     /// The zone whose proxies receive the call.
     pub(super) zone: String,
     pub(super) is_other_zone: bool,
+    /// Whether the caller's proxy chooses among zones for this destination.
+    pub(super) spans_zones: bool,
+    /// The SNI that the caller's proxy sends.
+    pub(super) sni: String,
     /// The service whose proxies receive the call, with its port. `None` for a server outside the mesh, or if no service matches.
     pub(super) member: Option<(&'a Parsed<MeshService>, &'a Port)>,
     /// The target's proxies that this control plane knows.
@@ -57,49 +61,48 @@ pub(super) struct ServingProxy {
     pub(super) statistics: String,
 }
 
-/// Finds the proxies that receive the call. For a multi-zone service, the caller's zone is preferred if the service has a connected proxy
-/// there.
-pub(super) fn target<'a>(state: &'a MeshState<'_>, caller: &Parsed<Dataplane>, backend: &Backend<'a>) -> Target<'a> {
+/// Returns the places to which the caller's proxy can send a call: an egress, or each MeshService behind the destination.
+pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &Parsed<Dataplane>, backend: &Backend<'a>) -> Vec<Target<'a>> {
     let own = state.zone(&caller.resource);
     let destination = backend.destination;
-    let title = name::title(state, destination);
-    if let Some(service) = destination.outside() {
-        let zone = service.resource.label(EGRESS_ZONE).unwrap_or(own);
-        let is_egress = |proxy: &&Arc<Parsed<Dataplane>>| proxy.spec.zone_listeners().1 && state.zone(&proxy.resource) == zone;
-        return Target {
-            backend: backend.clone(),
-            title,
-            zone: zone.to_owned(),
-            is_other_zone: zone != own,
-            member: None,
-            proxies: state.proxies.iter().filter(is_egress).cloned().collect(),
-        };
-    }
-    let behind = |service: &Parsed<MeshService>| -> Vec<Arc<Parsed<Dataplane>>> {
-        let is_behind = |proxy: &&Arc<Parsed<Dataplane>>| is_behind(&service.resource, &service.spec.selector, &proxy.resource);
-        state.proxies.iter().filter(is_behind).cloned().collect()
-    };
-    let is_online = |proxy: &Arc<Parsed<Dataplane>>| state.connection(&proxy.resource) == Connection::Online;
     // Failover to other zones applies only to callers in the service's own zone. A call to a service in another zone goes only to that
     // service.
     let of_other_zone = destination.service().filter(|service| state.zone(&service.resource) != own);
-    let members = of_other_zone.map_or(destination.members(), std::slice::from_ref).iter();
-    let members = members.filter_map(|service| Some((service.as_ref(), member_port(service, backend.port)?, behind(service))));
-    let is_other = |service: &Parsed<MeshService>| state.zone(&service.resource) != own;
-    let chosen = members.min_by_key(|(service, _, proxies)| {
-        let answers = !state.knows_proxies_of(state.zone(&service.resource)) || proxies.iter().any(is_online);
-        (!answers, is_other(service))
-    });
-    let (member, proxies) = chosen.map_or((None, Vec::new()), |(service, port, proxies)| (Some((service, port)), proxies));
-    let zone = member.map_or(own, |(service, _)| state.zone(&service.resource));
-    Target {
+    let sni = if of_other_zone.is_some() {
+        backend.sni()
+    } else {
+        backend.sent_sni()
+    };
+    let target = |zone: &str, member: Option<(&'a Parsed<MeshService>, &'a Port)>, proxies| Target {
         backend: backend.clone(),
-        title,
+        title: match member {
+            Some((service, _)) => format!("MeshService {} of zone {zone}", service.resource.display_name()),
+            None => name::title(state, destination),
+        },
         zone: zone.to_owned(),
         is_other_zone: zone != own,
+        spans_zones: member.is_some() && of_other_zone.is_none() && destination.spans_zones(),
+        sni: sni.clone().unwrap_or_default(),
         member,
         proxies,
+    };
+    if let Some(service) = destination.outside() {
+        let zone = service.resource.label(EGRESS_ZONE).unwrap_or(own);
+        let is_egress = |proxy: &&Arc<Parsed<Dataplane>>| proxy.spec.zone_listeners().1 && state.zone(&proxy.resource) == zone;
+        return vec![target(zone, None, state.proxies.iter().filter(is_egress).cloned().collect())];
     }
+    let members = of_other_zone.map_or(destination.members(), std::slice::from_ref).iter();
+    let members = members.filter_map(|service| {
+        let is_behind = |proxy: &&Arc<Parsed<Dataplane>>| is_behind(&service.resource, &service.spec.selector, &proxy.resource);
+        let member = (service.as_ref(), member_port(service, backend.port)?);
+        let proxies = state.proxies.iter().filter(is_behind).cloned().collect();
+        Some(target(state.zone(&service.resource), Some(member), proxies))
+    });
+    let mut all: Vec<Target<'a>> = members.collect();
+    if all.is_empty() {
+        all.push(target(own, None, Vec::new()));
+    }
+    all
 }
 
 /// Returns the proxies that accept the call, and the problems of the others.

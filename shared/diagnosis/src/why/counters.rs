@@ -1,5 +1,5 @@
 //! Interprets Envoy's counters of calls that the calling or the called proxy rejected or failed to forward. The counters run from the start
-//! of the proxy. The REST API fetches them. Source of the names:
+//! of the proxy, so only those that have grown lately are reported. The REST API fetches them. Source of the names:
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/upstream/cluster_manager/cluster_stats>,
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/listeners/stats> and
 //! <https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/rbac_filter>.
@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
+use ursa_traffic::{Counts, Reason};
+
 use super::{CallEndpoints, CalledEnd, Finding, Step};
+use crate::{evidence, listed};
 
 /// A counter's name, its description, and the advice for it.
 type Counter = (&'static str, &'static str, &'static str);
@@ -80,6 +83,10 @@ const AT_CALLED: [Counter; 3] = [
     ),
 ];
 
+/// The counter of requests for which the authorization service gave no decision. Source:
+/// <https://www.envoyproxy.io/docs/envoy/latest/configuration/http/http_filters/ext_authz_filter#statistics>.
+const AUTHORIZATION_ERRORS: &str = "ext_authz.error";
+
 /// Envoy's response to `/stats?format=json`. Histograms have no `name`.
 #[derive(Deserialize)]
 struct Statistics {
@@ -94,53 +101,114 @@ struct Statistic {
     value: serde_json::Value,
 }
 
-/// Counters that are not 0, by name.
-type Counted = BTreeMap<String, u64>;
+/// The counters of one Envoy that are not 0, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reading(BTreeMap<String, u64>);
 
-fn read(answer: &[u8]) -> Result<Counted, String> {
-    let all: Statistics = serde_json::from_slice(answer).map_err(|_| "its Envoy did not return valid statistics".to_owned())?;
-    let counted = all.stats.into_iter().filter_map(|one| Some((one.name, one.value.as_u64()?)));
-    Ok(counted.filter(|(_, value)| *value > 0).collect())
+/// The counters of one side's Envoy, or the reason why there are none.
+pub type Answered = Result<Reading, String>;
+
+impl Reading {
+    /// Parses Envoy's response to `/stats?format=json`.
+    ///
+    /// # Errors
+    /// The response is not valid.
+    pub fn parse(answer: &[u8]) -> Answered {
+        let all: Statistics = serde_json::from_slice(answer).map_err(|_| "its Envoy did not return valid statistics".to_owned())?;
+        let counted = all.stats.into_iter().filter_map(|one| Some((one.name, one.value.as_u64()?)));
+        Ok(Self(counted.filter(|(_, value)| *value > 0).collect()))
+    }
+
+    /// Returns by how much each counter has grown since an earlier reading.
+    #[must_use]
+    pub fn since(&self, earlier: &Self) -> Self {
+        let growth = |(name, value): (&String, &u64)| (name.clone(), value.saturating_sub(earlier.0.get(name).copied().unwrap_or(0)));
+        Self(self.0.iter().map(growth).filter(|(_, growth)| *growth > 0).collect())
+    }
+
+    /// Whether an inbound has counted anything that [`refusals`] would report. Only then is a second reading needed.
+    pub fn has_refusals(&self, inbound: &str) -> bool {
+        self.authorization_errors(inbound) > 0 || AT_CALLED.iter().any(|(counter, ..)| self.at_inbound(inbound, counter) > 0)
+    }
+
+    /// Returns the number of requests to an inbound for which the authorization service gave no decision.
+    pub fn authorization_errors(&self, inbound: &str) -> u64 {
+        self.at_inbound(inbound, AUTHORIZATION_ERRORS)
+    }
+
+    fn get(&self, name: &str) -> u64 {
+        self.0.get(name).copied().unwrap_or(0)
+    }
+
+    /// Envoy counts some events under several of these prefixes.
+    fn at_inbound(&self, inbound: &str, counter: &str) -> u64 {
+        let counts = ["http.", "cluster.", ""].map(|prefix| self.get(&format!("{prefix}{inbound}.{counter}")));
+        counts.into_iter().max().unwrap_or(0)
+    }
 }
 
-/// The raw statistics from one side's Envoy, or the reason why there are none.
-pub type Answered = Result<Vec<u8>, String>;
-
-/// Turns the counters of both sides into findings. `called` is `None` if the called side could not be queried.
-pub fn refusals(ends: &CallEndpoints, caller: &Answered, called: Option<&Answered>) -> Vec<Finding> {
-    let prefixes = [format!("cluster.{}.", ends.cluster)];
-    let mut found = counted(ends.caller.display_name(), caller, &prefixes, &AT_CALLER);
-    if let (Some(CalledEnd { proxy, inbound }), Some(answer)) = (&ends.called, called) {
-        let prefixes = [format!("http.{inbound}."), format!("cluster.{inbound}."), format!("{inbound}.")];
-        found.extend(counted(proxy.display_name(), answer, &prefixes, &AT_CALLED));
+/// Turns the counters of both sides into findings. `caller` has the caller's totals, and `minute` its calls of the last minute. `called` has
+/// the growth of the called proxy's counters between two readings, and is `None` if that proxy is not known.
+pub fn refusals(ends: &CallEndpoints, minute: &Counts, caller: &Answered, called: Option<&Answered>) -> Vec<Finding> {
+    let unknown = |proxy: &str, why: &str| Finding::unchecked(Step::Refusals, format!("It is not known what {proxy} refused: {why}"), "");
+    let mut found = Vec::new();
+    match (ends.called.as_ref(), called) {
+        (Some(end), Some(Ok(growth))) => found.extend(of_called(end, growth)),
+        (Some(end), Some(Err(why))) => found.push(unknown(end.proxy.display_name(), why)),
+        _ => {}
     }
-    if found.is_empty() {
-        let message = match ends.called {
-            Some(_) => "The proxies have counted no refusal since they started".to_owned(),
-            None => format!("{} has counted no refusal since it started", ends.caller.display_name()),
-        };
-        found.push(Finding::ok(Step::Refusals, message));
+    let name = ends.caller.display_name();
+    match caller {
+        Err(why) => found.push(unknown(name, why)),
+        Ok(totals) => found.extend(AT_CALLER.iter().filter_map(|(counter, what, advice)| {
+            let total: u64 = ends
+                .backends
+                .iter()
+                .map(|port| totals.get(&format!("cluster.{port}.{counter}")))
+                .sum();
+            let count = Some(total.min(growth_limit(counter, minute))).filter(|count| *count > 0)?;
+            let message = format!("In the last minute, {name} has counted {what}: up to {count}");
+            Some(Finding::warning(Step::Refusals, message, *advice))
+        })),
     }
     found
 }
 
-fn counted(proxy: &str, answer: &Answered, prefixes: &[String], wanted: &[Counter]) -> Vec<Finding> {
-    let all = match answer.as_deref().map_err(Clone::clone).and_then(read) {
-        Ok(all) => all,
-        Err(why) => {
-            return vec![Finding::unknown(
-                Step::Refusals,
-                format!("It is not known what {proxy} refused: {why}"),
-                "",
-            )];
+/// Returns by how much one of the caller's counters can have grown, according to its reports of the last minute.
+fn growth_limit(counter: &str, minute: &Counts) -> u64 {
+    match counter {
+        "upstream_cx_none_healthy" => minute.no_endpoint,
+        "upstream_rq_timeout" => minute.timeouts,
+        _ if counter.starts_with("ssl.") => minute.tls_failures,
+        _ if counter.ends_with("overflow") => minute.overflows,
+        _ => minute.calls_with(|reason| reason == Reason::Unreachable),
+    }
+}
+
+fn of_called(end: &CalledEnd, growth: &Reading) -> Vec<Finding> {
+    let name = end.proxy.display_name();
+    let services = listed(
+        end.authorizers
+            .iter()
+            .map(|port| evidence::callee(port.clone()).without_port().to_string()),
+    );
+    let unanswered = (!services.is_empty() && growth.authorization_errors(&end.inbound) > 0).then(|| {
+        let message = format!("The authorization service {services} does not answer {name}, so requests get 503");
+        let advice = "Read the log of the authorization service, and see that it listens at its port";
+        match growth.at_inbound(&end.inbound, "ext_authz.ok") {
+            0 => Finding::failed(Step::Authorization, message, advice),
+            _ => Finding::may_fail(Step::Authorization, message, advice),
         }
+    });
+    let grown = AT_CALLED
+        .iter()
+        .filter(|(counter, ..)| growth.at_inbound(&end.inbound, counter) > 0);
+    let finding = |(_, what, advice): &Counter| {
+        Finding::warning(
+            Step::Refusals,
+            format!("Right now, {name} is counting {what}"),
+            advice.replace("NAME", name),
+        )
     };
-    let count = |counter: &str| -> u64 { prefixes.iter().filter_map(|prefix| all.get(&format!("{prefix}{counter}"))).sum() };
-    let found = wanted.iter().map(|(counter, what, advice)| (count(counter), what, advice));
-    let found = found.filter(|(count, ..)| *count > 0);
-    let finding = |(count, what, advice): (u64, &&str, &&str)| {
-        let message = format!("Since it started, {proxy} has counted {what}: {count}");
-        Finding::warning(Step::Refusals, message, advice.replace("NAME", proxy))
-    };
-    found.map(finding).collect()
+    unanswered.into_iter().chain(grown.map(finding)).collect()
 }

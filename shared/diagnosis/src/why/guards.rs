@@ -15,28 +15,38 @@ use crate::{
 /// The effect of one port's guards on a call.
 #[derive(Default)]
 pub(super) struct Guards {
-    /// Whether the proxy handles the port as HTTP. The inbound decides that, even if the called service names another protocol.
+    /// Whether the proxy handles the port as HTTP.
     pub(super) is_http: bool,
     /// Why a guard refuses every call.
     pub(super) refusal: Option<Finding>,
     /// Why a guard lets calls pass without checking them.
     pub(super) gap: Option<Finding>,
-    /// One sentence for each authorization service that decides about the requests.
+    /// One sentence for each MeshJWT and authorization service that decides about the requests.
     pub(super) deciders: Vec<String>,
+}
+
+/// Returns the port of a proxy that receives a call.
+pub(super) fn port<'a>(target: &'a Target<'_>, served: &'a ServingProxy) -> Port<'a> {
+    let (proxy, section) = (&*served.proxy, served.section.clone());
+    let inbound = proxy.spec.networking.inbound.iter().find(|inbound| inbound.section() == section);
+    let entrance = match inbound.filter(|_| !target.is_outside()) {
+        Some(inbound) => Entrance::Inbound(inbound),
+        None => Entrance::Egress(target.backend.destination.resource()),
+    };
+    Port { proxy, section, entrance }
+}
+
+/// Whether the called proxy handles the call as HTTP. Its inbound decides that, even if the called service names another protocol.
+pub(super) fn is_http_at(target: &Target<'_>, served: &ServingProxy) -> bool {
+    match port(target, served).entrance {
+        Entrance::Inbound(inbound) => is_http(inbound.protocol()),
+        _ => target.backend.port.is_http_like(),
+    }
 }
 
 /// Evaluates the guards of the port that receives a call. `matched` holds the policies of the port's proxy.
 pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served: &ServingProxy) -> Guards {
-    let (proxy, section) = (&*served.proxy, served.section.clone());
-    let inbound = proxy.spec.networking.inbound.iter().find(|inbound| inbound.section() == section);
-    let (entrance, is_http) = match inbound.filter(|_| !target.is_outside()) {
-        Some(inbound) => (Entrance::Inbound(inbound), is_http(inbound.protocol())),
-        None => (
-            Entrance::Egress(target.backend.destination.resource()),
-            target.backend.port.is_http_like(),
-        ),
-    };
-    let port = Port { proxy, section, entrance };
+    let (proxy, port, is_http) = (&*served.proxy, port(target, served), is_http_at(target, served));
     let checks = authorizations(survey, matched, &port);
     let mut guards = Guards {
         is_http,
@@ -77,6 +87,11 @@ pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served
         }
         return guards;
     }
+    let jwt = rules(Kind::MeshJWT).filter(|rules| rules.for_all::<mesh_jwt::Conf>().is_some_and(|conf| checks_tokens(&conf)));
+    let jwt = jwt.and_then(|rules| rules.iter().last()).map(|rule| &rule.origin.policy.name);
+    guards
+        .deciders
+        .extend(jwt.map(|name| format!("MeshJWT {name} checks the token of each request")));
     let zone = proxy.resource.zone().unwrap_or_default();
     for check in checks {
         let field = format!("The authorization service of {}", check.title);
@@ -96,7 +111,7 @@ pub(super) fn of(survey: &Survey, matched: &Matched, target: &Target<'_>, served
 }
 
 /// Returns the external authorizations that apply to a port.
-fn authorizations(survey: &Survey, matched: &Matched, port: &Port<'_>) -> Vec<Authorization> {
+pub(super) fn authorizations(survey: &Survey, matched: &Matched, port: &Port<'_>) -> Vec<Authorization> {
     let rules = matched
         .inbound
         .get(&port.section)

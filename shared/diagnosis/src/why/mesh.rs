@@ -1,7 +1,8 @@
 //! The control plane's view of a mesh, as the diagnosis steps need it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::Mutex;
 use ursa_model::{
     Kind, Resource, Timestamp,
     kind::{
@@ -12,7 +13,7 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{Parsed, identity};
+use ursa_policy::{Matched, Parsed, identity};
 use ursa_state::Catalog;
 
 pub(super) use crate::listed;
@@ -51,6 +52,8 @@ pub struct MeshState<'a> {
     pub(crate) picture: MeshPicture,
     pub(crate) proxies: Vec<Arc<Parsed<Dataplane>>>,
     identities: Vec<Arc<Parsed<MeshIdentity>>>,
+    /// A cache of the merged policies, by the name of the proxy.
+    matched: Mutex<BTreeMap<String, Arc<Matched>>>,
 }
 
 impl<'a> MeshState<'a> {
@@ -65,7 +68,15 @@ impl<'a> MeshState<'a> {
             picture: MeshPicture::of(catalog, mesh),
             proxies: inspect::dataplanes(catalog, mesh),
             identities: identities.filter_map(|r| Parsed::parse(r).ok()).map(Arc::new).collect(),
+            matched: Mutex::default(),
         }
+    }
+
+    /// Returns the merged policies of a proxy.
+    pub(crate) fn matched(&self, proxy: &Parsed<Dataplane>) -> Arc<Matched> {
+        let mut known = self.matched.lock();
+        let entry = known.entry(proxy.resource.name().to_owned());
+        entry.or_insert_with(|| Arc::new(self.picture.matched(proxy))).clone()
     }
 
     /// The zone of a resource, or an empty string if it is unknown.
@@ -81,7 +92,7 @@ impl<'a> MeshState<'a> {
         self.here.is_none_or(|here| here == zone)
     }
 
-    fn insight(&self, proxy: &Resource) -> Option<DataplaneInsight> {
+    pub(super) fn insight(&self, proxy: &Resource) -> Option<DataplaneInsight> {
         health::insight_of(self.catalog, proxy)
     }
 

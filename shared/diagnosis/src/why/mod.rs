@@ -1,36 +1,50 @@
 //! Diagnoses a call from a proxy to a service. It says whether the call should work and, if not, at which step it fails and what to do.
 //!
 //! Input: this control plane's view of a mesh (resources, policies, proxy connections) and the names that the user gave. Output: an [`Explanation`] with one
-//! [`Finding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics. Policies are matched by the code that also
-//! configures the proxies ([`ursa_policy`]), as in [`crate::inspect`].
+//! [`Finding`] per step of the call. [`calls`] adds the last minute's results, and [`counters`] Envoy's statistics.
+//!
+//! The diagnosis follows the call, not its name: through the caller's routes, to each backend, to each zone that gets calls. The code that
+//! configures the proxies ([`ursa_policy`]) makes each of these decisions. A call does not work only if it fails on all of its branches.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ursa_model::{Resource, Timestamp};
+use ursa_model::{Kri, Resource, Timestamp};
 use ursa_state::Catalog;
 use ursa_traffic::Edge;
 
-use crate::{Verdict, evidence};
+use crate::{Verdict, evidence, hazards::Survey};
 
+mod answer;
+pub(crate) mod authorizers;
+mod behind;
+mod branches;
 mod call_path;
 mod called;
 mod caller;
 pub mod calls;
 pub mod counters;
+mod faults;
+mod follow;
 mod guards;
 mod identity;
 mod mesh;
 mod name;
 mod permission;
+mod request;
+mod routes;
 #[cfg(test)]
 pub(crate) mod tests;
+mod zone_copies;
+mod zones;
 
+pub use answer::{Answer, Outcome};
 pub use call_path::add_loading;
 pub(crate) use called::member_port;
 pub use mesh::MeshState;
 pub(crate) use permission::{allows, is_about};
+pub use zone_copies::{add_zone_copies, zones_on_path};
 
 /// The steps of a call, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +56,10 @@ pub enum Step {
     Name,
     /// The caller's proxy has an outbound for the service.
     Outbound,
+    /// The caller's routes forward the call to a backend.
+    Route,
+    /// A zone takes the call, after drains, fail-over and the load-balancing strategy.
+    Zone,
     /// The caller has an identity, if it needs one.
     Identity,
     /// An ingress is available for a call to another zone, and an egress for a call that leaves the mesh.
@@ -52,7 +70,13 @@ pub enum Step {
     Port,
     /// The service's permissions allow the caller.
     Permission,
-    /// The calls that the proxies refused or failed to forward since they started.
+    /// The authorization service that the called proxies ask can answer.
+    Authorization,
+    /// The called proxies inject no fault, and limit no rate.
+    Limits,
+    /// The proxies on the call's path run the configuration that was checked.
+    Configuration,
+    /// The calls that the proxies have lately refused or failed to forward.
     Refusals,
     /// A rollout is changing the configuration of the proxies that handle the call.
     Rollout,
@@ -77,6 +101,12 @@ pub struct Finding {
     /// An example resource that would fix the problem, ready to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub example: Option<Value>,
+    /// Whether this warning or unknown result forbids the verdict that the call should work.
+    #[serde(skip)]
+    decides: bool,
+    /// Whether this failure is a server error, after which a caller may try another zone.
+    #[serde(skip)]
+    is_retried: bool,
 }
 
 impl Finding {
@@ -87,6 +117,8 @@ impl Finding {
             message: message.into(),
             advice: advice.into(),
             example: None,
+            decides: verdict == Verdict::Unknown,
+            is_retried: false,
         }
     }
 
@@ -105,6 +137,26 @@ impl Finding {
     fn unknown(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self::new(step, Verdict::Unknown, message, advice)
     }
+
+    /// Creates a warning that some of the calls fail.
+    fn may_fail(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self {
+            decides: true,
+            ..Self::warning(step, message, advice)
+        }
+    }
+
+    /// Creates an unknown result that the verdict does not depend on.
+    fn unchecked(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self {
+            decides: false,
+            ..Self::unknown(step, message, advice)
+        }
+    }
+
+    fn has_failed(&self) -> bool {
+        self.verdict == Verdict::Failed
+    }
 }
 
 /// The two proxies of a call, and the names under which the call appears in their statistics.
@@ -113,19 +165,36 @@ pub struct CallEndpoints {
     pub caller: Arc<Resource>,
     /// The name of the Envoy cluster for the service in the caller's proxy.
     pub cluster: String,
+    /// The ports to which the caller's routes send the call. Each is also the name of an Envoy cluster.
+    pub backends: Vec<Kri>,
     /// The proxy that receives the call. `None` if this control plane cannot query that proxy.
     pub called: Option<CalledEnd>,
     /// The caller-service pair under which traffic statistics list these calls.
     pub edge: Edge,
     /// The caller's timeouts for these calls, in words. Empty if no MeshTimeout applies.
     pub timeouts: String,
+    /// The caller's connection limits for these calls, in words. Empty if no MeshCircuitBreaker applies.
+    pub limits: String,
+    /// Whether the user asked about one path. The traffic statistics count all paths together.
+    pub names_path: bool,
 }
 
+impl CallEndpoints {
+    /// Whether the traffic statistics of `edge` count such calls. A call counts for the backend that its route chose.
+    pub(crate) fn includes(&self, edge: &Edge) -> bool {
+        let is_backend = || self.backends.iter().any(|port| evidence::callee(port.clone()) == edge.to);
+        edge.mesh == self.edge.mesh && edge.from == self.edge.from && (edge.to == self.edge.to || is_backend())
+    }
+}
+
+/// A proxy that receives the call.
 #[derive(Clone, Debug)]
 pub struct CalledEnd {
     pub proxy: Arc<Resource>,
     /// The name of the inbound in Envoy's statistics.
     pub inbound: String,
+    /// The authorization services without whose answer the inbound refuses a request.
+    pub authorizers: Vec<Kri>,
 }
 
 /// The diagnosis of a call: one finding per step, and the two proxies of the call. Their Envoy statistics can be fetched for further
@@ -137,27 +206,34 @@ pub struct Explanation {
     pub ends: Option<CallEndpoints>,
 }
 
-/// The response body for an explanation.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Answer {
-    /// No step has failed.
-    pub works: bool,
-    /// The first step that has failed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ends_at: Option<Step>,
-    pub steps: Vec<Finding>,
-}
-
 impl Explanation {
     /// Builds the response body.
     pub fn answer(&self) -> Answer {
-        let failed = self.steps.iter().find(|finding| finding.verdict == Verdict::Failed);
-        Answer {
-            works: failed.is_none(),
-            ends_at: failed.map(|finding| finding.step),
-            steps: self.steps.clone(),
+        Answer::of(self.steps.clone())
+    }
+}
+
+/// Facts about zones that the catalog does not have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ZoneReports {
+    /// Pairs of a zone and a zone whose ingresses do not answer its probes. A hidden zone without a tunnel cannot reach itself.
+    pub unreachable: Vec<(String, String)>,
+}
+
+impl ZoneReports {
+    /// Reads the reports from the zones' traffic findings.
+    pub fn of(evidence: &crate::Evidence) -> Self {
+        let mut unreachable = Vec::new();
+        for window in &evidence.findings {
+            let zones = window.findings.iter().flat_map(|findings| &findings.unreachable_zones);
+            let zones = zones.filter(|(mesh, _)| evidence.mesh.as_ref().is_none_or(|own| own == mesh));
+            unreachable.extend(zones.map(|(_, zone)| (window.zone.clone(), zone.clone())));
         }
+        Self { unreachable }
+    }
+
+    fn cannot_reach(&self, from: &str, to: &str) -> bool {
+        self.unreachable.iter().any(|(prober, zone)| prober == from && zone == to)
     }
 }
 
@@ -171,6 +247,8 @@ pub struct CallQuery<'a> {
     pub caller: &'a str,
     /// The called service: its KRI, or an address such as `backend`, `backend:8080`, `http://backend.svc.mesh.local/` or `127.0.0.1:10001`.
     pub service: &'a str,
+    /// What the zones have reported about each other. It is empty if they were not asked.
+    pub reports: &'a ZoneReports,
     pub now: Timestamp,
 }
 
@@ -188,29 +266,34 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
     let Some(found) = found else {
         return Explanation { steps, ends: None };
     };
-    steps.push(call_path::outbound(&state, &caller, &found));
-    let target = called::target(&state, &caller, &found.backend);
-    steps.push(identity::of_caller(&state, &caller, &target));
-    steps.extend(call_path::gateway(&state, &caller, &target));
-    let (served, findings) = called::proxies(&state, &target);
-    steps.extend(findings);
-    steps.extend(permission::check(&state, &caller, &target, &served, asked.service));
-    let called = served.first().map(|served| CalledEnd {
-        proxy: served.proxy.resource.clone(),
-        inbound: served.statistics.clone(),
-    });
+    let call = follow::Call {
+        state: &state,
+        survey: &Survey::new(asked.catalog, asked.mesh),
+        reports: asked.reports,
+        caller: &caller,
+        is_check: false,
+    };
+    let request = request::Request::parse(asked.service);
+    let mut trail = routes::follow(&call, &found.backend, &request);
+    trail.findings.insert(0, call_path::outbound(&state, &caller, &found));
+    behind::of_caller(&state, &caller, &mut trail.findings);
+    steps.extend(trail.findings);
+    let (kri, matched) = (found.backend.kri(), state.matched(&caller));
     let edge = Edge {
         mesh: asked.mesh.to_owned(),
         from: evidence::caller(&caller.resource),
-        to: evidence::callee(found.backend.kri()),
+        to: evidence::callee(kri.clone()),
     };
-    steps.extend(calls::rollouts(asked.catalog, &edge));
     let ends = CallEndpoints {
         edge,
-        timeouts: calls::timeouts(&state.picture.matched(&caller), &found.backend.kri()),
+        timeouts: calls::timeouts(&matched, &kri),
+        limits: calls::limits(&matched, trail.backends.first().unwrap_or(&kri)),
+        names_path: request.path.is_some(),
         caller: caller.resource.clone(),
-        cluster: found.backend.kri().to_string(),
-        called,
+        cluster: kri.to_string(),
+        backends: trail.backends,
+        called: trail.called,
     };
+    steps.extend(calls::rollouts(asked.catalog, &ends));
     Explanation { steps, ends: Some(ends) }
 }

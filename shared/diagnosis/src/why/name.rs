@@ -63,7 +63,8 @@ impl ParsedName {
     }
 }
 
-fn destination_kind(word: &str) -> Option<Kind> {
+/// Returns the kind of destination that a word names, such as `MeshService` or `meshservices`.
+pub(super) fn destination_kind(word: &str) -> Option<Kind> {
     let mut kinds = ALL.iter().copied().filter(|kind| kind.descriptor().destination);
     kinds.find(|kind| word.eq_ignore_ascii_case(kind.name()) || word.eq_ignore_ascii_case(kind.descriptor().path))
 }

@@ -11,15 +11,15 @@ use ursa_model::{
         mesh_traffic_permission::{Access, RequestPath, RuleConf},
     },
     labels::WORKLOAD,
-    sni::sni,
 };
 use ursa_policy::{Matched, Parsed};
 
 use super::{
     Finding, Step,
     called::{ServingProxy, Target},
-    guards,
+    follow, guards,
     mesh::{MeshState, Security, listed},
+    request,
 };
 use crate::hazards::Survey;
 
@@ -35,6 +35,8 @@ enum Decision {
     /// The proxy allows every caller, because it has no identity or accepts callers that have no identity.
     Everybody,
     Denied(String),
+    /// The proxy refuses the request because of its path, which the text describes.
+    BadPath(&'static str),
     /// No policy allows the caller.
     Unlisted,
     /// The caller presents no certificate.
@@ -82,9 +84,10 @@ impl Call<'_> {
         }
         let covers = |mut wanted: RequestPath, path: &str| {
             if !denies {
-                return wanted.covers(path);
+                return wanted.covers(&request::decode(path));
             }
             wanted.value = wanted.value.trim_end_matches('/').to_ascii_lowercase();
+            let path = request::decode(&request::without_parameters(path));
             wanted.covers(&path.trim_end_matches('/').to_ascii_lowercase())
         };
         match entry.request_path().map(|wanted| self.path.map(|path| covers(wanted, path))) {
@@ -96,32 +99,21 @@ impl Call<'_> {
     }
 }
 
-/// Checks the permissions of the called proxies for a call to `address`, which may be a URL with a path. Returns `None` if no such proxy is known.
-pub(super) fn check(
-    state: &MeshState<'_>,
-    caller: &Parsed<Dataplane>,
-    target: &Target<'_>,
-    served: &[ServingProxy],
-    address: &str,
-) -> Option<Finding> {
-    let asks_for = sni(target.backend.destination.resource(), &target.backend.port.section()).unwrap_or_default();
+/// Checks the permissions of the called proxies. `path` is the request's path as it arrives there. Returns `None` if no such proxy is known.
+pub(super) fn check(call: &follow::Call<'_>, target: &Target<'_>, served: &[ServingProxy], path: Option<&str>) -> Option<Finding> {
+    let follow::Call { state, survey, caller, .. } = *call;
     let id = match state.security(caller) {
         Security::Certificate(id) => Some(id),
         Security::None | Security::Missing(_) => None,
     };
-    let url = address
-        .trim()
-        .split_once("://")
-        .map(|(_, rest)| rest.split(['?', '#']).next().unwrap_or(rest));
     let call = Call {
         id: id.as_deref().unwrap_or_default(),
-        sni: &asks_for,
+        sni: &target.sni,
         is_http: target.backend.port.is_http_like(),
-        path: url.and_then(|url| url.get(url.find('/')?..)),
+        path,
     };
-    let survey = Survey::new(state.catalog, state.mesh);
     let decisions = served.iter().take(MAX_PROXIES);
-    let decisions = decisions.map(|served| (served, decide(state, &survey, target, served, call)));
+    let decisions = decisions.map(|served| (served, decide(state, survey, target, served, call)));
     let (inside, outside): (Vec<_>, Vec<_>) = decisions.partition(|(_, decision)| decision.lets_in());
     let Some((first, refusal)) = outside.first() else {
         let (first, decision) = inside.first()?;
@@ -132,7 +124,7 @@ pub(super) fn check(
         }
         if let Some(Decision::Limited(limits)) = all().find(|d| matches!(d, Decision::Limited(_))) {
             let advice = "Other requests get 403. To check one path, name the service by a URL with that path";
-            return Some(Finding::warning(
+            return Some(Finding::may_fail(
                 Step::Permission,
                 format!("Only some requests pass: {limits}"),
                 advice,
@@ -159,6 +151,7 @@ pub(super) fn check(
     );
     Some(Finding {
         verdict: super::Verdict::Warning,
+        decides: true,
         message,
         ..finding
     })
@@ -192,7 +185,14 @@ fn refused(
                 target.zone
             ),
         ),
-        Decision::Blocked(guard) => failed(guard.message.clone(), guard.advice.clone()),
+        Decision::Blocked(guard) => Finding {
+            is_retried: true,
+            ..failed(guard.message.clone(), guard.advice.clone())
+        },
+        Decision::BadPath(what) => failed(
+            format!("{name} checks paths, and refuses {what}: {}", path.unwrap_or_default()),
+            "Let the caller send a plain path".to_owned(),
+        ),
         Decision::Unlisted | Decision::Allowed(_) | Decision::Limited(_) | Decision::Everybody | Decision::Unchecked(_) => Finding {
             example: Some(a_permission(state, caller, target, by, id)),
             ..failed(
@@ -209,10 +209,21 @@ fn decide(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &
         Security::Missing(why) => return Decision::Closed(why),
         Security::Certificate(_) => true,
     };
-    let matched = state.picture.matched(&served.proxy);
+    let matched = state.matched(&served.proxy);
     let guards = guards::of(survey, &matched, target, served);
+    let names_paths = |(_, conf): (_, RuleConf)| {
+        let allowing = conf.allow.iter().chain(&conf.allow_with_shadow_deny).filter(|_| has_identity);
+        let mut entries = conf.deny.iter().chain(allowing);
+        conf.external_auth.is_some() || entries.any(|entry| entry.request_path().is_some())
+    };
+    let checks_paths = guards.is_http && rules(&matched, &served.section).any(names_paths);
+    let path = match call.path.filter(|_| checks_paths).map(request::protect).transpose() {
+        Ok(path) => path,
+        Err(what) => return Decision::BadPath(what),
+    };
     let call = Call {
         is_http: guards.is_http,
+        path: path.as_deref().or(call.path),
         ..call
     };
     let decision = match (has_identity, call.id) {
@@ -303,7 +314,7 @@ fn is_permissive(matched: &Matched, section: &str) -> bool {
 
 /// Whether a MeshTLS lets callers without a certificate into every inbound of a proxy.
 pub(super) fn takes_plain_text(state: &MeshState<'_>, proxy: &Parsed<Dataplane>) -> bool {
-    let matched = state.picture.matched(proxy);
+    let matched = state.matched(proxy);
     !matched.inbound.is_empty() && matched.inbound.keys().all(|section| is_permissive(&matched, section))
 }
 
@@ -314,7 +325,7 @@ fn a_permission(state: &MeshState<'_>, caller: &Parsed<Dataplane>, target: &Targ
     let mut allowed = json!({"spiffeID": {"type": "Exact", "value": id}});
     if target.is_outside() {
         // An egress serves many destinations, so restrict the permission to this one.
-        allowed["sni"] = json!({"type": "Exact", "value": sni(resource, &target.backend.port.section())});
+        allowed["sni"] = json!({"type": "Exact", "value": target.sni});
     }
     let labels = target.labels().map_or_else(|| json!({WORKLOAD: workload}), |labels| json!(labels));
     let from = caller.resource.label(WORKLOAD).unwrap_or_else(|| caller.resource.display_name());

@@ -4,11 +4,10 @@ use serde_json::{Value, json};
 use ursa_model::{Kind, Labels, ResourceKey, Timestamp};
 use ursa_state::{Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State, observed::Observation};
 
-use super::{
-    CallQuery, Explanation, Finding, Step, Verdict,
-    counters::{Answered, refusals},
-    explain,
-};
+use super::{CallQuery, Explanation, Finding, Step, Verdict, ZoneReports, explain};
+
+mod evidence;
+mod following;
 
 pub(crate) const NOW: Timestamp = Timestamp(1_800_000_000_000);
 const EARLIER: &str = "2026-12-01T00:00:00Z";
@@ -20,6 +19,7 @@ pub(crate) struct Mesh {
     state: State,
     observed: Observed,
     requests: u128,
+    reports: ZoneReports,
 }
 
 pub(crate) fn labels(zone: &str, more: &[(&str, &str)]) -> Labels {
@@ -50,12 +50,13 @@ impl Mesh {
             state: State::default(),
             observed: Observed::default(),
             requests: 0,
+            reports: ZoneReports::default(),
         };
         let identity = json!({"selector": {"dataplane": {"matchLabels": {}}},
             "provider": {"type": "Bundled", "bundled": {"autogenerate": {"enabled": true}}}});
         mesh.store(Kind::MeshIdentity, "identity", Labels::new(), identity);
         for zone in ["east", "west"] {
-            let online = json!({"subscriptions": [{"connectTime": EARLIER}], "ursaClosedGuards": true});
+            let online = json!({"subscriptions": [{"connectTime": EARLIER}], "ursaClosedGuards": true, "ursaZoneDrains": true});
             mesh.observe(Kind::ZoneInsight, zone, Labels::new(), online);
             let name = format!("backend-{zone}");
             let own = [("kuma.io/display-name", "backend"), ("kuma.io/workload", "backend")];
@@ -162,6 +163,7 @@ impl Mesh {
             here,
             caller,
             service,
+            reports: &self.reports,
             now: NOW,
         })
     }
@@ -403,37 +405,6 @@ fn a_server_outside_is_called_through_an_egress_that_lets_the_caller_out() {
     assert_eq!(example["spec"]["targetRef"]["labels"], json!({"kuma.io/workload": "egress"}));
     mesh.store(Kind::MeshTrafficPermission, "example", Labels::new(), example["spec"].clone());
     assert!(problems(&mesh.why("frontend", "api")).is_empty());
-}
-
-#[test]
-fn what_the_envoys_have_counted_is_put_into_words() {
-    let ends = Mesh::new().why("frontend", "backend").ends.unwrap();
-    let stats = |name: &str| {
-        Ok(
-            json!({"stats": [{"name": name, "value": 3}, {"name": "x", "value": 9}, {"histograms": {}}]})
-                .to_string()
-                .into_bytes(),
-        )
-    };
-    let caller = format!("cluster.{}.upstream_cx_connect_fail", ends.cluster);
-    let nothing = stats("other");
-    let told = |caller: &Answered, called: Option<&Answered>| -> Vec<(Verdict, String)> {
-        let found = refusals(&ends, caller, called);
-        found.into_iter().map(|finding| (finding.verdict, finding.message)).collect()
-    };
-    assert_eq!(told(&nothing, Some(&nothing))[0].0, Verdict::Ok);
-    let both = told(&stats(&caller), Some(&stats("http.self_inbound_dp_http.rbac.denied")));
-    let wanted = [
-        "Since it started, frontend-1 has counted connections that could not be made: 3",
-        "Since it started, backend-east has counted calls that no permission allowed, of any caller: 3",
-    ];
-    assert_eq!(both, wanted.map(|message| (Verdict::Warning, message.to_owned())));
-    let silent = told(&Err("it is offline".to_owned()), None);
-    assert!(
-        silent[0].0 == Verdict::Unknown && silent[0].1.contains("it is offline"),
-        "{silent:?}"
-    );
-    assert_eq!(told(&Ok(b"no JSON".to_vec()), None)[0].0, Verdict::Unknown);
 }
 
 #[test]

@@ -2,51 +2,87 @@
 //! ([`ursa_diagnosis::why`]). Every user may request it. The response includes the traffic of the last minute. It also includes Envoy's
 //! counters if the user may see proxy statistics. `statistics=false` omits both.
 
+use std::time::Duration;
+
 use futures::future::{OptionFuture, join};
 use http::StatusCode;
+use ursa_diagnosis::why::{
+    self, CallEndpoints, CallQuery, CalledEnd, Explanation, Finding, ZoneReports, calls,
+    counters::{Answered, Reading, refusals},
+};
 use ursa_model::{
     Kind, Resource, Timestamp,
     kind::access_role::{Access, Action},
     on_demand::Loaded,
 };
+use ursa_runtime::lease::Deadline;
 use ursa_state::question::Question;
-use ursa_traffic::Query;
+use ursa_traffic::{Counts, Query};
 
-use super::{Answer, health};
-use crate::call::{Call, json};
-use ursa_diagnosis::why::{
-    self, CallEndpoints, CallQuery, Finding, calls,
-    counters::{Answered, refusals},
+use super::{Answer, health, held, traffic};
+use crate::{
+    call::{Call, json},
+    error::Error,
 };
 
+/// Time between two readings of a called proxy's counters. Their difference shows what goes wrong now.
+const BETWEEN_READINGS: Duration = Duration::from_secs(1);
+
 pub(super) async fn get(call: Call) -> Answer {
-    let mut explanation = why::explain(&CallQuery {
-        catalog: &call.catalog,
-        mesh: call.mesh()?,
-        here: call.api().site.zone_name(),
-        caller: call.param("caller"),
-        service: call.param("service"),
-        now: Timestamp::now(),
-    });
-    if let Some(ends) = explanation.ends.take().filter(|_| call.query.first("statistics") != "false") {
-        let calls = Query {
-            from: Some(ends.edge.from.workload.clone()),
-            to: Some(ends.edge.to.clone().into()),
-            ..Query::default()
-        };
+    let mut explanation = explain(&call, ZoneReports::default()).await?;
+    let Some(first) = explanation.ends.as_ref().filter(|_| call.query.first("statistics") != "false") else {
+        return answer(&call, explanation).await;
+    };
+    let mesh = first.edge.mesh.clone();
+    let minute = Query {
+        mesh: Some(mesh.clone()),
+        from: Some(first.edge.from.workload.clone()),
+        ..Query::default()
+    };
+    let latest = Query {
+        window: calls::LATEST,
+        ..minute.clone()
+    };
+    let (evidence, latest) = join(health::gather(&call, Some(&mesh), Some(minute)), traffic::asked(&call, latest)).await;
+    // The request for the newest calls fails only at a control plane without proxies, which has no calls.
+    let (evidence, (latest, _)) = (evidence?, latest.unwrap_or_default());
+    let reports = ZoneReports::of(&evidence);
+    if reports != ZoneReports::default() {
+        explanation = explain(&call, reports).await?;
+    }
+    if let Some(ends) = explanation.ends.clone() {
         if let Some(loaded) = loaded(&call, &ends.caller).await {
             why::add_loading(&mut explanation.steps, &ends, &loaded);
         }
-        let evidence = health::gather(&call, Some(&ends.edge.mesh), Some(calls)).await?;
-        // Skip Envoy's counters if the last minute's calls all succeeded. The counters are totals since Envoy started, so they would show only old failures.
-        if calls::last_minute(&ends, &evidence).is_none_or(|minute| minute.failed + minute.refused > 0) {
-            explanation.steps.extend(counted(&call, &ends).await);
+        let minute = calls::counted(&ends, &evidence.calls);
+        if minute.failed() + minute.refused() > 0 {
+            explanation.steps.extend(counted(&call, &ends, &minute).await);
         }
-        explanation
-            .steps
-            .extend(health::judge(move || calls::findings(&ends, &evidence)).await?);
+        let findings = health::judge(move || calls::findings(&ends, &evidence, &latest));
+        explanation.steps.extend(findings.await?);
     }
-    Ok(json(StatusCode::OK, &explanation.answer()))
+    answer(&call, explanation).await
+}
+
+async fn answer(call: &Call, explanation: Explanation) -> Answer {
+    Ok(json(StatusCode::OK, &held::explain(call, explanation).await?.answer()))
+}
+
+async fn explain(call: &Call, reports: ZoneReports) -> Result<Explanation, Error> {
+    let (catalog, here) = (call.catalog.clone(), call.api().site.zone_name().map(str::to_owned));
+    let [mesh, caller, service] = [call.mesh()?, call.param("caller"), call.param("service")].map(str::to_owned);
+    let explanation = health::judge(move || {
+        why::explain(&CallQuery {
+            catalog: &catalog,
+            mesh: &mesh,
+            here: here.as_deref(),
+            caller: &caller,
+            service: &service,
+            reports: &reports,
+            now: Timestamp::now(),
+        })
+    });
+    explanation.await
 }
 
 /// Asks the proxy's zone which services the proxy has loaded on demand. Returns `None` if the proxy has all services, or if the zone does
@@ -57,13 +93,30 @@ async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
     serde_json::from_slice(&answer).ok().filter(|loaded: &Loaded| loaded.on_demand)
 }
 
-async fn counted(call: &Call, ends: &CallEndpoints) -> Vec<Finding> {
-    let called: OptionFuture<_> = ends.called.as_ref().map(|called| statistics(call, &called.proxy)).into();
-    let (caller, called) = join(statistics(call, &ends.caller), called).await;
-    refusals(ends, &caller, called.as_ref())
+async fn counted(call: &Call, ends: &CallEndpoints, minute: &Counts) -> Vec<Finding> {
+    let of_caller = async {
+        may_see_statistics(call, &ends.caller)?;
+        statistics(call, &ends.caller).await
+    };
+    let of_called = OptionFuture::from(ends.called.as_ref().map(async |called| {
+        may_see_statistics(call, &called.proxy)?;
+        growth(call, called).await
+    }));
+    let (caller, called) = join(of_caller, of_called).await;
+    refusals(ends, minute, &caller, called.as_ref())
 }
 
-async fn statistics(call: &Call, proxy: &Resource) -> Answered {
+/// Returns by how much a called proxy's counters grow in [`BETWEEN_READINGS`]. Does not wait if its inbound has never refused a call.
+pub(super) async fn growth(call: &Call, called: &CalledEnd) -> Answered {
+    let first = statistics(call, &called.proxy).await?;
+    if !first.has_refusals(&called.inbound) {
+        return Ok(Reading::default());
+    }
+    Deadline::after(BETWEEN_READINGS).passed().await;
+    Ok(statistics(call, &called.proxy).await?.since(&first))
+}
+
+fn may_see_statistics(call: &Call, proxy: &Resource) -> Result<(), String> {
     let allows = |access| {
         call.roles().allow(&Action::Resource {
             access,
@@ -77,6 +130,10 @@ async fn statistics(call: &Call, proxy: &Resource) -> Answered {
     if !is_admin && !allows(Access::ViewStats) && !allows(Access::ViewConfigDump) {
         return Err("you may not see its statistics (access VIEW_STATS)".to_owned());
     }
+    Ok(())
+}
+
+async fn statistics(call: &Call, proxy: &Resource) -> Answered {
     let Some(respondent) = call.api().backend.respondent() else {
         return Err("this control plane cannot ask proxies".to_owned());
     };
@@ -85,5 +142,5 @@ async fn statistics(call: &Call, proxy: &Resource) -> Answered {
         used_only: true,
     };
     let answer = respondent.ask(proxy, question).await;
-    answer.map(Into::into).map_err(|why| why.to_string())
+    Reading::parse(&answer.map_err(|why| why.to_string())?)
 }

@@ -1,0 +1,97 @@
+//! Follows the call that a called proxy makes to its authorization service. Without that service's answer, a request gets 503.
+
+use ursa_model::Kri;
+
+use super::{
+    Finding, Step,
+    called::{ServingProxy, Target},
+    follow::Call,
+    guards,
+    mesh::MeshState,
+    name,
+    request::Request,
+};
+use crate::hazards::Survey;
+
+/// Maximum number of authorization services that are followed for one port.
+const MAX_AUTHORIZERS: usize = 4;
+
+/// An authorization service that a proxy asks about each request.
+pub(super) struct Authorizer {
+    pub(super) port: Kri,
+    /// The policy that names the service, as in `MeshTrafficPermission ask`.
+    policy: String,
+    /// Whether requests pass if the service does not answer.
+    pub(super) fails_open: bool,
+}
+
+/// Returns the authorization services of the port that receives a call. The permission step reports those that do not exist.
+pub(super) fn of(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, served: &ServingProxy) -> Vec<Authorizer> {
+    if !guards::is_http_at(target, served) {
+        return Vec::new();
+    }
+    let checks = guards::authorizations(survey, &state.matched(&served.proxy), &guards::port(target, served));
+    let resolved = checks.into_iter().filter_map(|check| {
+        Some(Authorizer {
+            port: check.resolve(survey, state.zone(&served.proxy.resource))?,
+            fails_open: check.auth.fail_open,
+            policy: check.title,
+        })
+    });
+    resolved.take(MAX_AUTHORIZERS).collect()
+}
+
+/// Returns a finding if the proxy `asking` cannot get an answer from an authorization service, or if that is not known.
+pub(super) fn follow(call: &Call<'_>, asking: &ServingProxy, authorizer: &Authorizer) -> Option<Finding> {
+    let backend = call.state.picture.destinations.port(&authorizer.port)?;
+    let check = Call {
+        caller: &asking.proxy,
+        is_check: true,
+        ..*call
+    };
+    let findings = check.reach(&backend, &Request::default()).findings;
+    let service = name::title(call.state, backend.destination);
+    let subject = format!("The authorization service of {}, {service},", authorizer.policy);
+    let Some(failed) = findings.iter().find(|finding| finding.has_failed()) else {
+        let doubt = findings
+            .into_iter()
+            .find(|finding| finding.decides && finding.step != Step::Permission)?;
+        return Some(Finding {
+            step: Step::Authorization,
+            message: format!("{subject} may not answer: {}", doubt.message),
+            ..doubt
+        });
+    };
+    // A proxy reads a refusal of its own call as the service's denial, which `failOpen` does not cover.
+    let is_denied = failed.step == Step::Permission;
+    let finding = match (is_denied, authorizer.fails_open) {
+        (true, _) => {
+            let message = format!("{subject} refuses the proxy that asks it: {}", failed.message);
+            Finding::new(
+                Step::Authorization,
+                if authorizer.fails_open {
+                    crate::Verdict::Warning
+                } else {
+                    failed.verdict
+                },
+                message,
+                "",
+            )
+        }
+        (false, true) => {
+            let message = format!("{subject} cannot answer, so requests pass unchecked: {}", failed.message);
+            Finding::warning(Step::Authorization, message, "")
+        }
+        (false, false) => {
+            let message = format!("{subject} cannot answer, so every request gets 503: {}", failed.message);
+            Finding::failed(Step::Authorization, message, "")
+        }
+    };
+    Some(Finding {
+        advice: failed.advice.clone(),
+        example: failed.example.clone(),
+        decides: is_denied,
+        is_retried: !is_denied,
+        ..finding
+    })
+}

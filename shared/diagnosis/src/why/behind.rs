@@ -1,0 +1,89 @@
+//! Checks that the proxies on a call's path run the configuration that the other steps have judged. If one does not, a failure that follows
+//! from the policies is as uncertain as a success.
+
+use std::sync::Arc;
+
+use ursa_model::{Kind, kind::dataplane::Dataplane};
+use ursa_policy::Parsed;
+
+use super::{
+    Finding, Step,
+    called::{ServingProxy, Target},
+    mesh::{Connection, MeshState, listed},
+};
+use crate::{Verdict, hidden_zones};
+
+/// The steps that the configuration of the called proxies decides.
+const OF_CALLED: [Step; 3] = [Step::Permission, Step::Authorization, Step::Limits];
+
+/// Adds the findings about the caller's configuration. It decides where the call goes, so every later step depends on it.
+pub(super) fn of_caller(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, findings: &mut Vec<Finding>) {
+    if let Some(finding) = lagging(state, [caller]) {
+        doubt(findings, |_| true);
+        findings.insert(0, finding);
+    }
+    findings.extend(patched(state, caller));
+}
+
+/// Adds the findings about the configuration of the called proxies, and of the ingresses and the relay in front of them.
+pub(super) fn of_target(state: &MeshState<'_>, target: &Target<'_>, served: &[ServingProxy], findings: &mut Vec<Finding>) {
+    if target.is_other_zone {
+        let hidden = hidden_zones::of_mesh(state.catalog, state.mesh);
+        let relay = hidden.iter().find(|one| one.zone == target.zone).map(|one| one.relay.as_str());
+        let is_on_path = |zone: &str| zone == target.zone || Some(zone) == relay;
+        let ingresses = state.proxies.iter();
+        let ingresses = ingresses.filter(|proxy| proxy.spec.zone_listeners().0 && is_on_path(state.zone(&proxy.resource)));
+        if let Some(finding) = lagging(state, ingresses) {
+            // An ingress with old endpoints can send the call to other proxies than those that were checked.
+            doubt(findings, |step| OF_CALLED.contains(&step) || step == Step::Port);
+            findings.push(finding);
+        }
+    }
+    if let Some(finding) = lagging(state, served.iter().map(|served| &served.proxy)) {
+        doubt(findings, |step| OF_CALLED.contains(&step));
+        findings.push(finding);
+    }
+    findings.extend(served.first().and_then(|first| patched(state, &first.proxy)));
+}
+
+/// Returns a finding if some of these proxies do not run their newest configuration.
+fn lagging<'p>(state: &MeshState<'_>, proxies: impl IntoIterator<Item = &'p Arc<Parsed<Dataplane>>>) -> Option<Finding> {
+    let connected = proxies.into_iter().map(|proxy| &proxy.resource);
+    let connected = connected.filter(|proxy| state.connection(proxy) == Connection::Online);
+    let mut behind = connected.filter_map(|proxy| Some((proxy.display_name(), state.insight(proxy)?.behind?)));
+    let (name, lag) = behind.next()?;
+    let mut message = format!("{name} has not run its newest configuration since {}: {}", lag.since, lag.message);
+    let others = listed(behind.map(|(name, _)| name));
+    if !others.is_empty() {
+        message += &format!(". Also behind: {others}");
+    }
+    let advice = format!("`ursactl inspect proxy {name} --type config-dump` shows what its Envoy runs");
+    Some(Finding::unknown(Step::Configuration, message, advice))
+}
+
+/// Returns a finding if a MeshProxyPatch edits a proxy's configuration.
+fn patched(state: &MeshState<'_>, proxy: &Parsed<Dataplane>) -> Option<Finding> {
+    let matched = state.matched(proxy);
+    let names = listed(
+        matched
+            .proxy
+            .get(&Kind::MeshProxyPatch)?
+            .origins
+            .iter()
+            .map(|origin| &origin.policy.name),
+    );
+    let name = proxy.resource.display_name();
+    let message = format!("MeshProxyPatch {names} edits the configuration of {name}, and its effect was not checked");
+    Some(Finding::unchecked(Step::Configuration, message, ""))
+}
+
+/// Turns the failures of the steps that `is_affected` accepts into unknown results.
+fn doubt(findings: &mut [Finding], is_affected: impl Fn(Step) -> bool) {
+    for finding in findings
+        .iter_mut()
+        .filter(|finding| finding.has_failed() && is_affected(finding.step))
+    {
+        finding.verdict = Verdict::Unknown;
+        finding.message = format!("With the newest configuration, the call would fail: {}", finding.message);
+    }
+}

@@ -1,0 +1,76 @@
+//! Follows a call from the caller's proxy to one backend: to each zone that gets its calls, and there through all checks of the called side.
+
+use std::sync::Arc;
+
+use ursa_model::kind::dataplane::Dataplane;
+use ursa_policy::{Backend, Parsed};
+
+use super::{
+    CalledEnd, Finding, Step, ZoneReports, authorizers, behind,
+    branches::{self, MAX_BRANCHES, Trail},
+    call_path,
+    called::{self, Target},
+    faults, identity,
+    mesh::MeshState,
+    permission,
+    request::Request,
+    zones,
+};
+use crate::{Verdict, hazards::Survey};
+
+/// The calls of one proxy.
+#[derive(Clone, Copy)]
+pub(super) struct Call<'a> {
+    pub(super) state: &'a MeshState<'a>,
+    pub(super) survey: &'a Survey,
+    pub(super) reports: &'a ZoneReports,
+    pub(super) caller: &'a Arc<Parsed<Dataplane>>,
+    /// Whether the proxy itself makes the call, to ask an authorization service. That service's own authorizers are not followed.
+    pub(super) is_check: bool,
+}
+
+impl Call<'_> {
+    /// Follows the call to one port of a destination.
+    pub(super) fn reach(&self, backend: &Backend<'_>, request: &Request) -> Trail {
+        let choice = zones::choose(self, backend);
+        let branch = |target: &Target<'_>| (format!("Calls to zone {}", target.zone), self.visit(target, request));
+        let mut trail = branches::join(Step::Zone, choice.serving.iter().map(branch));
+        let is_retried = trail.has_failed() && trail.findings.iter().all(|finding| !finding.has_failed() || finding.is_retried);
+        let mut others = choice.standby.iter().filter(|_| is_retried).take(MAX_BRANCHES);
+        if let Some(other) = others.find(|target| !self.visit(target, request).has_failed()) {
+            for finding in trail.findings.iter_mut().filter(|finding| finding.has_failed()) {
+                (finding.verdict, finding.decides) = (Verdict::Warning, true);
+                finding.message += &format!("; a retry may succeed in zone {}", other.zone);
+            }
+        }
+        trail.backends = vec![backend.kri()];
+        trail.after(choice.findings)
+    }
+
+    fn visit(&self, target: &Target<'_>, request: &Request) -> Trail {
+        let Self { state, caller, .. } = *self;
+        let mut findings: Vec<Finding> = vec![identity::of_caller(state, caller, target)];
+        findings.extend(call_path::gateway(self, target));
+        let (served, of_proxies) = called::proxies(state, target);
+        findings.extend(of_proxies);
+        findings.extend(permission::check(self, target, &served, request.path.as_deref()));
+        let first = served.first().filter(|_| !self.is_check);
+        let asked = first.map(|first| authorizers::of(state, self.survey, target, first));
+        let asked = asked.unwrap_or_default();
+        if let Some(first) = first {
+            findings.extend(asked.iter().flat_map(|one| authorizers::follow(self, first, one)));
+        }
+        findings.extend(faults::check(self, target, &served, request));
+        behind::of_target(state, target, &served, &mut findings);
+        let called = first.map(|first| CalledEnd {
+            proxy: first.proxy.resource.clone(),
+            inbound: first.statistics.clone(),
+            authorizers: asked.into_iter().filter(|one| !one.fails_open).map(|one| one.port).collect(),
+        });
+        Trail {
+            findings,
+            backends: Vec::new(),
+            called,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Tests what real calls and Envoy's counters add to the verdict.
+
+use ursa_traffic::{Counts, Reason, Window, ledger::Flow};
+
+use super::*;
+use crate::{
+    Evidence,
+    why::{
+        Answer, CallEndpoints, Outcome, calls,
+        counters::{Answered, Reading, refusals},
+    },
+};
+
+fn counts(calls: u64, bad: u64, reason: Reason) -> Counts {
+    let (status_4xx, status_5xx) = if reason.is_refusal() { (bad, 0) } else { (0, bad) };
+    let mut counts = Counts {
+        requests: calls,
+        status_4xx,
+        status_5xx,
+        ..Counts::default()
+    };
+    counts.add_reason(reason, bad);
+    counts
+}
+
+#[test]
+fn no_call_should_work_while_most_calls_go_wrong() {
+    let mesh = Mesh::new();
+    let (error, denial, missing) = (Reason::GrpcStatus(13), Reason::Status(403), Reason::Status(404));
+    for (service, reason, minute, latest, outcome) in [
+        ("backend", error, (83, 78), (20, 20), Outcome::Fails),
+        ("backend", error, (600, 60), (100, 60), Outcome::Fails),
+        ("backend", error, (83, 60), (20, 0), Outcome::Works),
+        ("backend", error, (83, 78), (0, 0), Outcome::MayFail),
+        ("backend", error, (1, 1), (1, 1), Outcome::MayFail),
+        ("backend", error, (600, 3), (100, 1), Outcome::Works),
+        ("backend", denial, (83, 78), (20, 20), Outcome::Fails),
+        ("http://backend:8080/open", denial, (83, 78), (20, 20), Outcome::MayFail),
+        ("backend", missing, (83, 78), (20, 20), Outcome::MayFail),
+    ] {
+        let ends = mesh.why("frontend", service).ends.unwrap();
+        let window = |(calls, bad)| Window {
+            flows: vec![Flow {
+                edge: ends.edge.clone(),
+                counts: counts(calls, bad, reason),
+                ..Flow::default()
+            }],
+            ..Window::default()
+        };
+        let mut evidence = Evidence::new(mesh.catalog(), None, None, NOW);
+        evidence.calls = vec![window(minute)];
+        let answer = Answer::of(calls::findings(&ends, &evidence, &[window(latest)]));
+        assert_eq!(answer.outcome, outcome, "{minute:?} {latest:?}: {answer:#?}");
+        assert_eq!(answer.headline.contains("should work"), outcome == Outcome::Works);
+    }
+}
+
+fn reading(name: &str, value: u64) -> Reading {
+    let stats = json!({"stats": [{"name": name, "value": value}, {"name": "x", "value": 9}, {"histograms": {}}]});
+    Reading::parse(stats.to_string().as_bytes()).unwrap()
+}
+
+fn messages(ends: &CallEndpoints, minute: &Counts, caller: &Answered, called: Reading) -> Vec<(Verdict, String)> {
+    let found = refusals(ends, minute, caller, Some(&Ok(called))).into_iter();
+    found.map(|finding| (finding.verdict, finding.message)).collect()
+}
+
+#[test]
+fn only_counters_that_have_grown_lately_are_reported() {
+    let ends = Mesh::new().why("frontend", "backend").ends.unwrap();
+    let caller = Ok(reading(&format!("cluster.{}.upstream_cx_connect_fail", ends.cluster), 30));
+    let denied = |value| reading("http.self_inbound_dp_http.rbac.denied", value);
+    let errors = counts(9, 3, Reason::Status(500));
+    assert_eq!(messages(&ends, &errors, &caller, denied(7).since(&denied(7))), []);
+    let wanted = [
+        "Right now, backend-east is counting calls that no permission allowed, of any caller",
+        "In the last minute, frontend-1 has counted connections that could not be made: up to 3",
+    ];
+    assert_eq!(
+        messages(&ends, &counts(9, 3, Reason::Unreachable), &caller, denied(8).since(&denied(7))),
+        wanted.map(|message| (Verdict::Warning, message.to_owned()))
+    );
+    let silent = messages(&ends, &errors, &Err("it is offline".to_owned()), Reading::default());
+    assert!(
+        silent[0].0 == Verdict::Unknown && silent[0].1.contains("it is offline"),
+        "{silent:?}"
+    );
+    assert!(Reading::parse(b"no JSON").is_err());
+}
+
+#[test]
+fn an_authorization_service_whose_application_is_dead_is_the_cause() {
+    let mut mesh = Mesh::new();
+    mesh.add_authorizer(false);
+    let ends = mesh.why("frontend", "backend").ends.unwrap();
+    let errors = reading("http.self_inbound_dp_http.ext_authz.error", 4);
+    let found = messages(&ends, &counts(9, 9, Reason::Status(503)), &Ok(Reading::default()), errors);
+    let wanted = "The authorization service opa in east does not answer backend-east, so requests get 503";
+    assert_eq!(found, [(Verdict::Failed, wanted.to_owned())]);
+}
