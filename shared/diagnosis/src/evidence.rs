@@ -1,6 +1,6 @@
 //! The input of the diagnosis: resources, traffic and events.
 
-use ursa_model::{Kind, Resource, Timestamp, labels};
+use ursa_model::{Kind, Kri, Resource, Timestamp, labels};
 use ursa_state::{Catalog, events::Event};
 use ursa_traffic::{Callee, Caller, Window, picture::Missing};
 
@@ -25,6 +25,8 @@ pub struct Evidence {
     pub wrong_clocks: Vec<Event>,
     /// The recent events about invalid, unreadable and refused objects. `OBJECT_EVENTS` lists their reasons.
     pub object_events: Vec<Event>,
+    /// The authorization services from which a proxy gets no decisions right now. `incident::authorization_probes` says which proxies to ask.
+    pub unanswering: Vec<Kri>,
 }
 
 /// A proxy that died, and whose Dataplane was removed.
@@ -71,6 +73,7 @@ impl Evidence {
             lost: Vec::new(),
             wrong_clocks: Vec::new(),
             object_events: Vec::new(),
+            unanswering: Vec::new(),
         }
     }
 
@@ -106,7 +109,7 @@ pub(crate) fn caller(dataplane: &Resource) -> Caller {
 }
 
 /// Returns the name under which a port or service appears in traffic statistics.
-pub(crate) fn callee(kri: ursa_model::Kri) -> Callee {
+pub(crate) fn callee(kri: Kri) -> Callee {
     Callee {
         kind: kri.kind().map(Kind::name).unwrap_or_default().to_owned(),
         zone: kri.zone,

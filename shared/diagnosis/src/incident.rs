@@ -11,25 +11,34 @@ use ursa_traffic::{
     Callee, Caller, Edge, Reason,
     alarms::{self, Alarm},
     detector::Kind,
+    monitor::FAILING_SECONDS,
     picture::Missing,
 };
 
 use crate::{
-    Evidence,
+    Evidence, evidence,
     health::{self, State},
     listed,
     services::{self, ServiceHealth},
+    why::CalledEnd,
 };
 
-pub(crate) mod changes;
+mod changes;
+mod effects;
 mod instances;
+mod paths;
+#[cfg(test)]
+mod tests;
 mod tls;
 
-pub use changes::ChangedResource;
+pub use changes::{ChangedResource, History, Judgement};
+use paths::Paths;
 
 /// Tolerance in seconds when alarms are linked by cause. An alarm can still count as the cause of another alarm if it began at most this
 /// much later.
 const ROOT_LATER: u64 = 20;
+/// Maximum number of proxies that are asked whether their authorization service answers.
+const MAX_PROBES: usize = 4;
 
 /// The response of `GET /traffic/alarms`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -54,6 +63,8 @@ pub enum Blame {
     Dependency,
     /// The ingress of the service's zone, or the network path to it.
     Ingress,
+    /// The callers exceed the limits of their circuit breaker.
+    Limit,
     Certificate,
     Clock,
     #[default]
@@ -110,7 +121,7 @@ impl Incident {
     /// Creates an incident from an alarm alone. Use it when the control plane sent no explanation.
     pub fn without_evidence(alarm: Alarm) -> Self {
         let mut incident = Self::new(alarm);
-        match incident.alarm.cause.as_ref().map(|cause| changes::describe(&cause.revision, &[])) {
+        match incident.alarm.cause.as_ref().map(|cause| changes::describe(&cause.revision, "")) {
             Some((reason, advice)) => incident.explain(Blame::Change, &reason, advice),
             None => incident.explain(Blame::Unknown, "no configuration change matches", ""),
         }
@@ -180,16 +191,38 @@ fn ingress_problem(incident: &Incident, service: Option<&ServiceHealth>, known: 
     }
 }
 
-/// Explains an incident from the state of the affected service alone, without looking at its dependencies.
-fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evidence: &Evidence) {
+/// Explains an incident without looking at the calls that its service makes. `change` is what the changes before it explain.
+fn explain_alone(
+    incident: &mut Incident,
+    service: Option<&ServiceHealth>,
+    change: Option<Judgement>,
+    paths: &Paths<'_>,
+    evidence: &Evidence,
+) {
     let why = incident.why_command();
     if let Some((blame, reason, advice)) = tls::explain(incident, service, evidence) {
         return incident.explain(blame, &reason, advice);
     }
-    if let Some(cause) = incident.alarm.cause.clone() {
-        incident.changes = changes::of(evidence, &cause.revision);
-        let (reason, advice) = changes::describe(&cause.revision, &incident.changes);
-        return incident.explain(Blame::Change, &reason, advice);
+    let is_full = incident.is_mostly(|reason| reason == Reason::Overflow);
+    let limits = if is_full { paths.limits(&incident.alarm) } else { String::new() };
+    if let Some(mut change) = change {
+        incident.changes = change.changes;
+        if incident.alarm.cause.is_some() && !limits.is_empty() {
+            change.advice = format!("{limits}. {}", change.advice);
+        }
+        return incident.explain(change.blame, &change.reason, change.advice);
+    }
+    if is_full {
+        let limits = if limits.is_empty() {
+            "Envoy's default limits apply"
+        } else {
+            &limits
+        };
+        let advice = "Raise `connectionLimits` in a MeshCircuitBreaker, or see why the service answers slowly";
+        return incident.explain(Blame::Limit, &format!("the callers' circuit breaker is full ({limits})"), advice);
+    }
+    if explain_by_authorizer(incident, paths, evidence) {
+        return;
     }
     let is_down = |service: &&ServiceHealth| service.proxies.is_some_and(|proxies| proxies.ready == 0);
     if service.filter(is_down).is_some() {
@@ -214,6 +247,66 @@ fn explain_alone(incident: &mut Incident, service: Option<&ServiceHealth>, evide
             format!("Read its log, and see that it listens at its port. {why}"),
         );
     }
+}
+
+/// Blames the authorization service of the incident's service, if it cannot answer. Returns whether it has done so.
+fn explain_by_authorizer(incident: &mut Incident, paths: &Paths<'_>, evidence: &Evidence) -> bool {
+    let Some(asked) = paths.authorizers(&incident.alarm) else {
+        return false;
+    };
+    let ports = &asked.called.authorizers;
+    let silent = ports.iter().find(|port| evidence.unanswering.contains(port));
+    let root = silent.or(ports.first()).map(|port| evidence::callee(port.clone()).without_port());
+    match (asked.failure, root.as_ref().filter(|_| silent.is_some())) {
+        (Some(failure), _) => incident.explain(Blame::Dependency, &failure.message, failure.advice),
+        (None, Some(root)) => {
+            let advice = format!("Read the log of {root}, and see that it listens at its port");
+            incident.explain(
+                Blame::Dependency,
+                &format!("its authorization service {root} does not answer"),
+                advice,
+            );
+        }
+        (None, None) => return false,
+    }
+    incident.root = root;
+    true
+}
+
+/// Returns the called proxies whose counters show whether an authorization service causes an alarm: one for each such service.
+pub fn authorization_probes(evidence: &Evidence) -> Vec<CalledEnd> {
+    let (paths, mut probes) = (Paths::of_meshes(evidence), Vec::<CalledEnd>::new());
+    for alarm in alarms::of(&evidence.findings) {
+        let asked = paths.get(alarm.mesh.as_str()).and_then(|paths| paths.authorizers(&alarm));
+        let called = asked.filter(|asked| asked.failure.is_none()).map(|asked| asked.called);
+        probes.extend(called.filter(|called| probes.iter().all(|known| known.authorizers != called.authorizers)));
+        if probes.len() == MAX_PROBES {
+            break;
+        }
+    }
+    probes
+}
+
+/// Returns a service that the incident's service calls, and whose failures can explain the incident although they have no alarm yet.
+fn failing_dependency(incident: &Incident, service: Option<&ServiceHealth>, evidence: &Evidence) -> Option<Callee> {
+    let alarm = &incident.alarm;
+    let is_suspect = incident.blame == Blame::Application && alarm.what != Kind::Slow && !incident.is_mostly(Reason::is_undelivered);
+    let workloads = &service.filter(|_| is_suspect)?.workloads;
+    let is_own = |Edge { mesh, from, to }: &Edge| {
+        let own = &alarm.service;
+        let is_caller = *mesh == alarm.mesh && from.zone == own.zone && from.namespace == own.namespace;
+        is_caller && workloads.contains(&from.workload) && to.without_port() != *own
+    };
+    let failing = evidence
+        .findings
+        .iter()
+        .flat_map(|zone| &zone.findings)
+        .flat_map(|zone| &zone.failing);
+    let worst = failing.filter(|one| is_own(&one.edge)).max_by_key(|one| one.bad)?;
+    // A few failed calls cannot explain many. A tenth is enough, because the service's newest calls may not be reported yet.
+    let rate = |calls: u64| f64::from(u32::try_from(calls).unwrap_or(u32::MAX));
+    let is_enough = rate(worst.bad) * 10.0 >= alarm.calls_per_second * alarm.share * rate(FAILING_SECONDS);
+    is_enough.then(|| worst.edge.to.without_port())
 }
 
 /// Returns, for each incident, the index of the incident that directly causes it, if any. The causing incident must be about a service that
@@ -296,11 +389,6 @@ fn join_by_ingress(incidents: Vec<Incident>) -> Vec<Incident> {
 /// Builds and explains the incidents. Alarms come before notices, and root causes before their consequences.
 pub fn of(evidence: &Evidence) -> Incidents {
     let mut incidents: Vec<Incident> = alarms::of(&evidence.findings).into_iter().map(Incident::new).collect();
-    for Incident { alarm, .. } in &mut incidents {
-        let causes = alarm.cause.take().into_iter().chain(std::mem::take(&mut alarm.others));
-        let mut causes = causes.filter(|cause| !changes::only_add(evidence, &cause.revision));
-        (alarm.cause, alarm.others) = (causes.next(), causes.collect());
-    }
     let all = if incidents.is_empty() {
         Vec::new()
     } else {
@@ -310,7 +398,18 @@ pub fn of(evidence: &Evidence) -> Incidents {
     let service = |Incident { alarm, .. }: &Incident| all.get(&(alarm.mesh.clone(), alarm.service.clone())).copied();
     let services: Vec<Option<&ServiceHealth>> = incidents.iter().map(service).collect();
     let mut ingresses = BTreeMap::new();
+    let (paths, here) = (Paths::of_meshes(evidence), evidence.here.as_deref().unwrap_or_default());
+    let history = History {
+        view: &evidence.catalog.durable,
+        here,
+        now: evidence.now,
+    };
     for (incident, service) in incidents.iter_mut().zip(&services) {
+        let Some(paths) = paths.get(incident.alarm.mesh.as_str()) else {
+            continue;
+        };
+        let edges = incident.alarm.edges.clone();
+        let change = history.examine(&mut incident.alarm, |resource| paths.applies(resource, &edges, *service));
         let zone = incident.alarm.service.zone.clone();
         let known = ingresses
             .entry(zone)
@@ -325,18 +424,27 @@ pub fn of(evidence: &Evidence) -> Incidents {
                     "Start the ingress, or check the network and the firewall between the zones",
                 );
             }
-            None => explain_alone(incident, *service, evidence),
+            None => explain_alone(incident, *service, change, paths, evidence),
         }
     }
     let roots = direct_roots(&incidents, &services);
+    for ((incident, service), root) in incidents.iter_mut().zip(&services).zip(&roots) {
+        if let Some(called) = failing_dependency(incident, *service, evidence).filter(|_| root.is_none()) {
+            let reason = format!("this is a consequence, because the calls to {called} fail");
+            incident.explain(Blame::Dependency, &reason, format!("Fix {called} first"));
+            incident.root = Some(called);
+        }
+    }
     for index in 0..incidents.len() {
         // If failing services call each other in a cycle, there is no root cause.
         let chain = std::iter::successors(roots[index], |root| roots[*root]).take(incidents.len());
         let Some(root) = chain.last().filter(|root| roots[*root].is_none()) else {
             continue;
         };
-        let Incident { alarm, blame, .. } = &incidents[root];
-        let (root, verb) = (alarm.service.clone(), alarm.verb());
+        let Incident { alarm, blame, root, .. } = &incidents[root];
+        let (root, verb) = root
+            .clone()
+            .map_or((alarm.service.clone(), alarm.verb()), |deeper| (deeper, "fail"));
         let advice = match blame {
             Blame::Ingress => format!("Fix the ingress of zone {} first", root.zone),
             _ => format!("Fix {root} first"),

@@ -6,12 +6,11 @@ use serde_json::json;
 use ursa_model::{Kind, Labels, Timestamp, kind::dataplane::NO_SERVICE_PORT, labels::LISTENER_ZONE_INGRESS};
 use ursa_rollout::start;
 use ursa_state::Op;
-use ursa_traffic::cause::Revision;
 
 use crate::{
     Evidence, LostProxy, Verdict, check,
     health::State,
-    incident, service_calls,
+    service_calls,
     why::{
         Step,
         tests::{Mesh, NOW, labels},
@@ -188,21 +187,6 @@ fn a_call_is_judged_by_the_rollout_that_has_reached_its_proxies() {
             .message
             .starts_with("Rollout r is changing MeshTrafficPermission frontend: wave 1")
     );
-}
-
-#[test]
-fn a_revision_that_only_adds_a_zone_causes_no_alarm() {
-    let mut mesh = mesh();
-    let newest = |mesh: &Mesh| {
-        let revision = mesh.catalog().durable.revision();
-        let (after, zone) = (revision - 1, String::new());
-        incident::changes::only_add(&evidence(mesh), &Revision { revision, after, zone })
-    };
-    assert!(newest(&mesh));
-    mesh.store(Kind::Zone, "west", Labels::new(), json!({"enabled": false}));
-    assert!(!newest(&mesh));
-    mesh.store(Kind::MeshTimeout, "short", Labels::new(), json!({}));
-    assert!(!newest(&mesh));
 }
 
 #[test]

@@ -93,11 +93,11 @@ function Announcer({ alarms }) {
 export function Alarms({ alarms }) {
   const [rolledBack, remember] = useState([]);
   const now = casesOf(alarms ?? []);
-  // A user who has rolled a change back wants to see the result, also after the alarm has ended.
+  // A user who has rolled a change back wants to see the result. The alarm stops naming that change before the result arrives.
   const over = rolledBack.filter(({ key }) => !now.some((other) => other.key === key)).map((one) => ({ ...one, isOver: true }));
   const Case = ({ key, all, isOver }) => html`<section key=${key} class="case ${isOver ? 'good' : kindOf(all)} ${all[0].root ? 'consequence' : ''}">
     ${all.map((alarm) => html`<h3><${Title} alarm=${alarm} isOver=${isOver} /></h3>${!isOver && html`<${Details} alarm=${alarm} />`}`)}
-    ${all[0].cause && html`<${Cause} alarm=${all[0]} onDone=${() => remember((old) => [...old.filter((one) => one.key !== key), { key, all }])} />`}
+    ${all[0].cause && html`<${Cause} alarm=${all[0]} onStart=${() => remember((old) => [...old.filter((one) => one.key !== key), { key, all }])} />`}
   </section>`;
   const cases = [...now, ...over];
   // Put the cards with a cause in their own column, so that other cards do not move their button. If there are none, that column holds the root causes.

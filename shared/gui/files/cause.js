@@ -17,7 +17,7 @@ const Revision = ({ number }) => html`<a href=${to('history', number)}>revision 
 const isOfZone = ({ before, after }) => (after ?? before)?.labels?.['kuma.io/origin'] === 'zone';
 
 /** Shows who made a revision and what it changed. `since` is the time when the alarm began. */
-function Difference({ revision, after, since, isGlobal, onDone }) {
+function Difference({ revision, after, since, isGlobal, onStart }) {
   const { answer, error } = useRevision({ revision, after });
   const { answer: access } = useAnswer('/who-am-i/access');
   if (error) return html`<${Problem} error=${error} />`;
@@ -33,14 +33,14 @@ function Difference({ revision, after, since, isGlobal, onDone }) {
   return html`
     <p class="quiet">${facts.filter(Boolean).join(', ')}</p>
     <${Changes} changes=${changes} isShort />
-    ${access?.admin && html`<${TakeBack} changes=${changes} onDone=${onDone} />`}`;
+    ${access?.admin && html`<${TakeBack} changes=${changes} onStart=${onStart} />`}`;
 }
 
 const Others = ({ others }) => html`<p class="quiet">Less probable:
   ${' '}${others.map(({ revision }, at) => html`${at > 0 && ', '}<${Revision} number=${revision} />`)}</p>`;
 
-/** Shows the change that an alarm blames. `onDone` is called after the change was rolled back. */
-export function Cause({ alarm: { cause, others = [], since }, onDone }) {
+/** Shows the change that an alarm blames. `onStart` is called when the user rolls it back. */
+export function Cause({ alarm: { cause, others = [], since }, onStart }) {
   const { answer: site } = useAnswer('/');
   if (!site) return null;
   // Each control plane numbers its own revisions. `zone` says whose revision this is, and is empty for the global control plane.
@@ -49,7 +49,7 @@ export function Cause({ alarm: { cause, others = [], since }, onDone }) {
   return html`<div class="cause">
     <b>${score >= PROBABLE ? 'Probably' : 'Perhaps'} this change: ${isHere ? html`<${Revision} number=${revision} />` : `revision ${revision}${zone && ` of zone ${zone}`}`}</b>
     <div class="quiet">It touched ${touched} ${touched === 1 ? 'edge' : 'edges'}, and ${worse} of them ${worse === 1 ? 'is' : 'are'} worse.</div>
-    ${isHere && html`<${Difference} revision=${revision} after=${after} since=${since} isGlobal=${site.mode === 'global'} onDone=${onDone} />`}
+    ${isHere && html`<${Difference} revision=${revision} after=${after} since=${since} isGlobal=${site.mode === 'global'} onStart=${onStart} />`}
     ${isHere && others.length > 0 && html`<${Others} others=${others} />`}
     ${!isHere && html`<p>It was made ${zone ? `in zone ${zone}` : 'at the global control plane'}. Roll it back there.</p>`}
   </div>`;

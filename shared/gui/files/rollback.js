@@ -29,9 +29,9 @@ function effect(seen) {
 /**
  * A button that shows a dry run and asks for confirmation before it makes a change.
  *
- * `ask({dryRun, waits, seen})` sends the request, and `seen` is the response of the dry run. `onDone` is called after the change.
+ * `ask({dryRun, waits, seen})` sends the request, and `seen` is the response of the dry run. `onStart` is called just before the change.
  */
-function Careful({ title, verb, kind, ask, onDone }) {
+function Careful({ title, verb, kind, ask, onStart }) {
   const [{ seen, done, error, isBusy, took }, set] = useState({});
   const { answer: site } = useAnswer('/');
   const place = useRef(null);
@@ -39,9 +39,9 @@ function Careful({ title, verb, kind, ask, onDone }) {
   const run = async (field, options) => {
     const start = performance.now();
     set({ seen, isBusy: true });
+    if (field === 'done') onStart?.();
     try {
       set({ [field]: await ask({ waits, ...options }), took: Math.round(performance.now() - start) });
-      if (field === 'done') onDone?.();
     } catch (failure) {
       set({ error: failure });
     }
@@ -78,11 +78,11 @@ const inverse = (changes) => JSON.stringify({
 });
 
 /** The button that reverts one revision. Later changes to other resources are kept. Steps of rollouts and CA rotations cannot be reverted. */
-export function TakeBack({ changes, onDone }) {
+export function TakeBack({ changes, onStart }) {
   const writes = changes.filter(({ type }) => !['Rollout', 'CaRotation'].includes(type));
   if (!writes.length) return changes.some(({ type }) => type === 'Rollout') && html`<p>This is a step of a <a href="#/rollouts">rollout</a>.</p>`;
   return html`
-    <${Careful} kind="main" title="Roll back…" verb="Roll back now" ask=${(options) => apply(inverse(writes), options)} onDone=${onDone} />`;
+    <${Careful} kind="main" title="Roll back…" verb="Roll back now" ask=${(options) => apply(inverse(writes), options)} onStart=${onStart} />`;
 }
 
 /** Serializes the result of a dry run, so that two dry runs can be compared. */

@@ -17,8 +17,10 @@ use crate::reason::Reason;
 
 /// Maximum number of callers listed in an alarm.
 const CALLERS: usize = 10;
-/// Maximum number of changes listed in addition to the most likely cause.
-const OTHERS: usize = 3;
+/// Slow calls raise an alarm only if their 95th percentile rises by this many milliseconds, and by [`LARGE_FACTOR`]. A busy machine causes
+/// smaller rises, so they stay a notice.
+const LARGE_RISE: f64 = 100.0;
+const LARGE_FACTOR: f64 = 1.5;
 
 /// Reports that the calls to one service got worse: since when, for which callers, and which change probably caused it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -46,9 +48,11 @@ pub struct Alarm {
     pub p95: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub usual_p95: Option<f64>,
-    /// The most likely cause. `None` if no configuration change explains the trouble.
+    /// The most likely cause. `None` if no configuration change explains the trouble. This crate knows only when a change came and what it
+    /// touched. `ursa_diagnosis::incident` then keeps the changes that can cause such calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
+    /// The less likely causes, best first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<Cause>,
     /// Seconds since the last bad call. Set only if the calls of all callers have recovered.
@@ -145,7 +149,12 @@ fn is_noticeably_slow(noticed: &DegradedEdge) -> bool {
 pub fn of(zones: &[Window]) -> Vec<Alarm> {
     let zones: Vec<&Findings> = zones.iter().filter_map(|zone| zone.findings.as_ref()).collect();
     let edges: Vec<&DegradedEdge> = zones.iter().flat_map(|zone| &zone.edges).collect();
-    let causes = causes(&edges, &changes(&zones, &edges));
+    let mut causes = causes(&edges, &changes(&zones, &edges));
+    let arrivals = arrivals(&zones);
+    for cause in causes.iter_mut().flatten() {
+        let revision = (cause.revision.zone.as_str(), cause.revision.revision);
+        cause.at = arrivals.get(&revision).copied().unwrap_or(0);
+    }
     let mut groups: BTreeMap<Key, Vec<usize>> = BTreeMap::new();
     for (at, noticed) in edges.iter().enumerate() {
         for trouble in noticed
@@ -173,6 +182,32 @@ pub fn of(zones: &[Window]) -> Vec<Alarm> {
     alarms
 }
 
+/// Returns when each revision first reached a proxy. The key is the zone that numbered the revision, and its number.
+fn arrivals<'a>(zones: &[&'a Findings]) -> HashMap<(&'a str, u64), u64> {
+    let mut arrivals = HashMap::new();
+    for change in zones.iter().flat_map(|zone| &zone.changes) {
+        let times = change.edges.iter().map(|(_, at)| *at);
+        let first = arrivals
+            .entry((change.revision.zone.as_str(), change.revision.revision))
+            .or_insert(u64::MAX);
+        *first = times.chain(change.services.iter().map(|(.., at)| *at)).fold(*first, u64::min);
+    }
+    arrivals
+}
+
+/// Returns the services whose proxies got the calls of an edge. After a fail-over or a drain, they are in other zones than the called name.
+fn served_by(DegradedEdge { edge, counts, .. }: &DegradedEdge) -> Vec<Callee> {
+    let in_zone = |zone: &String| Callee {
+        kind: "MeshService".to_owned(),
+        zone: zone.clone(),
+        ..edge.to.without_port()
+    };
+    match counts.zones.is_empty() {
+        true => vec![edge.to.without_port()],
+        false => counts.zones.keys().map(in_zone).collect(),
+    }
+}
+
 /// Estimates when a change to an inbound listener began to affect the calls of an edge. The proxy received the change at time `at`, but
 /// open connections keep the old listener while it drains. So for a sudden outage, the estimate is halfway between `at` and the start of
 /// the outage.
@@ -186,10 +221,9 @@ fn in_effect(at: u64, health: Health) -> u64 {
 fn changes(zones: &[&Findings], edges: &[&DegradedEdge]) -> Vec<Change<usize>> {
     let mut by_service: HashMap<(&str, Callee), Vec<usize>> = HashMap::new();
     for (at, noticed) in edges.iter().enumerate() {
-        by_service
-            .entry((&noticed.edge.mesh, noticed.edge.to.without_port()))
-            .or_default()
-            .push(at);
+        for service in served_by(noticed) {
+            by_service.entry((&noticed.edge.mesh, service)).or_default().push(at);
+        }
     }
     // Merge the changes by revision. Proxies that get the same revision may have had different earlier revisions.
     let mut changes = BTreeMap::new();
@@ -293,6 +327,9 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
         _ => share / weight,
     };
     let is_slow = what == Kind::Slow;
+    let p95 = counts.latency.quantile(0.95);
+    let is_small = |p95: f64| counts.timeouts == 0 && p95 < (usual_p95 + LARGE_RISE).max(usual_p95 * LARGE_FACTOR);
+    certain &= !(is_slow && p95.is_some_and(is_small));
     Alarm {
         mesh,
         service,
@@ -304,10 +341,10 @@ fn alarm((mesh, service, what): Key, members: &[usize], edges: &[&DegradedEdge],
         calls_per_second: rate,
         share: now,
         usual_share: usual / weight,
-        p95: counts.latency.quantile(0.95).map(f64::trunc).filter(|_| is_slow),
+        p95: p95.map(f64::trunc).filter(|_| is_slow),
         usual_p95: Some(usual_p95.trunc()).filter(|_| is_slow),
         cause: best.first().cloned(),
-        others: best.iter().skip(1).take(OTHERS).cloned().collect(),
+        others: best.iter().skip(1).cloned().collect(),
         recovering,
         edges: members.iter().map(|at| edges[*at].edge.clone()).collect(),
         counts,
@@ -320,248 +357,4 @@ fn number(count: u64) -> f64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-    use crate::cause::Revision;
-    use crate::ledger::{Ledger, Source};
-    use crate::monitor::{Monitor, STEP, Touch};
-    use crate::report::{Cluster, Report};
-
-    const BEGAN: u64 = 1_800_000_000;
-
-    fn service(name: &str) -> Callee {
-        Callee {
-            kind: "MeshService".to_owned(),
-            zone: "west".to_owned(),
-            name: name.to_owned(),
-            ..Callee::default()
-        }
-    }
-
-    fn caller(zone: &str, workload: &str) -> Caller {
-        Caller {
-            zone: zone.to_owned(),
-            namespace: String::new(),
-            workload: workload.to_owned(),
-        }
-    }
-
-    fn edge(zone: &str, workload: &str, to: &str) -> Arc<Edge> {
-        Arc::new(Edge {
-            mesh: "default".to_owned(),
-            from: caller(zone, workload),
-            to: Callee {
-                port: "http".to_owned(),
-                ..service(to)
-            },
-        })
-    }
-
-    fn revision(revision: u64) -> Revision {
-        Revision {
-            revision,
-            after: revision - 1,
-            zone: String::new(),
-        }
-    }
-
-    /// Simulates a zone in which `web` calls `payments` and `stock` 100 times per step. From step `bad` on, half of the calls to `payments` fail.
-    fn observe(lookout: &mut Monitor, steps: std::ops::Range<u64>, bad: u64) {
-        for step in steps {
-            let counts = |failed| Counts {
-                requests: 100,
-                status_5xx: failed,
-                ..Counts::default()
-            };
-            let failed = if step >= bad { 50 } else { 0 };
-            let counted = vec![
-                (edge("east", "web", "payments"), counts(failed)),
-                (edge("east", "web", "stock"), counts(0)),
-            ];
-            lookout.observe(BEGAN + step * STEP, counted);
-        }
-    }
-
-    fn told(lookout: &Monitor) -> Window {
-        Window {
-            findings: Some(lookout.findings(BEGAN, &Ledger::default(), |_| true, |_, workload| vec![service(workload)])),
-            ..Window::default()
-        }
-    }
-
-    #[test]
-    fn an_alarm_names_the_change_before_it() {
-        let mut east = Monitor::default();
-        observe(&mut east, 0..60, 60);
-        assert!(of(&[told(&east)]).is_empty());
-        assert_eq!(told(&east).findings.unwrap().new_edges, 0);
-        let touch = |services: &[&str]| Touch {
-            mesh: "default".to_owned(),
-            workload: caller("east", "web"),
-            services: services
-                .iter()
-                .map(|name| Callee {
-                    port: "http".to_owned(),
-                    ..service(name)
-                })
-                .collect(),
-            inbound: false,
-        };
-        east.touch(BEGAN + 60 * STEP - 200, &revision(838), touch(&["payments"]));
-        east.touch(BEGAN + 60 * STEP - 12, &revision(839), touch(&["stock"]));
-        east.touch(BEGAN + 60 * STEP - 9, &revision(840), touch(&["payments"]));
-        observe(&mut east, 60..80, 60);
-        let alarms = of(&[told(&east)]);
-        assert_eq!(alarms.len(), 1, "{alarms:#?}");
-        let alarm = &alarms[0];
-        assert_eq!(
-            (alarm.service.name.as_str(), alarm.what, alarm.certain),
-            ("payments", Kind::Failed, true)
-        );
-        assert_eq!(alarm.cause.as_ref().map(|cause| cause.revision.revision), Some(840));
-        assert!(alarm.others.is_empty() && (alarm.share - 0.5).abs() < 1e-9);
-        assert_eq!(alarm.since, BEGAN + 59 * STEP, "the begin of the step with the first bad call");
-    }
-
-    #[test]
-    fn two_changes_nine_seconds_apart_are_each_named_by_their_own_alarm() {
-        let mut east = Monitor::default();
-        let services = ["payments", "stock", "search", "mail"];
-        for step in 0..80 {
-            let counts = |index: u64| Counts {
-                requests: 100,
-                status_5xx: if step >= 60 + index { 50 } else { 0 },
-                ..Counts::default()
-            };
-            let counted = services
-                .iter()
-                .zip(0..)
-                .map(|(name, index)| (edge("east", "web", name), counts(index)));
-            east.observe(BEGAN + step * STEP, counted.collect());
-            if let Some(name) = step.checked_sub(59).and_then(|index| services.get(index as usize)) {
-                let touch = Touch {
-                    mesh: "default".to_owned(),
-                    workload: caller("east", "web"),
-                    services: vec![edge("east", "web", name).to.clone()],
-                    inbound: false,
-                };
-                east.touch(BEGAN + 59 * STEP + 9 * (step - 59) + 3, &revision(step), touch);
-            }
-        }
-        let alarms = of(&[told(&east)]);
-        let cause = |name: &str| {
-            Some(
-                alarms
-                    .iter()
-                    .find(|alarm| alarm.service.name == name)?
-                    .cause
-                    .as_ref()?
-                    .revision
-                    .revision,
-            )
-        };
-        assert_eq!(services.map(cause), [59, 60, 61, 62].map(Some));
-    }
-
-    #[test]
-    fn a_change_is_found_although_its_proxies_came_from_different_revisions() {
-        let (mut east, callers) = (Monitor::default(), ["a", "b", "c"]);
-        for step in 0..80 {
-            let counts = Counts {
-                requests: 100,
-                status_5xx: if step >= 60 { 50 } else { 0 },
-                ..Counts::default()
-            };
-            east.observe(
-                BEGAN + step * STEP,
-                callers.map(|name| (edge("east", name, "payments"), counts.clone())).into(),
-            );
-        }
-        for (name, after) in callers.into_iter().zip(837..) {
-            let touch = Touch {
-                mesh: "default".to_owned(),
-                workload: caller("east", name),
-                services: vec![edge("east", name, "payments").to.clone()],
-                inbound: false,
-            };
-            east.touch(BEGAN + 59 * STEP, &Revision { after, ..revision(840) }, touch);
-        }
-        let cause = of(&[told(&east)]).remove(0).cause.unwrap().revision;
-        assert_eq!((cause.after, cause.revision), (837, 840));
-    }
-
-    /// One change breaks a quiet edge and a busy edge. In the first report after the change, all calls of the quiet edge fail, but the busy
-    /// edge still has some good calls.
-    #[test]
-    fn one_change_raises_its_alarms_one_after_the_other_and_then_explains_both() {
-        const CHANGE: u64 = 201;
-        let (mut ledger, mut east, mut seen) = (Ledger::default(), Monitor::default(), Vec::new());
-        let source = Source {
-            caller: caller("east", "web"),
-            ..Source::default()
-        };
-        for second in (2..240).step_by(2) {
-            let cluster = |name: &str, requests: u64, first_bad: u64| Cluster {
-                name: name.to_owned(),
-                open: 0,
-                counts: Counts {
-                    requests,
-                    status_5xx: match second {
-                        ..CHANGE => 0,
-                        _ if second == CHANGE + 1 => first_bad,
-                        _ => requests,
-                    },
-                    ..Counts::default()
-                },
-            };
-            let report = Report {
-                mesh: "default".to_owned(),
-                number: second,
-                clusters: vec![cluster("quiet", 5, 5), cluster("busy", 45, 30)],
-                ..Report::default()
-            };
-            let now = BEGAN + second;
-            ledger.take(now, &source, &report, |name| Some(service(name)));
-            if second % STEP == 0 {
-                east.observe(now, ledger.drain());
-            }
-            east.check_outages(now, &ledger);
-            if second + 1 == CHANGE {
-                let touch = Touch {
-                    mesh: "default".to_owned(),
-                    workload: source.caller.clone(),
-                    services: vec![service("quiet"), service("busy")],
-                    inbound: false,
-                };
-                east.touch(BEGAN + CHANGE, &revision(840), touch);
-            }
-            let window = Window {
-                findings: Some(east.findings(now, &ledger, |_| true, |_, _| Vec::new())),
-                ..Window::default()
-            };
-            let causes = of(&[window]).into_iter().map(|alarm| alarm.cause.unwrap());
-            seen.push(Vec::from_iter(causes.map(|c| (c.revision.revision, c.touched, c.worse))));
-        }
-        seen.dedup();
-        assert_eq!(seen, [vec![], vec![(840, 1, 1)], vec![(840, 2, 2); 2]]);
-    }
-
-    #[test]
-    fn a_change_at_the_service_is_found_from_another_zone() {
-        let (mut east, mut west) = (Monitor::default(), Monitor::default());
-        observe(&mut east, 0..60, 60);
-        let touch = Touch {
-            mesh: "default".to_owned(),
-            workload: caller("west", "payments"),
-            services: Vec::new(),
-            inbound: true,
-        };
-        west.touch(BEGAN + 60 * STEP - 9, &revision(840), touch);
-        observe(&mut east, 60..80, 60);
-        assert_eq!(of(&[told(&east)])[0].cause, None);
-        let alarms = of(&[told(&west), told(&east)]);
-        assert_eq!(alarms[0].cause.as_ref().map(|cause| cause.revision.revision), Some(840));
-    }
-}
+mod tests;

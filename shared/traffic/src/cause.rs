@@ -121,6 +121,9 @@ pub struct Cause {
     pub touched: usize,
     /// How many of the edges counted in `touched` now have more failed, refused or slow calls than usual.
     pub worse: usize,
+    /// When the change first reached a proxy, in seconds since 1970. [`crate::alarms::of`] sets it.
+    #[serde(skip)]
+    pub at: u64,
 }
 
 /// The edges and likely causes of the most recent trouble.
@@ -215,6 +218,7 @@ fn judge<E: Eq + Hash>(
         score,
         touched,
         worse,
+        at: 0,
     })
 }
 

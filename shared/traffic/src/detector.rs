@@ -268,6 +268,10 @@ impl Watch {
 
     /// Learns the baseline from counts recorded before this process started. They raise no alarm. Pass the oldest first.
     pub fn recall(&mut self, seconds: u64, counts: &Counts) {
+        // Leave out total outages, as the monitor does while it runs.
+        if counts.failed() * 5 > counts.calls() * 4 {
+            return;
+        }
         let step = self.step(0, seconds, counts);
         for test in &mut self.tests {
             let (tally, mean) = test.kind.tally(&step, &MeanShares::default());

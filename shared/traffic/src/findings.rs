@@ -13,12 +13,24 @@ pub struct Findings {
     pub edges: Vec<DegradedEdge>,
     #[serde(default)]
     pub changes: Vec<ChangeImpact>,
+    /// The edges that are not degraded yet, although many of their newest calls have failed. An alarm about their caller may be their effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing: Vec<FailingEdge>,
     /// Number of edges that have calls but no baseline yet.
     #[serde(default)]
     pub new_edges: usize,
     /// The other zones that this zone's control plane cannot reach through any ingress, as pairs of mesh and zone.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable_zones: Vec<(String, String)>,
+}
+
+/// An edge on which many calls of the last [`crate::monitor::FAILING_SECONDS`] have failed or were denied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailingEdge {
+    #[serde(flatten)]
+    pub edge: Edge,
+    /// Number of these calls.
+    pub bad: u64,
 }
 
 /// A degraded edge.

@@ -10,9 +10,10 @@ use crate::cause::{Others, Revision};
 use crate::counts::Counts;
 use crate::detector::{Health, Kind, MeanShares, Trouble, Watch};
 use crate::edge::{Callee, Caller, Edge};
-use crate::findings::{ChangeImpact, DegradedEdge, Findings};
-use crate::ledger::{Ledger, RECENT};
+use crate::findings::{ChangeImpact, DegradedEdge, FailingEdge, Findings};
+use crate::ledger::Ledger;
 use crate::outage::{self, Baseline, Outage};
+use crate::reason::Reason;
 
 /// Seconds between two calls of `Monitor::observe`.
 pub const STEP: u64 = 10;
@@ -24,6 +25,12 @@ const MAX_CHANGES: usize = 600;
 pub const MAX_TOUCHES: usize = 200_000;
 /// A report of a degraded edge includes the edge's call counts for at most this many seconds.
 pub const MINUTE: u64 = 60;
+/// The period for which [`Findings::failing`] counts calls, in seconds.
+pub const FAILING_SECONDS: u64 = 20;
+/// Minimum number of bad calls of an edge in [`Findings::failing`]. They must also be a fifth of its calls.
+const MIN_FAILING_CALLS: u64 = 3;
+/// Maximum number of edges in [`Findings::failing`]. Those with the most bad calls are kept.
+const MAX_FAILING: usize = 200;
 /// How often the mean share of bad calls in each mesh is recomputed, in seconds.
 const MEAN: u64 = 300;
 
@@ -33,8 +40,8 @@ const MEAN: u64 = 300;
 pub struct Monitor {
     watches: HashMap<Arc<Edge>, Watch>,
     outages: HashMap<Arc<Edge>, Vec<Outage>>,
-    /// The end time of each outage that ended in the last two minutes.
-    ends: HashMap<(Arc<Edge>, Kind), u64>,
+    /// For each outage that ended in the last hour: its end, and the usual share of bad calls before it.
+    ends: HashMap<(Arc<Edge>, Kind), (u64, f64)>,
     means: HashMap<String, MeanShares>,
     means_at: u64,
     changes: VecDeque<Change>,
@@ -154,20 +161,21 @@ impl Monitor {
                 watches.insert(edge.clone(), Watch::default());
             }
         }
-        self.ends.retain(|_, end| *end + RECENT > now);
+        self.ends.retain(|_, (end, _)| *end + KEPT > now);
         let ends = &mut self.ends;
-        let baseline = |watch: Option<&Watch>, edge: &Edge, kind, last_end| Baseline {
-            usual: watch.and_then(|watch| watch.usual(kind)),
+        let baseline = |watch: Option<&Watch>, edge: &Edge, kind, last: Option<(u64, f64)>| Baseline {
+            // An edge without a history keeps the share from before its last outage, because the totals include that outage.
+            usual: watch.and_then(|watch| watch.usual(kind)).or(last.map(|(_, usual)| usual)),
             needs_good_past: edge.to.is_passthrough(),
-            last_end,
+            last_end: last.map_or(0, |(end, _)| end),
         };
         self.outages.retain(|edge, outages| {
             let Some(recent) = ledger.recent(edge) else { return false };
-            let is_over = |outage: &mut Outage| outage.is_over(recent, baseline(watches.get(edge), edge, outage.trouble.kind, 0), now);
+            let is_over = |outage: &mut Outage| outage.is_over(recent, baseline(watches.get(edge), edge, outage.trouble.kind, None), now);
             ends.extend(
                 outages
                     .extract_if(.., is_over)
-                    .map(|outage| ((edge.clone(), outage.trouble.kind), now)),
+                    .map(|outage| ((edge.clone(), outage.trouble.kind), (now, outage.trouble.usual))),
             );
             !outages.is_empty()
         });
@@ -179,11 +187,11 @@ impl Monitor {
                     .into_iter()
                     .flatten()
                     .find(|outage| outage.trouble.kind == kind);
-                let last_end = ends.get(&(edge.clone(), kind)).copied().unwrap_or(0);
+                let last = ends.get(&(edge.clone(), kind)).copied();
                 // Keep testing an edge that has a partial outage. If the outage becomes total, a second change may have caused that.
                 let new = match known {
                     Some(known) if known.is_total() => None,
-                    _ => Outage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last_end), now),
+                    _ => Outage::begin(kind, recent, baseline(watches.get(edge), edge, kind, last), now),
                 };
                 if let Some(mut new) = new.filter(|new| known.is_none() || new.is_total()) {
                     new.trouble.since = known.map_or(new.trouble.since, |known| known.trouble.since);
@@ -239,6 +247,21 @@ impl Monitor {
         !self.outages.is_empty() || self.watches.values().any(|watch| watch.troubles().next().is_some())
     }
 
+    /// Returns the edges whose newest calls often fail or are denied, except those that `is_left_out` accepts.
+    fn failing(now: u64, ledger: &Ledger, is_left_out: impl Fn(&Edge) -> bool) -> Vec<FailingEdge> {
+        let edges = ledger.with_bad_calls(now).filter(|(edge, _)| !is_left_out(edge));
+        let failing = edges.filter_map(|(edge, _)| {
+            let counts = ledger.counts(edge, now, FAILING_SECONDS);
+            let bad = counts.failed() + counts.calls_with(Reason::is_denial);
+            let edge = Edge::clone(edge);
+            (bad >= MIN_FAILING_CALLS && bad * 5 >= counts.calls()).then_some(FailingEdge { edge, bad })
+        });
+        let mut failing: Vec<FailingEdge> = failing.collect();
+        failing.sort_by(|a, b| b.bad.cmp(&a.bad).then_with(|| a.edge.cmp(&b.edge)));
+        failing.truncate(MAX_FAILING);
+        failing
+    }
+
     /// Builds the zone's findings. `services` returns the services of a workload in a mesh.
     pub fn findings(
         &self,
@@ -280,10 +303,12 @@ impl Monitor {
         let changes = changes
             .filter(|change| !change.edges.is_empty() || !change.services.is_empty())
             .collect();
+        let failing = Self::failing(now, ledger, |edge| places.contains_key(edge) || !wanted(edge));
         let edges = troubled.into_iter().map(|(edge, watch)| self.describe(now, ledger, edge, watch));
         Findings {
             edges: edges.collect(),
             changes,
+            failing,
             new_edges: self.watches.iter().filter(|(edge, watch)| watch.is_new() && wanted(edge)).count(),
             unreachable_zones: Vec::new(),
         }
@@ -333,6 +358,13 @@ mod tests {
         assert!(matches!(troubled[..], [..=166, .., ..=624]), "{troubled:?}");
         let watch = lookout.watches.values().next().unwrap();
         assert!(watch.usual(Kind::Failed).unwrap() < 0.01 && watch.usual_p95().unwrap() >= 50.0);
+    }
+
+    #[test]
+    fn an_earlier_outage_is_not_what_is_usual() {
+        let (lookout, _) = play(160, |second| if (10..70).contains(&second) || second >= 120 { 20 } else { 0 });
+        let trouble = lookout.outages.values().flatten().next().unwrap().trouble;
+        assert!(trouble.since > START + 110 && trouble.usual < 0.005, "{trouble:?}");
     }
 
     #[test]

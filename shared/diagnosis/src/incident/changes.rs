@@ -1,23 +1,29 @@
-//! Finds the resources that changed in the revision that is an alarm's suspected cause.
+//! Examines the changes that came just before an alarm. A change is blamed only if it can cause such calls, and is still in effect.
+
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use ursa_model::{Kind, Resource};
-use ursa_state::RevisionChanges;
-use ursa_traffic::cause::Revision;
+use ursa_model::{Kind, Origin, Resource, ResourceKey, Timestamp};
+use ursa_rollout::Active;
+use ursa_state::{RevisionChanges, View};
+use ursa_traffic::{
+    alarms::Alarm,
+    cause::{Cause, Revision},
+};
 
-use crate::{Evidence, listed};
+use super::{Blame, effects::Suspicion};
+use crate::listed;
 
 /// Maximum number of resources that are named for one cause.
 const NAMED: usize = 3;
-/// The kinds that control planes create by themselves.
-const DERIVED: [Kind; 6] = [
-    Kind::MeshService,
-    Kind::MeshZoneAddress,
-    Kind::MeshTrust,
-    Kind::Workload,
-    Kind::Dataplane,
-    Kind::Zone,
-];
+/// Maximum number of causes that an alarm lists in addition to the most likely one.
+const OTHERS: usize = 3;
+/// Maximum number of changes that are examined for one alarm. The most likely ones come first.
+const MAX_EXAMINED: usize = 64;
+/// Maximum number of seconds between a zone's change and its copy at the global control plane, which has another revision number.
+const SYNC_SECONDS: u64 = 10;
+/// For this many milliseconds after a change was undone, its failures can still be in an alarm that does not recover yet.
+const AFTERMATH: u64 = 30_000;
 
 /// A resource that changed in the revision that is an alarm's suspected cause.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,94 +37,277 @@ pub struct ChangedResource {
     pub changed_again: Option<u64>,
 }
 
-/// Translates the revision of `changes` into the numbering of the control plane where `blamed` (an alarm's suspected cause) was written.
-/// Returns `None` if `changes` has no revision number at that control plane.
-fn number(evidence: &Evidence, blamed: &Revision, changes: &RevisionChanges) -> Option<u64> {
-    match blamed.zone.as_str() {
-        zone if zone == evidence.here.as_deref().unwrap_or_default() => Some(changes.revision),
-        // An empty zone name means the global control plane. Changes that were synced from there also record their global revision number.
-        "" => changes.global.map(|global| global.revision),
-        _ => None,
+/// The history of a control plane's resources.
+#[derive(Clone, Copy)]
+pub struct History<'a> {
+    pub view: &'a View,
+    /// The zone of this control plane. Empty at a global one.
+    pub here: &'a str,
+    pub now: Timestamp,
+}
+
+/// What the examination says about the changes before an alarm.
+pub struct Judgement {
+    pub blame: Blame,
+    /// The change and its role, as the start of a sentence.
+    pub reason: String,
+    pub advice: String,
+    pub changes: Vec<ChangedResource>,
+}
+
+/// The change of one resource within the revisions of a cause.
+struct Edit {
+    key: ResourceKey,
+    before: Option<Arc<Resource>>,
+    after: Option<Arc<Resource>>,
+    /// The rollout that made the change.
+    rollout: Option<ResourceKey>,
+    /// The revision of this control plane that has the change.
+    revision: u64,
+}
+
+impl Edit {
+    fn name(&self) -> &str {
+        let resource = self.after.as_ref().or(self.before.as_ref());
+        resource.map_or(self.key.name(), |resource| resource.display_name())
+    }
+
+    fn title(&self) -> String {
+        format!("{} {}", self.key.kind(), self.name())
     }
 }
 
-/// Whether the revisions in `blamed` only added zones, services and proxies. Such changes reconfigure many proxies, but cannot break a call
-/// that worked before.
-pub(crate) fn only_add(evidence: &Evidence, blamed: &Revision) -> bool {
-    let view = &evidence.catalog.durable;
-    let is_blamed = |changes: &RevisionChanges| {
-        number(evidence, blamed, changes).is_some_and(|revision| revision > blamed.after && revision <= blamed.revision)
-    };
-    let stored = view.changes_since(view.floor()).into_iter().flatten();
-    let mut changes = stored
-        .filter(|changes| is_blamed(changes))
-        .flat_map(|changes| &changes.changes)
-        .peekable();
-    let is_complete = evidence.here.is_some() || view.floor() <= blamed.after;
-    is_complete && changes.peek().is_some() && changes.all(|change| change.before.is_none() && DERIVED.contains(&change.key.kind()))
-}
-
-/// Finds the resources that users changed in the revisions in `blamed`. Returns an empty list if this control plane does not have these
-/// revisions.
-pub(super) fn of(evidence: &Evidence, blamed: &Revision) -> Vec<ChangedResource> {
-    let view = &evidence.catalog.durable;
-    let is_by_people = |resource: &Resource| {
-        let descriptor = resource.kind().descriptor();
-        !descriptor.admin_only
-            && !descriptor.internal
-            && !DERIVED.contains(&resource.kind())
-            && resource.zone().unwrap_or_default() == blamed.zone
-    };
-    let mut found: Vec<ChangedResource> = Vec::new();
-    for changes in view.changes_since(view.floor()).into_iter().flatten() {
-        let Some(revision) = number(evidence, blamed, changes).filter(|revision| *revision > blamed.after) else {
-            continue;
-        };
-        let resources = changes
-            .changes
-            .iter()
-            .filter_map(|change| change.after.as_deref().or(change.before.as_deref()));
-        for resource in resources.filter(|resource| is_by_people(resource)) {
-            let (kind, name) = (resource.kind().name(), resource.display_name());
-            let has_room = found.len() < NAMED;
-            match found.iter_mut().find(|known| known.kind == kind && known.name == name) {
-                Some(known) if revision > blamed.revision && resource.kind() != Kind::Rollout => known.changed_again = Some(revision),
-                None if revision <= blamed.revision && has_room => found.push(ChangedResource {
-                    kind: kind.to_owned(),
-                    name: name.to_owned(),
-                    changed_again: None,
-                }),
-                _ => {}
+impl History<'_> {
+    /// Keeps those of an alarm's causes for which there is evidence, and explains the best one. `applies` says whether a policy selects a
+    /// proxy that handles the alarm's calls. Returns `None` if no change has to do with the alarm.
+    pub fn examine(&self, alarm: &mut Alarm, applies: impl Fn(&Resource) -> bool) -> Option<Judgement> {
+        let causes = alarm.cause.take().into_iter().chain(std::mem::take(&mut alarm.others));
+        let causes = causes.filter(|cause| cause.revision.after < cause.revision.revision);
+        let (mut proven, mut otherwise) = (Vec::new(), None);
+        for cause in Vec::from_iter(causes.take(MAX_EXAMINED)) {
+            let suspicion = Suspicion {
+                alarm,
+                view: self.view,
+                at: cause.at,
+            };
+            let can_cause = |edit: &Edit, after: Option<&Resource>| {
+                let before = edit.before.as_deref();
+                suspicion.can_cause(before, after) && before.into_iter().chain(after).any(&applies)
+            };
+            let able = self.edits(&cause).into_iter().filter(|edit| can_cause(edit, edit.after.as_deref()));
+            let (in_effect, undone): (Vec<Edit>, Vec<Edit>) = able.partition(|edit| can_cause(edit, self.present(edit).as_deref()));
+            if !in_effect.is_empty() {
+                proven.push((cause, in_effect));
+            } else if otherwise.is_none() {
+                otherwise = self.undone(alarm, &cause, &undone).or_else(|| self.forgotten(&cause));
             }
         }
+        let judgement = proven.first().map(|(cause, edits)| self.blame(&cause.revision, edits));
+        let mut causes = proven.into_iter().map(|(cause, _)| cause);
+        (alarm.cause, alarm.others) = (causes.next(), causes.take(OTHERS).collect());
+        judgement.or(otherwise)
     }
-    found
+
+    fn since(&self, revision: u64) -> impl Iterator<Item = &Arc<RevisionChanges>> {
+        self.view.changes_since(revision.max(self.view.floor())).into_iter().flatten()
+    }
+
+    /// Translates a revision of this control plane into the numbering of `blamed`, if it has a number there.
+    fn number(&self, blamed: &Revision, changes: &RevisionChanges) -> Option<u64> {
+        match blamed.zone.as_str() {
+            zone if zone == self.here => Some(changes.revision),
+            // An empty zone name means the global control plane. Changes that were synced from there also record their global revision.
+            "" => changes.global.map(|global| global.revision),
+            _ => None,
+        }
+    }
+
+    /// Returns the net changes in the revisions of a cause. The changes of a rollout count from the start of a wave.
+    fn edits(&self, Cause { revision: blamed, at, .. }: &Cause) -> Vec<Edit> {
+        let mut edits: BTreeMap<ResourceKey, Edit> = BTreeMap::new();
+        let mut add = |edit: Edit| {
+            let (before, rollout) = match edits.remove(&edit.key) {
+                Some(earlier) => (earlier.before, earlier.rollout.or(edit.rollout)),
+                None => (edit.before, edit.rollout),
+            };
+            edits.insert(edit.key.clone(), Edit { before, rollout, ..edit });
+        };
+        let is_included = |changes: &&Arc<RevisionChanges>| match self.number(blamed, changes) {
+            Some(number) => number > blamed.after && number <= blamed.revision,
+            None => (changes.at.0 / 1000).abs_diff(*at) <= SYNC_SECONDS,
+        };
+        let is_written_there = |resource: &Resource| match (blamed.zone.as_str(), resource.kind()) {
+            // Zones derive these kinds, and get those of other zones through the global control plane.
+            ("", Kind::MeshService | Kind::MeshTrust) => true,
+            ("", _) => resource.origin() != Some(Origin::Zone),
+            (zone, _) => resource.zone() == Some(zone),
+        };
+        for changes in self.since(0).filter(is_included) {
+            let rollouts = changes.changes.iter().filter(|change| change.key.kind() == Kind::Rollout);
+            let ending = Vec::from_iter(rollouts.filter_map(|change| Active::of(change.before.as_ref()?)));
+            for change in &changes.changes {
+                if !change.after.iter().chain(&change.before).any(|resource| is_written_there(resource)) {
+                    continue;
+                }
+                if change.key.kind() == Kind::Rollout {
+                    let [before, after] = [&change.before, &change.after].map(|resource| resource.as_ref().and_then(Active::of));
+                    let begun = after.filter(|after| before.is_none_or(|before| before.status.wave != after.status.wave));
+                    begun
+                        .iter()
+                        .flat_map(|rollout| self.of_wave(rollout, changes.revision))
+                        .for_each(&mut add);
+                    continue;
+                }
+                add(Edit {
+                    key: change.key.clone(),
+                    before: change.before.clone(),
+                    after: change.after.clone(),
+                    rollout: ending
+                        .iter()
+                        .find(|one| one.changes(&change.key))
+                        .map(|one| one.resource.key.clone()),
+                    revision: changes.revision,
+                });
+            }
+        }
+        edits.into_values().collect()
+    }
+
+    /// Returns the changes that a wave of a rollout sends to the zones at `revision`.
+    fn of_wave(&self, rollout: &Active, revision: u64) -> Vec<Edit> {
+        let mesh = rollout.resource.mesh();
+        let edits = rollout.spec.changes.iter().filter_map(|change| {
+            let key = change.key(mesh)?;
+            let next = self.since(revision).flat_map(|later| &later.changes).find(|later| later.key == key);
+            Some(Edit {
+                before: next.map_or_else(|| self.view.get(&key).cloned(), |next| next.before.clone()),
+                after: change.resource(mesh).map(Arc::new),
+                rollout: Some(rollout.resource.key.clone()),
+                key,
+                revision,
+            })
+        });
+        edits.collect()
+    }
+
+    fn running_rollout(&self, edit: &Edit) -> Option<Active> {
+        Active::of(self.view.get(edit.rollout.as_ref()?)?).filter(|rollout| rollout.changes(&edit.key))
+    }
+
+    /// Returns the version of a changed resource that the proxies get now.
+    fn present(&self, edit: &Edit) -> Option<Arc<Resource>> {
+        match self.running_rollout(edit) {
+            Some(_) => edit.after.clone(),
+            None => self.view.get(&edit.key).cloned(),
+        }
+    }
+
+    /// Returns the newest later revision that changed the resource or its rollout again.
+    fn last_change(&self, edit: &Edit) -> Option<&Arc<RevisionChanges>> {
+        let is_own = |key: &ResourceKey| *key == edit.key || Some(key) == edit.rollout.as_ref();
+        let later = self.since(edit.revision);
+        later.filter(|later| later.changes.iter().any(|change| is_own(&change.key))).last()
+    }
+
+    fn blame(&self, blamed: &Revision, edits: &[Edit]) -> Judgement {
+        let edits = &edits[..edits.len().min(NAMED)];
+        let changed = |edit: &Edit| {
+            let is_same = self.present(edit).as_ref().map(|now| now.spec.value()) == edit.after.as_ref().map(|then| then.spec.value());
+            let again = self.last_change(edit).filter(|_| !is_same);
+            ChangedResource {
+                kind: edit.key.kind().name().to_owned(),
+                name: edit.name().to_owned(),
+                changed_again: again.and_then(|again| self.number(blamed, again)),
+            }
+        };
+        let mut changes: Vec<ChangedResource> = edits.iter().map(changed).collect();
+        let name = |change: &ChangedResource| match change.changed_again {
+            Some(again) => format!("{} {}, changed again in revision {again}", change.kind, change.name),
+            None => format!("{} {}", change.kind, change.name),
+        };
+        let (mut reason, mut advice) = describe(blamed, &listed(changes.iter().map(name)));
+        // Only the control plane that numbered a revision can roll it back, and no user writes the kinds that zones derive.
+        let is_written = |edit: &&Edit| !matches!(edit.key.kind(), Kind::MeshService | Kind::MeshTrust);
+        for edit in edits.iter().filter(is_written) {
+            advice += &format!("; roll it back: `ursactl rollback {} {}`", blamed.after, edit.title());
+        }
+        if let Some((edit, rollout)) = edits.iter().find_map(|edit| Some((edit, edit.rollout.as_ref()?))) {
+            let (rollout, mesh) = (rollout.name(), rollout.mesh());
+            reason = format!("most likely because of rollout {rollout} ({})", listed(changes.iter().map(name)));
+            if self.running_rollout(edit).is_some() {
+                advice = format!("Abort it: `ursactl rollout abort {rollout} --mesh {mesh}`");
+            } else {
+                let stored = self.last_change(edit).map_or(edit.revision, |last| last.revision);
+                advice = advice.replace(&format!("--to {}`", blamed.revision), &format!("--to {stored}`"));
+            }
+            let itself = ChangedResource {
+                kind: Kind::Rollout.name().to_owned(),
+                name: rollout.to_owned(),
+                changed_again: None,
+            };
+            changes.insert(0, itself);
+        }
+        Judgement {
+            blame: Blame::Change,
+            reason,
+            advice,
+            changes,
+        }
+    }
+
+    /// Explains an alarm whose possible cause has been undone, unless the calls have gone on failing since then.
+    fn undone(&self, alarm: &Alarm, cause: &Cause, edits: &[Edit]) -> Option<Judgement> {
+        let last = edits.iter().filter_map(|edit| self.last_change(edit)).map(|last| last.at.0).max()?;
+        let subject = match edits.iter().find_map(|edit| edit.rollout.as_ref()) {
+            Some(rollout) => format!("rollout {}", rollout.name()),
+            None => title(&cause.revision),
+        };
+        let names = listed(edits.iter().map(Edit::title));
+        let (blame, reason, advice) = match alarm.recovering {
+            Some(_) => (Blame::Change, format!("{subject} ({names}) has been undone"), ""),
+            None if last + AFTERMATH > self.now.0 => {
+                let reason = format!("{subject} ({names}) has just been undone, and the calls have not recovered yet");
+                (Blame::Unknown, reason, "Look again in half a minute")
+            }
+            None => return None,
+        };
+        Some(Judgement {
+            blame,
+            reason,
+            advice: advice.to_owned(),
+            changes: Vec::new(),
+        })
+    }
+
+    /// Explains an alarm whose possible cause is older than the recent history, so that it cannot be examined.
+    fn forgotten(&self, cause: &Cause) -> Option<Judgement> {
+        let is_forgotten = self.view.floor() > 0 && self.since(0).next().is_none_or(|oldest| oldest.at.0 / 1000 > cause.at);
+        is_forgotten.then(|| Judgement {
+            blame: Blame::Unknown,
+            reason: format!("{} came just before, but is too old to be examined", title(&cause.revision)),
+            advice: describe(&cause.revision, "").1,
+            changes: Vec::new(),
+        })
+    }
 }
 
-/// Returns the reason and the advice for an alarm whose suspected cause is the revisions in `blamed`.
-pub(super) fn describe(blamed: &Revision, changes: &[ChangedResource]) -> (String, String) {
+fn title(Revision { revision, zone, .. }: &Revision) -> String {
+    match zone.as_str() {
+        "" => format!("revision {revision}"),
+        zone => format!("revision {revision} of zone {zone}"),
+    }
+}
+
+/// Returns the reason and the advice for an alarm whose cause is the revisions in `blamed`. `names` lists the changed resources, or is empty.
+pub(super) fn describe(blamed: &Revision, names: &str) -> (String, String) {
     let Revision { revision, after, zone } = blamed;
-    let (of_zone, there) = match zone.as_str() {
-        "" => (String::new(), String::new()),
-        zone => (format!(" of zone {zone}"), format!(" At the control plane of zone {zone}:")),
+    let there = match zone.as_str() {
+        "" => String::new(),
+        zone => format!("At the control plane of zone {zone}: "),
     };
-    let name = |change: &ChangedResource| match change.changed_again {
-        Some(again) => format!("{} {}, changed again in revision {again}", change.kind, change.name),
-        None => format!("{} {}", change.kind, change.name),
-    };
-    let names = if changes.is_empty() {
-        String::new()
-    } else {
-        format!(" ({})", listed(changes.iter().map(name)))
-    };
-    let undo = |change: &ChangedResource| match change.kind == Kind::Rollout.name() {
-        true => format!("; abort it: `ursactl rollout abort {}`", change.name),
-        false => format!("; roll it back: `ursactl rollback {after} {} {}`", change.kind, change.name),
-    };
-    let undo: String = changes.iter().filter(|change| change.changed_again.is_none()).map(undo).collect();
-    let advice = format!("{there} See it: `ursactl diff --from {after} --to {revision}`{undo}");
+    let names = if names.is_empty() { String::new() } else { format!(" ({names})") };
     (
-        format!("most likely because of revision {revision}{of_zone}{names}"),
-        advice.trim_start().to_owned(),
+        format!("most likely because of {}{names}", title(blamed)),
+        format!("{there}See it: `ursactl diff --from {after} --to {revision}`"),
     )
 }

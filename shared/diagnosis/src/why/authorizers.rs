@@ -1,9 +1,10 @@
 //! Follows the call that a called proxy makes to its authorization service. Without that service's answer, a request gets 503.
 
 use ursa_model::Kri;
+use ursa_traffic::Edge;
 
 use super::{
-    Finding, Step,
+    CalledEnd, Finding, Step, ZoneReports,
     called::{ServingProxy, Target},
     follow::Call,
     guards,
@@ -14,7 +15,7 @@ use super::{
 use crate::hazards::Survey;
 
 /// Maximum number of authorization services that are followed for one port.
-const MAX_AUTHORIZERS: usize = 4;
+pub(crate) const MAX_AUTHORIZERS: usize = 4;
 
 /// An authorization service that a proxy asks about each request.
 pub(super) struct Authorizer {
@@ -23,6 +24,31 @@ pub(super) struct Authorizer {
     policy: String,
     /// Whether requests pass if the service does not answer.
     pub(super) fails_open: bool,
+}
+
+/// A called proxy that asks authorization services.
+pub(crate) struct Asked {
+    pub(crate) called: CalledEnd,
+    /// Why one of these services cannot answer, if the configuration and the proxies' states show that.
+    pub(crate) failure: Option<Finding>,
+}
+
+/// Follows the calls of an edge to the authorization services of the called port. Returns `None` if that port asks none.
+pub(crate) fn of_edge(state: &MeshState<'_>, survey: &Survey, edge: &Edge) -> Option<Asked> {
+    let (caller, backend) = state.ends_of(edge)?;
+    let call = Call {
+        state,
+        survey,
+        reports: &ZoneReports::default(),
+        caller,
+        is_check: false,
+    };
+    let trail = call.reach(&backend, &Request::default());
+    // The permission step reports a service that does not exist.
+    let is_guard = |finding: &Finding| finding.is_retried && matches!(finding.step, Step::Permission | Step::Authorization);
+    let failure = trail.findings.into_iter().find(|finding| finding.has_failed() && is_guard(finding));
+    let called = trail.called.filter(|called| failure.is_some() || !called.authorizers.is_empty())?;
+    Some(Asked { called, failure })
 }
 
 /// Returns the authorization services of the port that receives a call. The permission step reports those that do not exist.

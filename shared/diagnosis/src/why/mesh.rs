@@ -13,12 +13,13 @@ use ursa_model::{
     },
     labels,
 };
-use ursa_policy::{Matched, Parsed, identity};
+use ursa_policy::{Backend, Matched, Parsed, identity};
 use ursa_state::Catalog;
+use ursa_traffic::Edge;
 
 pub(super) use crate::listed;
 use crate::{
-    health,
+    evidence, health,
     inspect::{self, MeshPicture},
 };
 
@@ -77,6 +78,14 @@ impl<'a> MeshState<'a> {
         let mut known = self.matched.lock();
         let entry = known.entry(proxy.resource.name().to_owned());
         entry.or_insert_with(|| Arc::new(self.picture.matched(proxy))).clone()
+    }
+
+    /// Returns a proxy that makes the calls of an edge, and the port that it calls.
+    pub(crate) fn ends_of(&self, edge: &Edge) -> Option<(&Arc<Parsed<Dataplane>>, Backend<'_>)> {
+        let caller = self.proxies.iter().find(|proxy| evidence::caller(&proxy.resource) == edge.from)?;
+        let named = self.picture.destinations.named(&edge.to.name).iter();
+        let mut ports = named.flat_map(|destination| destination.ports().iter().map(move |port| Backend { destination, port }));
+        Some((caller, ports.find(|port| evidence::callee(port.kri()) == edge.to)?))
     }
 
     /// The zone of a resource, or an empty string if it is unknown.

@@ -9,10 +9,12 @@
 //!
 //! `GET /traffic/alarms`: the services whose incoming calls have degraded, each with the most likely cause.
 
+use futures::future::join_all;
 use http::StatusCode;
 use serde::Deserialize;
 use serde::de::{IntoDeserializer, value};
-use ursa_diagnosis::incident;
+use ursa_backend::Backend;
+use ursa_diagnosis::{Evidence, incident};
 use ursa_model::{Kri, Timestamp, duration::GoDuration};
 use ursa_traffic::{
     Callee, Query, TrafficSummary, Window,
@@ -21,7 +23,7 @@ use ursa_traffic::{
     timeline::{self, History, Step},
 };
 
-use super::{Answer, health};
+use super::{Answer, health, why};
 use crate::{
     call::{Call, json},
     error::Error,
@@ -94,13 +96,36 @@ pub(super) async fn alarms(call: Call) -> Answer {
     Ok(json(StatusCode::OK, &incidents))
 }
 
+/// Returns the authorization services that give no decisions right now. Asks proxies only if an alarm's calls suggest such a failure.
+pub(super) async fn unanswering_authorizers(backend: &dyn Backend, evidence: &Evidence) -> Result<Vec<Kri>, Error> {
+    if evidence
+        .findings
+        .iter()
+        .flat_map(|zone| &zone.findings)
+        .all(|zone| zone.edges.is_empty())
+    {
+        return Ok(Vec::new());
+    }
+    let evidence = evidence.clone();
+    let probes = health::judge(move || incident::authorization_probes(&evidence)).await?;
+    let answers = join_all(probes.iter().map(|called| why::growth(backend, called))).await;
+    let failing = probes.into_iter().zip(answers);
+    let failing = failing.filter(|(called, growth)| growth.as_ref().is_ok_and(|growth| growth.authorization_errors(&called.inbound) > 0));
+    Ok(failing.flat_map(|(called, _)| called.authorizers).collect())
+}
+
 fn no_proxies() -> Error {
     Error::no_kind("this control plane has no proxies to ask".to_owned())
 }
 
 /// Asks the zones for their traffic statistics. Returns the statistics of each zone that responded, and a list of the zones that did not.
 pub(super) async fn asked(call: &Call, wanted: Query) -> Result<(Vec<Window>, Vec<Missing>), Error> {
-    let respondent = call.api().backend.respondent();
+    asked_at(&*call.api().backend, wanted).await
+}
+
+/// Like [`asked`], but without a request.
+pub(super) async fn asked_at(backend: &dyn Backend, wanted: Query) -> Result<(Vec<Window>, Vec<Missing>), Error> {
+    let respondent = backend.respondent();
     let respondent = respondent.ok_or_else(no_proxies)?;
     let (mut windows, mut missing) = (Vec::new(), Vec::new());
     for zone in respondent.traffic(wanted).await {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::{OptionFuture, join};
 use http::StatusCode;
+use ursa_backend::Backend;
 use ursa_diagnosis::why::{
     self, CallEndpoints, CallQuery, CalledEnd, Explanation, Finding, ZoneReports, calls,
     counters::{Answered, Reading, refusals},
@@ -96,24 +97,24 @@ async fn loaded(call: &Call, proxy: &Resource) -> Option<Loaded> {
 async fn counted(call: &Call, ends: &CallEndpoints, minute: &Counts) -> Vec<Finding> {
     let of_caller = async {
         may_see_statistics(call, &ends.caller)?;
-        statistics(call, &ends.caller).await
+        statistics(&*call.api().backend, &ends.caller).await
     };
     let of_called = OptionFuture::from(ends.called.as_ref().map(async |called| {
         may_see_statistics(call, &called.proxy)?;
-        growth(call, called).await
+        growth(&*call.api().backend, called).await
     }));
     let (caller, called) = join(of_caller, of_called).await;
     refusals(ends, minute, &caller, called.as_ref())
 }
 
 /// Returns by how much a called proxy's counters grow in [`BETWEEN_READINGS`]. Does not wait if its inbound has never refused a call.
-pub(super) async fn growth(call: &Call, called: &CalledEnd) -> Answered {
-    let first = statistics(call, &called.proxy).await?;
+pub(super) async fn growth(backend: &dyn Backend, called: &CalledEnd) -> Answered {
+    let first = statistics(backend, &called.proxy).await?;
     if !first.has_refusals(&called.inbound) {
         return Ok(Reading::default());
     }
     Deadline::after(BETWEEN_READINGS).passed().await;
-    Ok(statistics(call, &called.proxy).await?.since(&first))
+    Ok(statistics(backend, &called.proxy).await?.since(&first))
 }
 
 fn may_see_statistics(call: &Call, proxy: &Resource) -> Result<(), String> {
@@ -133,8 +134,8 @@ fn may_see_statistics(call: &Call, proxy: &Resource) -> Result<(), String> {
     Ok(())
 }
 
-async fn statistics(call: &Call, proxy: &Resource) -> Answered {
-    let Some(respondent) = call.api().backend.respondent() else {
+async fn statistics(backend: &dyn Backend, proxy: &Resource) -> Answered {
+    let Some(respondent) = backend.respondent() else {
         return Err("this control plane cannot ask proxies".to_owned());
     };
     let question = Question::Stats {

@@ -2,13 +2,26 @@
 //! module does no I/O.
 use std::collections::BTreeMap;
 
+use ursa_diagnosis::incident::History;
 use ursa_model::Timestamp;
-use ursa_state::events::{Reason, Report, Subject};
+use ursa_state::{
+    View,
+    events::{Reason, Report, Subject},
+};
 use ursa_traffic::{
     alarms::{Alarm, Key},
     cause::Cause,
     detector,
 };
+
+/// Removes the causes without evidence from the alarms that will get an event. `view` has this zone's resources and their history.
+pub(super) fn examined(mut alarms: Vec<Alarm>, told: &BTreeMap<Key, Alarm>, view: &View, here: &str) -> Vec<Alarm> {
+    let now = view.time();
+    for alarm in alarms.iter_mut().filter(|alarm| alarm.certain && !told.contains_key(&alarm.key())) {
+        History { view, here, now }.examine(alarm, |_| true);
+    }
+    alarms
+}
 
 /// Returns the events for alarms that began or ended, and updates `told`, the alarms already
 /// reported. Uncertain alarms (notices) get no event, because most are harmless. They appear only
@@ -40,7 +53,7 @@ fn worse(alarm: &Alarm, zone: &str, subject: Subject) -> Report {
     let since = Timestamp(alarm.since.saturating_mul(1000)).rfc3339();
     let why = match &alarm.cause {
         Some(cause) => because(cause),
-        None if alarm.service.zone == zone => "no configuration change matches".to_owned(),
+        None if alarm.service.zone == zone => "no configuration change that is in effect matches".to_owned(),
         // The called service is in another zone. If a change affected only that service's proxies, this zone does not know about the
         // change.
         None => "`ursactl traffic` at the global control plane names the cause".to_owned(),
@@ -100,6 +113,7 @@ mod tests {
                     after: 839,
                     zone: String::new(),
                 },
+                at: 0,
                 score: 0.9,
                 touched: 4,
                 worse: 4,

@@ -1,0 +1,107 @@
+//! Looks at the way of an alarm's calls: which policies select its proxies, its circuit breaker, and the authorization services on it.
+
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use ursa_model::{Kind, Resource, kind::dataplane::Dataplane, labels};
+use ursa_policy::Parsed;
+use ursa_traffic::{Edge, alarms::Alarm, detector};
+
+use super::effects::is_unavailable;
+use crate::{
+    Evidence,
+    hazards::Survey,
+    inspect,
+    services::ServiceHealth,
+    why::{
+        MeshState,
+        authorizers::{self, Asked},
+        calls,
+    },
+};
+
+/// The proxies and policies of one mesh. Each part is read at its first use.
+pub(super) struct Paths<'a> {
+    evidence: &'a Evidence,
+    mesh: &'a str,
+    state: OnceCell<MeshState<'a>>,
+    /// The proxies by workload. Ingresses and egresses are under the empty name.
+    by_workload: OnceCell<BTreeMap<String, Vec<Arc<Parsed<Dataplane>>>>>,
+    /// `None` if no permission of the mesh names an authorization service.
+    survey: OnceCell<Option<Survey>>,
+}
+
+impl<'a> Paths<'a> {
+    /// Prepares the meshes that have degraded edges.
+    pub(super) fn of_meshes(evidence: &'a Evidence) -> BTreeMap<&'a str, Self> {
+        let edges = evidence
+            .findings
+            .iter()
+            .flat_map(|zone| &zone.findings)
+            .flat_map(|zone| &zone.edges);
+        let new = |mesh| Self {
+            evidence,
+            mesh,
+            state: OnceCell::new(),
+            by_workload: OnceCell::new(),
+            survey: OnceCell::new(),
+        };
+        let meshes: BTreeSet<&str> = edges.map(|degraded| degraded.edge.mesh.as_str()).collect();
+        meshes.into_iter().map(|mesh| (mesh, new(mesh))).collect()
+    }
+
+    fn state(&self) -> &MeshState<'a> {
+        let Evidence { catalog, here, now, .. } = self.evidence;
+        self.state.get_or_init(|| MeshState::new(catalog, self.mesh, here.as_deref(), *now))
+    }
+
+    /// Whether a resource can affect the calls of `edges`. A policy can only if it selects a caller, an instance, an ingress or an egress.
+    pub(super) fn applies(&self, resource: &Resource, edges: &[Edge], service: Option<&ServiceHealth>) -> bool {
+        let called = service.map(|service| &service.workloads).filter(|workloads| !workloads.is_empty());
+        let is_inbound = resource.spec.value().get("to").is_none();
+        if resource.kind().descriptor().policy.is_none() || (is_inbound && called.is_none()) {
+            return true;
+        }
+        let by_workload = self.by_workload.get_or_init(|| {
+            let mut all = BTreeMap::<String, Vec<_>>::new();
+            for proxy in inspect::dataplanes(&self.evidence.catalog, self.mesh) {
+                let of_zone = proxy.spec.is_zone_proxy() || proxy.resource.label(labels::LISTENER_ZONE_INGRESS).is_some();
+                let workload = if of_zone { "" } else { proxy.resource.workload() };
+                all.entry(workload.to_owned()).or_default().push(proxy.clone());
+            }
+            all
+        });
+        let mut workloads: BTreeSet<&str> = edges.iter().map(|edge| edge.from.workload.as_str()).collect();
+        workloads.extend(called.into_iter().flatten().map(String::as_str).chain([""]));
+        let mut proxies = workloads.into_iter().filter_map(|name| by_workload.get(name)).flatten();
+        proxies.any(|proxy| !inspect::selected(resource, proxy).is_empty())
+    }
+
+    /// Names the MeshCircuitBreakers of the alarm's first caller, with their limits. Empty if none applies.
+    pub(super) fn limits(&self, alarm: &Alarm) -> String {
+        let ends = alarm.edges.first().and_then(|edge| self.state().ends_of(edge));
+        ends.map_or_else(String::new, |(caller, port)| {
+            calls::limits(&self.state().matched(caller), &port.kri())
+        })
+    }
+
+    /// Returns what is known of the service's authorization services, if their failure would give the alarm's calls.
+    pub(super) fn authorizers(&self, alarm: &Alarm) -> Option<Asked> {
+        if alarm.what != detector::Kind::Failed || alarm.counts.calls_with(is_unavailable) * 2 < alarm.counts.failed().max(1) {
+            return None;
+        }
+        let survey = self.survey.get_or_init(|| {
+            let catalog = &self.evidence.catalog;
+            let asks = |resource: &Arc<Resource>| resource.spec.value().to_string().contains("\"externalAuth\"");
+            let mut kinds = [Kind::MeshTrafficPermission, Kind::Rollout].into_iter();
+            let is_used = kinds.any(|kind| catalog.list_in(kind, self.mesh).iter().any(asks));
+            is_used.then(|| Survey::new(catalog, self.mesh))
+        });
+        let survey = survey.as_ref()?;
+        let mut edges = alarm.edges.iter().take(authorizers::MAX_AUTHORIZERS);
+        edges.find_map(|edge| authorizers::of_edge(self.state(), survey, edge))
+    }
+}

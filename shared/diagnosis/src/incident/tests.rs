@@ -1,0 +1,305 @@
+//! Tests what an alarm blames, at a global control plane in the mesh of [`crate::why::tests`]. All calls from `frontend` to `backend` go wrong.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use ursa_model::{Kind as Type, Labels, ResourceKey};
+use ursa_rollout::{Active, Step, start};
+use ursa_state::Op;
+use ursa_traffic::{
+    Counts, Findings, Window,
+    cause::{Others, Revision},
+    detector::{Health, Level, Trouble},
+    findings::{ChangeImpact, DegradedEdge, FailingEdge},
+};
+
+use super::*;
+use crate::why::tests::{FRONTEND, Mesh, NOW, labels, permission};
+
+const SECONDS: u64 = NOW.0 / 1000;
+const ERROR: Reason = Reason::Status(500);
+const DENIED: Reason = Reason::Status(403);
+
+fn revision(mesh: &Mesh) -> u64 {
+    mesh.catalog().durable.revision()
+}
+
+/// The evidence a minute after the calls began to end with `reason`. Each revision after `unchanged` touched them two seconds before.
+fn outage(mesh: &Mesh, unchanged: u64, kind: Kind, reason: Reason) -> Evidence {
+    let (since, edge) = (SECONDS + 2, mesh.why("frontend", "backend").ends.unwrap().edge);
+    let mut counts = Counts {
+        requests: 600,
+        ..Counts::default()
+    };
+    if kind != Kind::Slow {
+        *if reason.is_refusal() {
+            &mut counts.status_4xx
+        } else {
+            &mut counts.status_5xx
+        } = 600;
+        counts.add_reason(reason, 600);
+    }
+    let trouble = Trouble {
+        kind,
+        level: Level::Alarm,
+        since,
+        usual: 0.0,
+        share: 1.0,
+        bad: 600,
+        recovering: None,
+    };
+    let change = |revision: u64| ChangeImpact {
+        revision: Revision {
+            revision,
+            after: revision - 1,
+            zone: String::new(),
+        },
+        edges: vec![(0, SECONDS)],
+        others: Others::default(),
+        services: Vec::new(),
+    };
+    let findings = Findings {
+        edges: vec![DegradedEdge {
+            edge,
+            troubles: vec![trouble],
+            health: Health::of_outage(since, since, since + 60),
+            usual_p95: None,
+            counts,
+            seconds: None,
+        }],
+        changes: (unchanged + 1..=revision(mesh)).map(change).collect(),
+        ..Findings::default()
+    };
+    let mut evidence = Evidence::new(mesh.catalog(), None, None, Timestamp(NOW.0 + 62_000));
+    evidence.findings = vec![Window {
+        findings: Some(findings),
+        ..Window::default()
+    }];
+    evidence
+}
+
+fn findings(evidence: &mut Evidence) -> &mut Findings {
+    evidence.findings[0].findings.as_mut().unwrap()
+}
+
+fn incident(mesh: &Mesh, unchanged: u64, reason: Reason) -> Incident {
+    let kind = if reason.is_refusal() { Kind::Refused } else { Kind::Failed };
+    of(&outage(mesh, unchanged, kind, reason)).alarms.remove(0)
+}
+
+fn outbound(conf: Value) -> Option<Value> {
+    Some(json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]}))
+}
+
+fn inbound(conf: Value) -> Option<Value> {
+    Some(json!({"rules": [{"default": conf}]}))
+}
+
+fn timeout(field: &str, time: &str) -> Option<Value> {
+    outbound(json!({"http": {field: time}}))
+}
+
+#[test]
+fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
+    let (request, idle) = (|time| timeout("requestTimeout", time), |time| timeout("streamIdleTimeout", time));
+    let (allow, deny) = (Some(permission("allow", FRONTEND)), Some(permission("deny", FRONTEND)));
+    let abort = inbound(json!({"http": [{"abort": {"httpStatus": 500, "percentage": 100}}]}));
+    let limit = inbound(json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1s"}}}}));
+    let mut of_others = deny.clone().unwrap();
+    of_others["targetRef"] = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "other"}});
+    for (kind, before, after, reason, is_blamed) in [
+        (Type::MeshTimeout, None, request("400ms"), Reason::Timeout, true),
+        (Type::MeshTimeout, request("5s"), request("400ms"), Reason::Timeout, true),
+        (Type::MeshTimeout, request("1m"), None, Reason::Timeout, true),
+        (Type::MeshTimeout, request("1s"), request("2s"), Reason::Timeout, false),
+        (Type::MeshTimeout, request("400ms"), None, Reason::Timeout, false),
+        (Type::MeshTimeout, None, request("400ms"), ERROR, false),
+        (Type::MeshTimeout, None, idle("10m"), Reason::Timeout, false),
+        (Type::MeshTimeout, idle("10m"), None, Reason::Timeout, false),
+        (Type::MeshTrafficPermission, None, deny.clone(), DENIED, true),
+        (Type::MeshTrafficPermission, allow.clone(), None, Reason::Closed, true),
+        (Type::MeshTrafficPermission, None, deny.clone(), ERROR, false),
+        (Type::MeshTrafficPermission, deny, None, DENIED, false),
+        (Type::MeshTrafficPermission, None, allow, DENIED, false),
+        (Type::MeshTrafficPermission, None, Some(of_others), DENIED, false),
+        (Type::MeshFaultInjection, None, abort.clone(), ERROR, true),
+        (Type::MeshFaultInjection, None, abort.clone(), Reason::Status(502), false),
+        (Type::MeshFaultInjection, abort, None, ERROR, false),
+        (Type::MeshRateLimit, None, limit.clone(), Reason::Status(429), true),
+        (Type::MeshRateLimit, None, limit, ERROR, false),
+        (Type::MeshAccessLog, None, outbound(json!({"backends": []})), ERROR, false),
+        (Type::Zone, None, Some(json!({})), Reason::Status(503), false),
+        (Type::Zone, Some(json!({})), None, Reason::Status(503), false),
+        (Type::MeshTrust, Some(json!({"trustDomain": "north"})), None, ERROR, false),
+    ] {
+        let mut mesh = Mesh::new();
+        before.iter().for_each(|spec| mesh.store(kind, "x", Labels::new(), spec.clone()));
+        let unchanged = revision(&mesh);
+        match after.clone() {
+            Some(spec) => mesh.store(kind, "x", Labels::new(), spec),
+            None => mesh.delete(kind, "x"),
+        }
+        let found = incident(&mesh, unchanged, reason);
+        let verdicts = [
+            found.blame == Blame::Change,
+            found.alarm.cause.is_some(),
+            found.advice.contains("rollback"),
+        ];
+        assert_eq!(verdicts, [is_blamed; 3], "{kind} {before:?} {after:?} {reason:?}: {}", found.reason);
+    }
+}
+
+#[test]
+fn the_harmful_change_is_found_among_harmless_ones_for_as_long_as_it_is_in_effect() {
+    let mut mesh = Mesh::new();
+    let unchanged = revision(&mesh);
+    for minutes in 10..20 {
+        let idle = timeout("streamIdleTimeout", &format!("{minutes}m"));
+        mesh.store(Type::MeshTimeout, "idle", Labels::new(), idle.unwrap());
+    }
+    mesh.store(Type::MeshTimeout, "short", Labels::new(), timeout("requestTimeout", "1ms").unwrap());
+    let bad = revision(&mesh);
+    let found = incident(&mesh, unchanged, Reason::Timeout);
+    assert!(
+        found
+            .reason
+            .starts_with(&format!("Most likely because of revision {bad} (MeshTimeout short)")),
+        "{found:?}"
+    );
+    assert_eq!(found.alarm.others, []);
+    mesh.delete(Type::MeshTimeout, "short");
+    let mut evidence = outage(&mesh, unchanged, Kind::Failed, Reason::Timeout);
+    let explained = |evidence: &Evidence| {
+        let found = of(evidence).alarms.remove(0);
+        assert!(found.alarm.cause.is_none() && !found.advice.contains("rollback"), "{found:?}");
+        (found.blame, found.reason.contains("undone"))
+    };
+    assert_eq!(explained(&evidence), (Blame::Application, false), "the calls have gone on failing");
+    evidence.now = Timestamp(NOW.0 + 5_000);
+    assert_eq!(explained(&evidence), (Blame::Unknown, true));
+    findings(&mut evidence).edges[0].troubles[0].recovering = Some(4);
+    assert_eq!(explained(&evidence), (Blame::Change, true));
+}
+
+#[test]
+fn slow_calls_are_blamed_on_a_delay_and_not_on_the_removal_of_a_bad_policy() {
+    let mut mesh = Mesh::new();
+    let blame = |mesh: &Mesh| of(&outage(mesh, revision(mesh) - 1, Kind::Slow, ERROR)).alarms[0].blame;
+    let delay = inbound(json!({"http": [{"delay": {"value": "1s", "percentage": 100}}]}));
+    mesh.store(Type::MeshFaultInjection, "x", Labels::new(), delay.unwrap());
+    assert_eq!(blame(&mesh), Blame::Change);
+    for kind in [Type::MeshTimeout, Type::MeshHTTPRoute] {
+        mesh.store(kind, "bad", Labels::new(), timeout("requestTimeout", "1ms").unwrap());
+        mesh.delete(kind, "bad");
+        assert_eq!(blame(&mesh), Blame::Application);
+    }
+}
+
+#[test]
+fn the_change_of_a_zone_is_examined_by_its_copy() {
+    let mut mesh = Mesh::new();
+    mesh.store(
+        Type::MeshTrafficPermission,
+        "shut",
+        labels("east", &[]),
+        permission("deny", FRONTEND),
+    );
+    let reason = |zone: &str, after: u64| {
+        let mut evidence = outage(&mesh, revision(&mesh) - 1, Kind::Refused, DENIED);
+        let (revision, zone) = (32, zone.to_owned());
+        findings(&mut evidence).changes[0].revision = Revision { revision, after, zone };
+        of(&evidence).alarms.remove(0).reason
+    };
+    assert!(reason("east", 31).contains("revision 32 of zone east (MeshTrafficPermission shut)"));
+    for unproven in [reason("east", 32), reason("west", 31)] {
+        assert!(unproven.starts_with("No configuration change matches"), "{unproven}");
+    }
+}
+
+#[test]
+fn a_rollout_is_named_as_a_rollout_while_it_runs_and_after_it_has_stored_its_changes() {
+    for end in [Step::Commit(String::new()), Step::Abort(String::new())] {
+        let mut mesh = Mesh::new();
+        mesh.store(Type::Mesh, "default", Labels::new(), json!({}));
+        mesh.store(Type::Zone, "east", Labels::new(), json!({}));
+        let request = start::Request {
+            mesh: "default".to_owned(),
+            name: "tighten".to_owned(),
+            waves: "east".to_owned(),
+            bake: Duration::from_secs(60),
+            min_calls: 1,
+            ignore: BTreeSet::new(),
+        };
+        let (unchanged, key) = (
+            revision(&mesh),
+            ResourceKey::new(Type::MeshTrafficPermission, "default", "frontend"),
+        );
+        let (_, ops) = start::start(&request, &[Op::delete(key.unwrap())], &mesh.catalog(), NOW).unwrap();
+        ops.into_iter().for_each(|op| mesh.apply(op));
+        let named = "Most likely because of rollout tighten (MeshTrafficPermission frontend)";
+        let found = incident(&mesh, unchanged, DENIED);
+        assert!(
+            found.reason.starts_with(named) && found.advice.contains("rollout abort tighten"),
+            "{found:?}"
+        );
+        let rollout = Active::all(&mesh.catalog().durable).next().unwrap();
+        rollout.ops(&end, &mesh.catalog(), NOW).into_iter().for_each(|op| mesh.apply(op));
+        let found = incident(&mesh, unchanged, DENIED);
+        let is_named = found.reason.starts_with(named) && found.advice.contains("ursactl rollback");
+        assert_eq!(
+            (is_named, found.blame == Blame::Change),
+            (end != Step::Abort(String::new()), is_named),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn a_full_circuit_breaker_is_named_with_its_limit() {
+    let mut mesh = Mesh::new();
+    let limits = outbound(json!({"connectionLimits": {"maxRequests": 2, "maxConnections": 1024}}));
+    mesh.store(Type::MeshCircuitBreaker, "tight", Labels::new(), limits.unwrap());
+    let named = "MeshCircuitBreaker tight sets maxRequests 2, maxConnections 1024";
+    let found = incident(&mesh, revision(&mesh), Reason::Overflow);
+    assert!(found.blame == Blame::Limit && found.reason.contains(named), "{found:?}");
+    let found = incident(&mesh, revision(&mesh) - 1, Reason::Overflow);
+    assert!(found.blame == Blame::Change && found.advice.contains(named), "{found:?}");
+}
+
+#[test]
+fn the_failing_calls_of_a_service_are_blamed_before_they_have_an_alarm() {
+    let mesh = Mesh::new();
+    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+    let mut edge = findings(&mut evidence).edges[0].edge.clone();
+    (edge.from.workload, edge.to.name) = ("backend".to_owned(), "pay".to_owned());
+    for (bad, blame) in [(3, Blame::Application), (150, Blame::Dependency)] {
+        findings(&mut evidence).failing = vec![FailingEdge { edge: edge.clone(), bad }];
+        let found = of(&evidence).alarms.remove(0);
+        assert_eq!(
+            (found.blame, found.reason.contains("pay in east")),
+            (blame, bad == 150),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn a_dead_authorization_service_is_the_cause_and_not_the_application_that_it_protects() {
+    let mut mesh = Mesh::new();
+    mesh.add_authorizer(false);
+    let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, Reason::Status(503));
+    assert_eq!(of(&evidence).alarms[0].blame, Blame::Application, "opa answers");
+    let probes = authorization_probes(&evidence);
+    assert_eq!(probes[0].proxy.name(), "backend-east");
+    evidence.unanswering = probes[0].authorizers.clone();
+    let without_application = of(&evidence).alarms.remove(0);
+    mesh.offline("opa-1");
+    for found in [without_application, incident(&mesh, revision(&mesh), Reason::GrpcStatus(14))] {
+        assert!(
+            found.blame == Blame::Dependency && found.reason.contains("authorization service"),
+            "{found:?}"
+        );
+        assert_eq!(found.root.unwrap().name, "opa");
+    }
+    assert!(authorization_probes(&outage(&mesh, revision(&mesh), Kind::Failed, ERROR)).is_empty());
+}
