@@ -7,8 +7,10 @@ use serde_json::{Value, json};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_diagnosis::incident::{Incident, Incidents};
+use ursa_diagnosis::services::Services;
+use ursa_model::read::nearest;
 use ursa_traffic::picture::{EdgeFigures, Figures, Missing, TrafficSummary, ZoneFigures};
-use ursa_traffic::{alarms::percent, timeline::History};
+use ursa_traffic::{alarms::percent, outcome::PASSTHROUGH, report::OTHERS, timeline::History};
 
 use crate::access::InMesh;
 use crate::durations::{age, in_words};
@@ -80,12 +82,18 @@ impl Traffic {
         let question = self.question(&mesh);
         if let Some(path) = &question.history {
             let history = client.get(path).map_err(not_counted)?;
+            if typed::<History>(&history)?.steps.iter().all(|step| step.figures.calls == 0) {
+                self.require_service(&mut client, &mesh)?;
+            }
             return match self.json {
                 true => print_data(&format!("{history}\n")),
                 false => print(&over_time(&typed(&history)?, Paint::stdout())),
             };
         }
         let (picture, alarms) = ask(&mut client, &question)?;
+        if picture["edgeCount"] == 0 {
+            self.require_service(&mut client, &mesh)?;
+        }
         if self.json {
             let mut alarms = alarms["alarms"].clone();
             // Copy each alarm's `changes` field into its `cause` object, because scripts also read the changes from there.
@@ -100,6 +108,34 @@ impl Traffic {
             return print_data(&format!("{}\n", json!({"traffic": picture, "alarms": alarms})));
         }
         print(&shown(&picture, &alarms, Paint::stdout())?)
+    }
+
+    /// Fails if the argument names neither a service nor a workload. Call it only if there are no calls, because a deleted service keeps them.
+    fn require_service(&self, client: &mut Client, mesh: &str) -> Result<()> {
+        let Some(name) = self.service.as_deref().filter(|name| ![PASSTHROUGH, OTHERS].contains(name)) else {
+            return Ok(());
+        };
+        // A control plane of an earlier release lacks this route.
+        let Some(services) = client.find(&format!("/_health/services?mesh={}", part(mesh)))? else {
+            return Ok(());
+        };
+        let services: Services = typed(&services)?;
+        let names = Vec::from_iter(services.items.iter().map(|one| one.service.name.as_str()));
+        let callers = format!(
+            "/meshes/{}/dataplanes?size=1&filter[labels.kuma.io/workload]={}",
+            part(mesh),
+            part(name)
+        );
+        if names.contains(&name) || client.get(&callers)?["total"] != 0 {
+            return Ok(());
+        }
+        let hint = nearest(name, &names)
+            .map(|near| format!(". Did you mean {near}?"))
+            .unwrap_or_default();
+        Err(Error::new(
+            Exit::NotFound,
+            format!("there is no service or workload {name} in mesh {mesh}{hint}"),
+        ))
     }
 
     fn question(&self, mesh: &str) -> ApiPaths {
@@ -133,6 +169,9 @@ impl Top {
         }
         let (mut client, mesh) = self.traffic.place.open()?;
         let question = self.traffic.question(&mesh);
+        if ask(&mut client, &question)?.0["edgeCount"] == 0 {
+            self.traffic.require_service(&mut client, &mesh)?;
+        }
         loop {
             let (picture, alarms) = ask(&mut client, &question)?;
             print(&format!("{CLEAR}{}", shown(&picture, &alarms, Paint::stdout())?))?;
@@ -280,10 +319,24 @@ fn figures(of: &Figures) -> [Cell; 7] {
     ]
 }
 
+/// Names the called service. Adds the zones that answered, unless that is only the zone in its name.
+fn called(EdgeFigures { edge, zones, .. }: &EdgeFigures) -> String {
+    let answered = zones.iter().map(|(zone, tries)| (zone, tries.calls.saturating_sub(tries.failed)));
+    let answered = Vec::from_iter(answered.filter(|(_, calls)| *calls > 0));
+    let all: u64 = answered.iter().map(|(_, calls)| calls).sum();
+    let zones = match answered[..] {
+        [] => return edge.to.to_string(),
+        [(zone, _)] if *zone == edge.to.zone => return edge.to.to_string(),
+        [(zone, _)] => zone.clone(),
+        _ => ursa_diagnosis::listed(answered.iter().map(|(zone, calls)| format!("{zone} {}%", calls * 100 / all))),
+    };
+    format!("{} (answered in {zones})", edge.to)
+}
+
 fn table(edges: &[EdgeFigures]) -> Table {
     let mut table = Table::new(["FROM", "TO"].into_iter().chain(FIGURES)).with_text();
-    for EdgeFigures { edge, figures: own, .. } in edges {
-        let ends = [format!("{} in {}", edge.from, edge.from.zone), edge.to.to_string()];
+    for one @ EdgeFigures { edge, figures: own, .. } in edges {
+        let ends = [format!("{} in {}", edge.from, edge.from.zone), called(one)];
         table.row(ends.into_iter().map(Cell::from).chain(figures(own)));
     }
     table.without_empty()
@@ -308,6 +361,19 @@ mod tests {
             .collect::<Vec<_>>()
             .join(" ");
         assert_eq!(words, "FROM ZONE TO ZONE CALLS/S SENT RECEIVED east west 2.0 999 B 12.3 MB");
+    }
+
+    #[test]
+    fn the_zone_that_answers_is_named_after_a_failover() {
+        let shown = |zones: Value| {
+            let to = json!({"type": "MeshService", "name": "api", "zone": "east"});
+            called(&typed(&json!({"mesh": "m", "from": {"zone": "east", "workload": "web"}, "to": to, "zones": zones})).unwrap())
+        };
+        assert_eq!(shown(json!({"east": {"calls": 9}})), "api in east");
+        let failed_over = json!({"east": {"calls": 2, "failed": 2}, "west": {"calls": 9}});
+        assert_eq!(shown(failed_over), "api in east (answered in west)");
+        let both = json!({"east": {"calls": 3}, "west": {"calls": 9}});
+        assert_eq!(shown(both), "api in east (answered in east 25%, west 75%)");
     }
 
     #[test]
