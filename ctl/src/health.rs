@@ -113,7 +113,7 @@ pub(crate) fn colour(state: State) -> Colour {
     match state {
         State::Online => Colour::Green,
         State::Degraded => Colour::Yellow,
-        State::Failing | State::Offline => Colour::Red,
+        State::Behind | State::Failing | State::Offline => Colour::Red,
         State::Idle | State::Unknown => Colour::Faint,
     }
 }

@@ -150,6 +150,16 @@ groups:
             check the network between the zones.
             See docs/guides/call-services.md#when-another-zone-does-not-answer
 
+      - alert: UrsaProxiesBehind
+        expr: sum by (zone) (xds_proxies_behind) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Proxies in zone {{ $labels.zone }} that do not run their newest configuration: {{ $value }}"
+          description: >-
+            They may let in callers whose permission is gone. `ursactl proxies` names them, and says why.
+            See docs/operate/troubleshooting.md#a-proxy-is-behind
+
       - alert: UrsaConfigurationRefused
         expr: sum by (zone) (increase(xds_nacks_total[10m])) > 0
         labels: { severity: warning }

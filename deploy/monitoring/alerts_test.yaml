@@ -129,6 +129,7 @@ tests:
       - { series: 'kds_held_removals{zone="Global", instance="global-1", zone_name="north", resource_type="Secret"}', values: '2x40' }
       - { series: 'zone_ingresses_silent{zone="east", instance="zone-cp", zone_name="west"}', values: '1x40' }
       - { series: 'xds_nacks_total{zone="east", instance="zone-cp", type_url="listener"}', values: '3x33 4x7' }
+      - { series: 'xds_proxies_behind{zone="east", instance="zone-cp", cause="refused"}', values: '0x33 1x7' }
     promql_expr_test:
       - eval_time: 38m
         expr: ALERTS{alertstate="firing"}
@@ -137,6 +138,7 @@ tests:
           - { value: 1, labels: 'ALERTS{alertname="UrsaZoneBehind", alertstate="firing", severity="warning", zone_name="north"}' }
           - { value: 1, labels: 'ALERTS{alertname="UrsaDeletionsPending", alertstate="firing", severity="warning", zone="Global", zone_name="north"}' }
           - { value: 1, labels: 'ALERTS{alertname="UrsaZoneIngressSilent", alertstate="firing", severity="critical", zone="east", zone_name="west"}' }
+          - { value: 1, labels: 'ALERTS{alertname="UrsaProxiesBehind", alertstate="firing", severity="warning", zone="east"}' }
           - { value: 1, labels: 'ALERTS{alertname="UrsaConfigurationRefused", alertstate="firing", severity="warning", zone="east"}' }
 
   # No zone is connected: there is not even a number of connections.

@@ -27,6 +27,8 @@ pub enum State {
     Online,
     /// The proxy, zone or service works only in part.
     Degraded,
+    /// The proxy is connected, but does not run its newest configuration.
+    Behind,
     /// The proxy, zone or service exists, but calls to it fail.
     Failing,
     Offline,
@@ -45,6 +47,7 @@ impl State {
         match self {
             Self::Online => "online",
             Self::Degraded => "degraded",
+            Self::Behind => "behind",
             Self::Failing => "failing",
             Self::Offline => "offline",
             Self::Idle => "idle",
@@ -127,7 +130,7 @@ pub(crate) fn expired_at(insight: &DataplaneInsight, now: Timestamp) -> Option<&
     (Timestamp::parse_rfc3339(end)? < now).then_some(end)
 }
 
-/// Determines a proxy's health from its connection, its inbounds and listeners, and its certificate.
+/// Determines a proxy's health from its connection, its inbounds and listeners, its certificate, and the configuration that it runs.
 pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, now: Timestamp) -> Health {
     let Some(insight) = insight.filter(|insight| insight.is_online()) else {
         return Health::disconnected(insight.and_then(|insight| insight.subscriptions.last()?.disconnect_time.clone()));
@@ -144,6 +147,13 @@ pub fn of_connection(dataplane: &Dataplane, insight: Option<&DataplaneInsight>, 
     reasons.extend(listeners.map(|listener| format!("listener {} is not ready", listener.port)));
     let is_closed = !reasons.is_empty() && reasons.len() + placeholders.len() == networking.inbound.len() + networking.listeners.len();
     reasons.extend(expired_at(insight, now).map(|_| "its certificate has expired".to_owned()));
+    if let Some(behind) = insight.behind.as_ref().filter(|_| !is_closed) {
+        reasons.push(format!("{}; it fell behind", behind.message));
+        return Health {
+            since: Some(behind.since.clone()),
+            ..Health::new(State::Behind, reasons.join("; "))
+        };
+    }
     let state = match reasons.is_empty() {
         true if !placeholders.is_empty() => return Health::new(State::Idle, "its Pod is not ready, and no service sends calls to it"),
         true => State::Online,

@@ -39,7 +39,7 @@ impl Stat {
         self.total += 1;
         match state {
             State::Online => self.online += 1,
-            State::Degraded => self.partially_degraded += 1,
+            State::Degraded | State::Behind => self.partially_degraded += 1,
             _ => self.offline += 1,
         }
     }
@@ -290,8 +290,8 @@ fn gateway_services(catalog: &Catalog) -> BTreeMap<(String, u8, String), (u32, u
         };
         let counts = services.entry((resource.mesh().to_owned(), rank, name)).or_default();
         counts.1 += 1;
-        let online = health::of_connection(&dataplane, insight_of(catalog, &resource).as_ref(), Timestamp::now()).state == State::Online;
-        counts.0 += u32::from(online);
+        let state = health::of_connection(&dataplane, insight_of(catalog, &resource).as_ref(), Timestamp::now()).state;
+        counts.0 += u32::from(matches!(state, State::Online | State::Behind));
     }
     services
 }

@@ -70,6 +70,10 @@ reasons! {
     ConfigRefused: Warning,
     /// Parts of a proxy's configuration were left out, such as an outbound to a service that does not exist.
     ConfigIncomplete: Warning,
+    /// A connected proxy has not run its newest configuration for ten seconds.
+    ProxyBehind: Warning,
+    /// A proxy that was behind runs its newest configuration again.
+    ProxyCaughtUp: Normal,
     /// An application's first call to a service failed, because the zone control plane did not send the on-demand configuration for that
     /// service to the proxy in time.
     FirstCallFailed: Warning,

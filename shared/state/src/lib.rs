@@ -24,6 +24,7 @@ pub mod catalog;
 pub mod change;
 pub mod events;
 pub mod history;
+pub mod in_effect;
 pub mod observed;
 pub mod origin;
 pub mod past;

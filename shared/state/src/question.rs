@@ -1,16 +1,18 @@
 //! Diagnostic queries (`Question`s) about a running proxy, which only its Envoy or its zone control plane can answer. Also defines the
 //! trait that answers them.
 //!
-//! A zone control plane asks the proxy, or computes the answer itself. A global control plane forwards the question to the zone. No
-//! question changes traffic. Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
+//! A zone control plane asks the proxy, or computes the answer itself. A global control plane forwards the question to the zone. Only
+//! [`HeldAction::Confirm`] changes traffic. Source of the paths: <https://www.envoyproxy.io/docs/envoy/latest/operations/admin>.
 
 use std::{fmt, future::Future, pin::Pin, str::FromStr, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ursa_model::{Labels, Resource, ResourceKey};
+use ursa_model::{Kind, Labels, Resource, ResourceKey};
 use ursa_traffic::{Query, Window, picture::Missing};
+
+use crate::GlobalRevision;
 
 /// Maximum size of an answer, in bytes. The configuration of an Envoy with 1,000 clusters and their endpoints takes about a third of this.
 pub const MAX_ANSWER: usize = 32 * 1024 * 1024;
@@ -52,6 +54,35 @@ pub enum Question {
     Plan { changes: Vec<Planned> },
     /// The zone's CAs in a mesh, as JSON: a `ZoneAuthorities`.
     Authorities { mesh: String },
+    /// Which connected proxies do not run a change yet, as JSON: a [`crate::in_effect::ZoneProxies`]. The zone first waits for them, for
+    /// at most `wait_ms` milliseconds and at most [`crate::in_effect::MAX_WAIT`].
+    InEffect {
+        /// A revision of the global control plane that the zone has stored, or a revision of the zone's own store. The history id tells
+        /// which. `None` asks about all changes so far.
+        change: Option<GlobalRevision>,
+        wait_ms: u64,
+    },
+    /// The results of the zone's own health checks in one mesh or in all, as JSON: a `ZoneChecks` of `ursa-diagnosis`.
+    Checks { mesh: Option<String> },
+    /// The resources that the zone holds although the global control plane lacks them, as JSON: a `HeldResources` of `ursa-api`.
+    Held {
+        /// The zones to ask. If the list is empty, all zones are asked.
+        zones: Vec<String>,
+        action: HeldAction,
+    },
+}
+
+/// What a zone does with the resources that it holds although the global control plane lacks them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum HeldAction {
+    List,
+    /// List the resources with their labels and specs.
+    Export,
+    /// Delete the resources of one kind, or of all kinds.
+    Confirm(Option<Kind>),
+    /// Keep the resources after their grace period.
+    Keep,
 }
 
 /// The content that a resource would have after a planned change.
@@ -73,6 +104,14 @@ pub struct EnvoyRequest {
 }
 
 impl Question {
+    /// Whether the question is about a whole zone, and [`Respondent::survey`] answers it.
+    pub fn is_survey(&self) -> bool {
+        matches!(
+            self,
+            Self::Plan { .. } | Self::Authorities { .. } | Self::InEffect { .. } | Self::Checks { .. } | Self::Held { .. }
+        )
+    }
+
     /// The request that asks Envoy this question. `None` if the control plane answers it itself.
     pub fn to_envoy(&self) -> Option<EnvoyRequest> {
         let (method, path) = match self {
@@ -101,7 +140,8 @@ impl Question {
                 logger: Some(logger),
                 level,
             } => ("POST", format!("/logging?{logger}={level}")),
-            Self::Config { .. } | Self::Destinations | Self::Traffic(_) | Self::Plan { .. } | Self::Authorities { .. } => return None,
+            Self::Config { .. } | Self::Destinations | Self::Traffic(_) => return None,
+            Self::Plan { .. } | Self::Authorities { .. } | Self::InEffect { .. } | Self::Checks { .. } | Self::Held { .. } => return None,
         };
         Some(EnvoyRequest {
             method: method.to_owned(),
@@ -113,7 +153,12 @@ impl Question {
     pub fn wants_json(&self) -> bool {
         match self {
             Self::ConfigDump { .. } | Self::Certificates | Self::Config { .. } | Self::Traffic(_) => true,
-            Self::Destinations | Self::Plan { .. } | Self::Authorities { .. } => true,
+            Self::Destinations
+            | Self::Plan { .. }
+            | Self::Authorities { .. }
+            | Self::InEffect { .. }
+            | Self::Checks { .. }
+            | Self::Held { .. } => true,
             Self::Stats { json, .. } | Self::Clusters { json } => *json,
             Self::LogLevels | Self::SetLogLevel { .. } => false,
         }

@@ -10,15 +10,17 @@ use ursa_state::events::{Event, Reason, Report, Severity, Subject};
 /// Maximum number of reports in one request.
 pub const MAX_REPORTS: usize = 100;
 
-/// The event reasons that zones report to the global. All are warnings, except `CallsWell` and `ObjectCorrected`, which clear an earlier
+/// The event reasons that zones report to the global. All are warnings, except those that clear an earlier
 /// warning. Events for a proxy that connects or rejects its configuration are not listed, because the global detects those itself.
-pub const REPORTED_REASONS: [Reason; 24] = [
+pub const REPORTED_REASONS: [Reason; 26] = [
     Reason::CaAging,
     Reason::CertificateExpiring,
     Reason::ProxyDisconnected,
     Reason::ProxyLost,
     Reason::ProxyRefused,
     Reason::ConfigIncomplete,
+    Reason::ProxyBehind,
+    Reason::ProxyCaughtUp,
     Reason::FirstCallFailed,
     Reason::AddressesScanned,
     Reason::CertificateNotIssued,
@@ -41,7 +43,7 @@ pub const REPORTED_REASONS: [Reason; 24] = [
 
 /// The severity that an event must have for a zone to report it.
 fn severity(reason: Reason) -> Severity {
-    if matches!(reason, Reason::CallsWell | Reason::ObjectCorrected) {
+    if matches!(reason, Reason::CallsWell | Reason::ObjectCorrected | Reason::ProxyCaughtUp) {
         Severity::Normal
     } else {
         Severity::Warning

@@ -46,6 +46,7 @@ use crate::{
     inspection::Inspection,
     metrics::XdsMetrics,
     monitoring,
+    proxy_metrics::ProxyRevisions,
     quotas::RateLimiter,
     reconcile::Reconciler,
     scale_from_zero::{Holds, Starter},
@@ -163,6 +164,9 @@ async fn serve(
     };
     prober.metrics.register(&mut host.registry.lock());
     host.registry.lock().register_collector(Box::new(CaExpiry(world_views.clone())));
+    host.registry
+        .lock()
+        .register_collector(Box::new(ProxyRevisions(connections.clone())));
     let global = if config.is_federated() {
         Some(client(host, &zone, config)?)
     } else {
@@ -210,7 +214,7 @@ async fn serve(
     });
 
     if let Some(client) = &global {
-        client.answer_questions(inspection);
+        client.answer_questions(host.answers_for_global(&zone, inspection));
         host.tell_global(&zone, client.events());
     }
     let quotas = global.as_ref().map(|client| Arc::new(client.quotas()) as Arc<dyn Quotas>);
@@ -261,8 +265,9 @@ fn count_traffic(host: &Host, zone: &ZoneName, settings: &Settings, worlds: watc
         host.tasks.spawn("traffic-otlp", OnExit::Shutdown, |cancel| exporter.run(cancel));
     }
     let (watching, saving, events) = (traffic.clone(), traffic.clone(), host.events.clone());
+    let views = host.plane.store.subscribe();
     host.tasks
-        .spawn("traffic", OnExit::Shutdown, |cancel| watching.run(worlds, events, cancel));
+        .spawn("traffic", OnExit::Shutdown, |cancel| watching.run(worlds, views, events, cancel));
     host.tasks.spawn("traffic-history", OnExit::Shutdown, |cancel| saving.save(cancel));
     Ok(traffic)
 }

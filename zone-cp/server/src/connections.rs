@@ -41,6 +41,7 @@ mod contests;
 mod interests;
 mod program;
 mod reached;
+pub(crate) mod running;
 mod stale;
 
 use admin_listener::AdminListener;
@@ -95,9 +96,10 @@ impl StreamState {
     fn concern(&self, revision: u64, stale: Stale) {
         self.reached.send_if_modified(|reached| {
             reached.concern(revision);
+            // Mark while `reached` is locked, because `Registration::runs` reads the mark under the same lock.
+            self.mark(stale);
             false
         });
-        self.mark(stale);
     }
 
     /// Marks part of the proxy's configuration for a rebuild, and wakes the task that serves the proxy's xDS stream.
@@ -155,6 +157,8 @@ struct Inner {
     /// The zone revision and global revision of the last published `World` snapshot. All streams that the snapshot affects have been
     /// notified.
     published: watch::Sender<(u64, Option<GlobalRevision>)>,
+    /// The newest zone revision from which the reconciler has nothing left to derive.
+    derived: watch::Sender<u64>,
     /// The xDS streams that were notified of a change under the current global revision. They are woken again when the next global revision
     /// is recorded.
     told: Mutex<Streams>,

@@ -22,6 +22,7 @@ pub mod key_sets;
 pub mod leases;
 pub mod metrics;
 pub mod monitoring;
+pub mod proxy_metrics;
 pub mod quotas;
 pub mod reconcile;
 pub mod resolve;

@@ -154,6 +154,9 @@ impl Reconciler {
                 let calls = self.connections.take_calls();
                 ops.extend(called::ops(&world, &calls, day(Timestamp::now()), checks_all));
                 self.tell_new(problems, &mut known_problems);
+                if ops.is_empty() {
+                    self.connections.derived(world.zone_revision);
+                }
                 let failed = !ops.is_empty() && !self.store_derived(ops).await;
                 if failed {
                     self.connections.return_calls(calls);

@@ -18,6 +18,13 @@ impl Refusals {
         others.is_some() && self.0.insert((kind, name.to_owned(), version.clone()))
     }
 
+    /// Whether the client has rejected a resource of `newest`, and gets a fallback in its place.
+    pub(super) fn replaces_any(&self, newest: &ProxySnapshot) -> bool {
+        let is_newest =
+            |(kind, name, version): &(XdsType, String, Arc<str>)| newest.of(*kind).get(name).is_some_and(|r| r.version == *version);
+        self.0.iter().any(is_newest)
+    }
+
     /// Returns the snapshot with fallbacks in place of the rejected resources.
     pub(super) fn served(&mut self, newest: &Arc<ProxySnapshot>) -> Arc<ProxySnapshot> {
         self.0

@@ -22,6 +22,7 @@ use std::{collections::BTreeMap, mem, sync::Arc};
 use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_state::GlobalRevision;
 
+pub use self::pending::Pending;
 use self::state::{InFlight, TypeState};
 use super::{
     fallbacks::Refusals,
@@ -29,6 +30,7 @@ use super::{
 };
 use crate::snapshot::{Name, ProxySnapshot, XdsType};
 
+mod pending;
 mod state;
 
 /// Maximum number of subscribed names per type. It limits the memory that a broken client can use.
@@ -96,6 +98,8 @@ pub struct Machine {
     settled: Option<(u64, Option<GlobalRevision>)>,
     /// Whether the client accepted the snapshot. `None` while a response is unsent or unanswered.
     standing: Option<Standing>,
+    /// Number of snapshots whose resources differed from those of the snapshot before.
+    changes: u64,
 }
 
 /// Whether the client accepted all of the newest snapshot.
@@ -154,6 +158,7 @@ impl Machine {
                 let snapshot = self.refusals.served(&newest);
                 self.newest = Some(newest);
                 let before = self.snapshot.replace(snapshot.clone());
+                let mut differs = false;
                 for (kind, state) in &mut self.types {
                     if before
                         .as_ref()
@@ -161,12 +166,13 @@ impl Machine {
                     {
                         continue;
                     }
-                    state.has_all = false;
+                    (differs, state.has_all) = (true, false);
                     // A changed listener may have freed the socket that another one needs.
                     if *kind == XdsType::Listener {
                         state.retry();
                     }
                 }
+                self.changes += u64::from(differs);
             }
             Event::Retry => self.retry(),
             Event::Request(request) => {
@@ -305,16 +311,20 @@ impl Machine {
     }
 
     /// Whether the client has accepted the snapshot's clusters and endpoints, so that listeners and routes may refer to them. The endpoints
-    /// of a rejected cluster are ignored: the client never requests them, so waiting for them would block the listeners forever.
+    /// of a rejected cluster are ignored: the client never requests them, so waiting for them would block the listeners forever. The
+    /// same holds for a patched cluster, which may be gone or may no longer use EDS.
     fn foundations_in_place(&self, snapshot: &ProxySnapshot) -> bool {
         let (clusters, endpoints) = (&self.types[&XdsType::Cluster], &self.types[&XdsType::Endpoint]);
         let refused = |name: &Name| {
             let newest = snapshot.of(XdsType::Cluster).get(name).map(|r| &r.version);
             newest.is_some() && clusters.refused.get(name) == newest
         };
+        let is_patched = |name: &Name| snapshot.fallbacks.contains_key(&(XdsType::Cluster, name.to_string()));
         self.is_settled(XdsType::Cluster, snapshot)
             && self.is_settled(XdsType::Endpoint, snapshot)
-            && endpoints.untold(snapshot.of(XdsType::Endpoint)).all(refused)
+            && endpoints
+                .untold(snapshot.of(XdsType::Endpoint))
+                .all(|name| refused(name) || is_patched(name))
     }
 
     /// Whether the snapshot's listeners and routes are in place, so that old clusters can be

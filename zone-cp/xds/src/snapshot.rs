@@ -65,6 +65,17 @@ impl XdsType {
         }
     }
 
+    /// Returns the type's name in messages, such as `clusters`.
+    pub fn plural(self) -> &'static str {
+        match self {
+            Self::Secret => "secrets",
+            Self::Cluster => "clusters",
+            Self::Endpoint => "endpoints",
+            Self::Listener => "listeners",
+            Self::Route => "routes",
+        }
+    }
+
     /// Whether the client subscribes to all resources of this type (a wildcard) instead of by name.
     pub fn is_wildcard(self) -> bool {
         matches!(self, Self::Cluster | Self::Listener)
@@ -99,7 +110,8 @@ pub struct ProxySnapshot {
     /// The newest global revision that the snapshot includes.
     pub global: Option<GlobalRevision>,
     pub resources: BTreeMap<XdsType, Resources>,
-    /// Replacements for resources that an Envoy might reject.
+    /// Replacements for resources that an Envoy might reject. Every cluster that a MeshProxyPatch adds, changes or removes has an entry,
+    /// which may be empty.
     pub fallbacks: Fallbacks,
     /// The DNS records for the sidecar's resolver. It is `None` if the application's connections are not redirected.
     pub names: Option<Arc<Records>>,

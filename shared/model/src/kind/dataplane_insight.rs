@@ -1,7 +1,7 @@
 //! DataplaneInsight: the state of a proxy's connection to its zone control plane. Source: Kuma, `api/mesh/v1alpha1/dataplane_insight.proto`. 64-bit integers
 //! are strings, as in protobuf's JSON mapping.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -20,6 +20,50 @@ pub struct DataplaneInsight {
     pub metadata: Option<Value>,
     #[serde(rename = "openTelemetry", default, skip_serializing_if = "Option::is_none")]
     pub open_telemetry: Option<Value>,
+    /// Set while the connected proxy has not run its newest configuration for longer than [`BEHIND_AFTER`].
+    #[serde(rename = "ursaBehind", default, skip_serializing_if = "Option::is_none")]
+    pub behind: Option<Behind>,
+}
+
+/// How long a proxy may lack its newest configuration before its zone reports it as behind.
+pub const BEHIND_AFTER: Duration = Duration::from_secs(10);
+
+/// Since when and why a proxy does not run its newest configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Behind {
+    /// When the oldest change that the proxy lacks was due, in RFC 3339.
+    pub since: String,
+    pub cause: LagCause,
+    /// The cause as a sentence about the proxy, such as `its Envoy has not answered`.
+    pub message: String,
+}
+
+/// Why a proxy does not run its newest configuration.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum LagCause {
+    /// Envoy has rejected a part of the configuration.
+    Refused,
+    /// The control plane has not sent a part of the configuration, because Envoy has not asked for it or for what it depends on.
+    HeldBack,
+    /// Envoy has neither accepted nor rejected what it was sent. A cause that only a later version knows is read as this one.
+    #[default]
+    #[serde(other)]
+    NoAnswer,
+}
+
+impl LagCause {
+    pub const ALL: [Self; 3] = [Self::Refused, Self::HeldBack, Self::NoAnswer];
+
+    /// Returns the cause in words, for events and tables.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Refused => "refused",
+            Self::HeldBack => "held back",
+            Self::NoAnswer => "no answer",
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -166,7 +166,7 @@ async fn reply(session: &Session<'_>, asked: Asked) -> (String, Outcome) {
             let window = window.map_err(|missing| missing.reason)?;
             return serde_json::to_vec(&window).map(Bytes::from).map_err(|why| why.to_string());
         }
-        if matches!(question, Question::Plan { .. } | Question::Authorities { .. }) {
+        if question.is_survey() {
             let (_, answer) = respondent.survey(question).await.pop().ok_or("the zone has no answer")?;
             return answer.map_err(|why| why.to_string());
         }

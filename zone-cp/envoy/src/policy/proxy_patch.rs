@@ -97,6 +97,9 @@ pub(crate) fn apply(plan: &Plan, resources: &mut ByType) -> (Fallbacks, Vec<Stri
                 .map(|(index, why)| format!("modification {index} of MeshProxyPatch does not change {}: {why}", original.name)),
         );
         let others = original.instead(&about, &made.by);
+        if original.kind == XdsType::Cluster && (original.added.is_some() || !made.by.is_empty()) {
+            fallbacks.insert((original.kind, original.name.clone()), Vec::new());
+        }
         let of_kind = resources.entry(original.kind).or_default();
         match made.resource {
             Some(resource) => {

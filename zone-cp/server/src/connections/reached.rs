@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use super::running::Running;
+
 /// The progress of one Envoy.
 #[derive(Debug)]
 pub(super) struct Reached {
@@ -10,6 +12,7 @@ pub(super) struct Reached {
     pub(super) due: Option<(u64, u64)>,
     /// Envoy's reason for rejecting part of its configuration.
     pub(super) refusing: Option<Arc<str>>,
+    pub(super) running: Running,
 }
 
 impl Default for Reached {
@@ -17,6 +20,7 @@ impl Default for Reached {
         Self {
             due: Some((0, 0)),
             refusing: None,
+            running: Running::default(),
         }
     }
 }
@@ -25,6 +29,7 @@ impl Reached {
     pub(super) fn concern(&mut self, revision: u64) {
         let oldest = self.due.map_or(revision, |(oldest, _)| oldest);
         self.due = Some((oldest, revision));
+        self.running.is_stale = true;
     }
 
     /// Records that Envoy has acknowledged or rejected everything up to a revision.

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use ursa_model::{
     Json, Kind, Labels, ResourceKey, Timestamp, ZoneName,
-    kind::dataplane_insight::{DataplaneInsight, DpVersion, Mtls, Subscription, XdsStats},
+    kind::dataplane_insight::{Behind, DataplaneInsight, DpVersion, Mtls, Subscription, XdsStats},
     labels::{ENV, K8S_NAMESPACE, Site, computed},
 };
 use ursa_runtime::heartbeat;
@@ -117,6 +117,7 @@ impl Insights {
                 open.disconnect_time = Some(now.rfc3339());
             }
             entry.counts.clear();
+            entry.insight.behind = None;
             entry.metadata = to_raw_value(metadata).ok();
             entry.insight.subscriptions.push(Subscription {
                 id: subscription.to_owned(),
@@ -136,6 +137,9 @@ impl Insights {
         self.write(proxy, |entry, now| {
             for s in entry.insight.subscriptions.iter_mut().filter(|s| s.id == subscription) {
                 s.disconnect_time = Some(now.rfc3339());
+            }
+            if !entry.insight.is_online() {
+                entry.insight.behind = None;
             }
         });
         self.inner.lock().left.insert(proxy.clone());
@@ -159,6 +163,11 @@ impl Insights {
                 supported_backends: trusts,
             });
         });
+    }
+
+    /// Records that a proxy is behind, or with `None` that it has caught up.
+    pub fn behind(&self, proxy: &ProxyId, behind: Option<Behind>) {
+        self.write(proxy, |entry, _| entry.insight.behind = behind);
     }
 
     /// Records the CAs that a proxy trusts.

@@ -31,14 +31,10 @@ pub(super) fn in_words(kind: XdsType, names: &[String], message: &str) -> String
     if names.len() > MAX_NAMES_SHOWN {
         named += ", ...";
     }
-    let what = match kind {
-        XdsType::Cluster => "clusters",
-        XdsType::Endpoint => "endpoints",
-        XdsType::Listener => "listeners",
-        XdsType::Route => "routes",
-        XdsType::Secret => return format!("its Envoy refused certificates or trust ({named}): the log of this control plane says why"),
-    };
-    format!("its Envoy refused {what} ({named}): {message}")
+    match kind {
+        XdsType::Secret => format!("its Envoy refused certificates or trust ({named}): the log of this control plane says why"),
+        _ => format!("its Envoy refused {} ({named}): {message}", kind.plural()),
+    }
 }
 
 /// Tracks which xDS responses one stream's Envoy has accepted, has rejected, or has not replied to yet.

@@ -2,7 +2,7 @@
 //! plane. A [`Question`] is answered either by the proxy's Envoy or from the configuration that
 //! this control plane builds. Secrets are removed from the answers.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -32,6 +32,7 @@ use crate::{
 
 mod authorities;
 mod config;
+pub(crate) mod in_effect;
 mod plan;
 mod redact;
 
@@ -47,6 +48,9 @@ pub struct Inspection {
     traffic: Traffic,
     generator: Arc<dyn Generator>,
     places: Arc<Semaphore>,
+    /// Permits for questions that wait for proxies. Further ones are answered at once, so that they cannot fill the stream on which the
+    /// global control plane sends all its questions.
+    waiters: Arc<Semaphore>,
     /// The CA for the listeners that expose Envoy's admin interface. It is created at the first admin request to a proxy that runs an
     /// unmodified `kuma-dp`.
     authority: Arc<Mutex<Option<Authority>>>,
@@ -69,6 +73,7 @@ impl Inspection {
             traffic,
             generator,
             places: Arc::new(Semaphore::new(MAX_QUESTIONS)),
+            waiters: Arc::new(Semaphore::new(MAX_QUESTIONS / 2)),
             authority: Arc::default(),
         }
     }
@@ -131,6 +136,11 @@ impl Inspection {
         let view = self.views.borrow().clone();
         let json = match question {
             Question::Authorities { mesh } => serde_json::to_vec(&authorities::answer(&world, &view, &self.connections, &mesh).await),
+            Question::InEffect { change, wait_ms } => {
+                let place = self.waiters.try_acquire();
+                let wait = Duration::from_millis(if place.is_ok() { wait_ms } else { 0 });
+                serde_json::to_vec(&in_effect::answer(&world, &view, &self.connections, change, wait).await)
+            }
             Question::Plan { changes } => {
                 let (place, generator) = (
                     self.places.clone().try_acquire_owned().map_err(|_| NoAnswer::Busy)?,
@@ -194,7 +204,7 @@ impl Respondent for Inspection {
     fn traffic(&self, query: Query) -> question::Traffic {
         // Clone the snapshot first. Holding the channel's borrow in the expression below would block the publishing of the next snapshot.
         let world = self.worlds.borrow().clone();
-        let traffic = self.traffic.clone();
-        Box::pin(async move { vec![traffic.answer(&world, &query).await] })
+        let (traffic, connected) = (self.traffic.clone(), self.connections.now());
+        Box::pin(async move { vec![traffic.answer(&world, &connected, &query).await] })
     }
 }

@@ -129,6 +129,11 @@ impl TypeState {
         self.has_all && !self.owes_answer && self.ahead.is_empty() && self.again_with.is_empty() && self.suspects.is_empty()
     }
 
+    /// Whether a response awaits its ACK, and nothing is left to send after it.
+    pub(super) fn is_idle_after_answer(&self, available: &Resources) -> bool {
+        self.in_flight.is_some() && self.again_with.is_empty() && self.lacking(available).next().is_none()
+    }
+
     /// Returns the next resources to send as one batch, which is built once for all proxies that need it. The batch holds either all
     /// changed shared resources, or the endpoints of all changed shared clusters. Returns an empty batch if this client cannot use the
     /// whole batch. The caller then checks each resource separately.

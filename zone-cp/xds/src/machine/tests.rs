@@ -115,3 +115,45 @@ fn endpoints_that_only_one_client_has_follow_their_cluster_too() {
         [XdsType::Cluster, XdsType::Endpoint, XdsType::Cluster, XdsType::Endpoint].map(|kind| (kind, 100))
     );
 }
+
+/// Returns the only response that an event causes.
+fn response(machine: &mut Machine, event: Event) -> Box<Response> {
+    let responses = machine.handle(event).into_iter().filter_map(|action| match action {
+        Action::Send { response, .. } => Some(response),
+        _ => None,
+    });
+    let [only] = <[_; 1]>::try_from(Vec::from_iter(responses)).unwrap();
+    only
+}
+
+#[test]
+fn a_client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
+    let mut machine = Machine::new();
+    assert_eq!(machine.pending(), Some(Pending::Snapshot));
+    machine.handle(Event::Snapshot(snapshot(["1"; 5])));
+    accept(&mut machine, ask(XdsType::Cluster, 0));
+    assert_eq!(machine.pending(), Some(Pending::Subscription(XdsType::Listener)));
+    machine.handle(ask(XdsType::Listener, 0));
+    assert!(matches!(machine.pending(), Some(Pending::Endpoints(_))));
+    accept(&mut machine, ask(XdsType::Endpoint, 100));
+    assert_eq!(machine.pending(), None);
+
+    let routes = response(&mut machine, ask(XdsType::Route, 101));
+    assert_eq!(machine.pending(), Some(Pending::Answer(XdsType::Route)));
+    machine.handle(answer(XdsType::Route, &routes));
+    assert_eq!(machine.pending(), Some(Pending::Routes("100".into())));
+    machine.handle(Event::Request(DeltaDiscoveryRequest {
+        type_url: XdsType::Route.type_url().into(),
+        resource_names_unsubscribe: vec!["100".to_owned()],
+        ..DeltaDiscoveryRequest::default()
+    }));
+    assert_eq!(machine.pending(), None);
+
+    machine.handle(Event::Snapshot(snapshot(["1"; 5])));
+    assert_eq!((machine.changes(), machine.pending()), (1, None), "nothing has changed");
+    let endpoints = response(&mut machine, Event::Snapshot(snapshot(["1", "1", "2", "1", "1"])));
+    assert!(machine.changes() == 2 && machine.awaits_only_endpoints());
+    machine.handle(Event::Snapshot(snapshot(["1", "1", "3", "2", "1"])));
+    response(&mut machine, answer(XdsType::Endpoint, &endpoints));
+    assert!(!machine.awaits_only_endpoints(), "the listeners are still due");
+}

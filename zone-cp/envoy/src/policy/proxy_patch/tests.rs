@@ -154,3 +154,16 @@ fn what_is_removed_is_gone() {
     let (resources, ..) = apply_to(&plan);
     assert!(resources[&XdsType::Listener].is_empty());
 }
+
+#[test]
+fn a_cluster_that_may_no_longer_ask_for_endpoints_is_marked() {
+    let replace = json!({"operation": "Add", "value": format!("{{name: {NAME}, type: STRICT_DNS}}")});
+    for change in [
+        replace,
+        json!({"operation": "Remove"}),
+        json!({"operation": "Patch", "value": "type: STRICT_DNS"}),
+    ] {
+        let (_, fallbacks, _) = apply_to(&plan(json!([{"cluster": change}])));
+        assert!(fallbacks.contains_key(&(XdsType::Cluster, NAME.to_owned())), "{change}");
+    }
+}

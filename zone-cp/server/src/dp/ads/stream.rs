@@ -9,6 +9,7 @@ use tonic::Status;
 use tracing::{info, warn};
 use ursa_model::{Timestamp, kri::Kri};
 use ursa_proto::discovery::{ControlPlane, DeltaDiscoveryRequest};
+use ursa_runtime::lease;
 use ursa_state::events::Reason;
 use ursa_traffic::cause::Revision;
 use ursa_zone_world::{
@@ -24,6 +25,7 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsType},
 };
 
+use self::lag::LagTracker;
 use super::{AdsServer, Left, OnDemand};
 use crate::{
     connections::{Registration, Stale},
@@ -35,6 +37,7 @@ use crate::{
 };
 
 mod first_calls;
+mod lag;
 
 /// Maximum number of configuration warnings in one report.
 const MAX_LEFT_OUT_SHOWN: usize = 10;
@@ -62,6 +65,7 @@ pub(super) struct StreamTask<'a> {
     /// The configuration warnings that were last reported.
     left_out: Vec<String>,
     progress: Progress,
+    lag: LagTracker,
 }
 
 /// The most recently built configuration.
@@ -101,6 +105,7 @@ impl<'a> StreamTask<'a> {
             trusts: Vec::new(),
             left_out: Vec::new(),
             progress: Progress::default(),
+            lag: LagTracker::default(),
         }
     }
 
@@ -113,6 +118,7 @@ impl<'a> StreamTask<'a> {
         info!("proxy connected");
         self.request(first).await?;
         loop {
+            let behind = self.lag.deadline();
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => return Err(Status::unavailable("the zone control plane is stopping")),
@@ -139,6 +145,7 @@ impl<'a> StreamTask<'a> {
                         return Ok(Left::Lost);
                     }
                 },
+                () = lease::passed(behind.as_ref()) => self.publish_lag(),
             }
         }
     }
@@ -182,7 +189,10 @@ impl<'a> StreamTask<'a> {
             return Ok(());
         }
         // If the mesh is deleted, the proxy keeps its current configuration.
-        let Some(mesh) = world.mesh(&self.proxy.mesh) else { return Ok(()) };
+        let Some(mesh) = world.mesh(&self.proxy.mesh) else {
+            self.publish_lag();
+            return Ok(());
+        };
         // `world` may be newer than the snapshot that marked the endpoints as stale, so other things may have changed too. In that case,
         // rebuild the whole configuration.
         let is_marked = (world.zone_revision, world.global) == (revision, global);
@@ -202,6 +212,8 @@ impl<'a> StreamTask<'a> {
         self.server.metrics.built();
         self.stage("built", snapshot.global);
         let snapshot = Arc::new(snapshot);
+        let last_built = self.built.as_ref().map(|old| (old.snapshot.zone_revision, old.snapshot.global));
+        self.lag.before_build = last_built.map(|last_built| current_until.unwrap_or(last_built));
         let change = self.built.as_ref().and_then(|old| match only_endpoints {
             // Only endpoints changed. Keep the earlier change as the cause of this build, because Envoy may not have received all of that
             // change yet.
@@ -290,6 +302,7 @@ impl<'a> StreamTask<'a> {
 
     /// Records in the connection registry which revision Envoy has accepted or rejected, and which listeners it has.
     fn publish_progress(&mut self) {
+        self.publish_lag();
         let Some(built) = &self.built else { return };
         if !self.progress.unanswered.is_empty() {
             return;
@@ -381,6 +394,13 @@ impl<'a> StreamTask<'a> {
                         });
                     }
                     self.progress.unanswered.insert(kind);
+                    if kind == XdsType::Endpoint {
+                        let built = self
+                            .built
+                            .as_ref()
+                            .map(|built| (built.snapshot.zone_revision, built.snapshot.global));
+                        self.lag.endpoints_sent(&self.machine, built);
+                    }
                     metrics.sent(kind, unchanged);
                     insights.count(self.proxy, kind, Count::Sent);
                     self.stage("pushed", global);
@@ -394,6 +414,9 @@ impl<'a> StreamTask<'a> {
                 Action::Report(Report::Acked(kind)) => {
                     self.progress.unanswered.remove(&kind);
                     self.progress.accepted.insert(kind);
+                    if kind == XdsType::Endpoint {
+                        self.lag.endpoints_accepted();
+                    }
                     metrics.acked(kind);
                     insights.count(self.proxy, kind, Count::Acked);
                 }
@@ -404,12 +427,14 @@ impl<'a> StreamTask<'a> {
                     insights.count(self.proxy, kind, Count::Nacked);
                     let has_other = |name: &String| {
                         let snapshot = self.built.as_ref().map(|built| &built.snapshot);
-                        snapshot.is_some_and(|snapshot| snapshot.fallbacks.contains_key(&(kind, name.clone())))
+                        let others = snapshot.and_then(|snapshot| snapshot.fallbacks.get(&(kind, name.clone())));
+                        others.is_some_and(|others| !others.is_empty())
                     };
                     let mut refusal = in_words(kind, &names, &message);
                     if names.len() == 1 && names.iter().all(has_other) {
                         refusal += "; it is sent again without what a MeshProxyPatch or MeshAccessLog added";
                     }
+                    self.lag.refusal = Some(refusal.as_str().into());
                     self.server.record_event(self.proxy, Reason::ConfigRefused, refusal);
                     warn!(type_url = kind.type_url(), ?names, %message, "proxy refused configuration and keeps the previous one; valid resources are sent again, a refused one when it changes, and a listener whose port is in use after a delay");
                 }
