@@ -1,13 +1,14 @@
-//! Waits until a change has reached the zones, and shows the progress. It long-polls the control plane.
+//! Waits until the zones have a change and their proxies run it, and shows the progress. It long-polls the control plane.
 use std::time::Duration;
 
 use ursa_api::applied::{Applied, ZoneState};
-use ursa_ctl_client::client::{Answer, Client};
+use ursa_api::in_effect::InEffect;
+use ursa_ctl_client::client::{Answer, Client, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_runtime::lease::Deadline;
 
 use crate::kinds::part;
-use crate::terminal::{Progress, note};
+use crate::terminal::{Progress, line, note};
 
 /// Duration of one long poll. The progress line is updated after each poll.
 const STEP: Duration = Duration::from_secs(2);
@@ -15,14 +16,16 @@ const STEP: Duration = Duration::from_secs(2);
 /// What can be waited for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Until {
+    /// Every connected proxy that the change affects runs it
+    Proxies,
     /// Every connected zone has stored the change
     Zones,
 }
 
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct Wait {
-    /// Wait until the change has reached the zones
-    #[arg(long, value_name = "WHERE", num_args = 0..=1, default_missing_value = "zones")]
+    /// Wait until the proxies run the change, or only until the zones have it
+    #[arg(long, value_name = "WHERE", num_args = 0..=1, default_missing_value = "proxies")]
     pub wait: Option<Until>,
     /// Maximum time to wait, such as 30s or 5m
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = duration)]
@@ -42,40 +45,97 @@ pub(crate) fn duration(text: &str) -> std::result::Result<Duration, String> {
 }
 
 impl Wait {
-    /// With `--wait`, waits until the zones have the revision of `change`.
+    /// With `--wait`, waits for the revision that `change` has made.
     pub(crate) fn after(&self, client: &mut Client, change: &Answer) -> Result<()> {
-        let Some(Until::Zones) = self.wait else { return Ok(()) };
-        let deadline = Deadline::after(self.timeout);
-        let mut progress = Progress::default();
-        loop {
-            let step = deadline.remaining().min(STEP).as_millis().max(1);
-            let path = format!(
-                "/zones/_applied?revision={}&history={}&wait={step}ms",
-                change.revision,
-                part(&change.history)
-            );
-            let Applied { zones, .. } = client
-                .read_as(&path)
-                .map_err(|error| error.about("the change is made, but its delivery to the zones cannot be checked"))?;
-            let zones = &zones;
-            let behind = names(zones, ZoneState::is_pending);
-            if behind.is_empty() {
-                drop(progress);
-                told(zones, change.revision);
-                return Ok(());
-            }
-            if deadline.has_passed() {
-                drop(progress);
-                let message = format!(
-                    "revision {} is not in {} yet; delivery continues in the background",
-                    change.revision,
-                    behind.join(", ")
-                );
-                return Err(Error::new(Exit::Late, message));
-            }
-            progress.show(&format!("revision {}: waiting for {}", change.revision, behind.join(", ")));
+        self.for_revision(client, &format!("revision={}&history={}&", change.revision, part(&change.history)))
+    }
+
+    /// With `--wait`, waits for the writes of a command. `last` is the answer to the last of its `count` writes. Unless there is exactly
+    /// one, it waits for all changes so far: a command that is repeated after a timeout writes nothing, and must not succeed for that.
+    pub(crate) fn after_writes(&self, client: &mut Client, count: usize, last: &Answer) -> Result<()> {
+        match count {
+            1 => self.after(client, last),
+            _ => self.for_revision(client, ""),
         }
     }
+
+    /// Waits for the revision that the query parameters in `revision` name, or for the newest.
+    fn for_revision(&self, client: &mut Client, revision: &str) -> Result<()> {
+        let Some(until) = self.wait else { return Ok(()) };
+        let deadline = Deadline::after(self.timeout);
+        let has_zones = for_zones(client, revision, deadline)?;
+        if until == Until::Zones {
+            let message = "the change is made, but this control plane has no zones to wait for: leave out `zones` after --wait";
+            return has_zones.then_some(()).ok_or_else(|| Error::new(Exit::NotFound, message));
+        }
+        if for_proxies(client, revision, deadline)? {
+            return Ok(());
+        }
+        let message = "What the proxies run is not known: the control plane is Kuma, or of an earlier version";
+        match has_zones {
+            true => note(&format!("{message}.")),
+            false => return Err(Error::new(Exit::NotFound, format!("the change is made. {message}"))),
+        }
+        Ok(())
+    }
+}
+
+/// Long-polls a route once. Returns `None` if the control plane does not have the route.
+fn poll<T: serde::de::DeserializeOwned>(client: &mut Client, route: &str, revision: &str, deadline: Deadline) -> Result<Option<T>> {
+    let step = deadline.remaining().min(STEP).as_millis().max(1);
+    let answer = client.find(&format!("{route}?{revision}wait={step}ms"));
+    let answer = answer.and_then(|answer| answer.as_ref().map(typed).transpose());
+    answer.map_err(|error| error.about("the change is made, but its delivery cannot be checked"))
+}
+
+/// Waits until the connected zones have stored a revision. Returns `false` if the control plane is not Ursa's global control plane.
+fn for_zones(client: &mut Client, revision: &str, deadline: Deadline) -> Result<bool> {
+    let mut progress = Progress::default();
+    loop {
+        let Some(Applied { zones, revision, .. }) = poll(client, "/zones/_applied", revision, deadline)? else {
+            return Ok(false);
+        };
+        let behind = names(&zones, ZoneState::is_pending).join(", ");
+        if behind.is_empty() {
+            drop(progress);
+            told(&zones, revision);
+            return Ok(true);
+        }
+        if deadline.has_passed() {
+            let message = format!("revision {revision} is not in {behind} yet; delivery continues in the background");
+            return Err(Error::new(Exit::Late, message));
+        }
+        progress.show(&format!("revision {revision}: waiting for {behind}"));
+    }
+}
+
+/// Waits until the affected proxies run a revision. Returns `false` if the control plane does not know what proxies run.
+fn for_proxies(client: &mut Client, revision: &str, deadline: Deadline) -> Result<bool> {
+    let mut progress = Progress::default();
+    let answer = loop {
+        match poll::<InEffect>(client, "/_in-effect", revision, deadline)? {
+            None => return Ok(false),
+            Some(answer) if answer.is_pending() && !deadline.has_passed() => {
+                let first = answer.problems().into_iter().next().unwrap_or_default();
+                progress.show(&format!("{}; {first}", answer.summary()));
+            }
+            Some(answer) => break answer,
+        }
+    };
+    drop(progress);
+    note(&format!("{}.", answer.summary()));
+    for sentence in answer.problems().iter().chain(&answer.doubts()) {
+        note(&format!("  {}", line(sentence)));
+    }
+    let advice = match answer.is_pending() {
+        _ if !answer.is_late() => return Ok(true),
+        true => "delivery continues in the background, and `ursactl proxies` shows it",
+        false => "correct it, or undo it with `ursactl rollback`",
+    };
+    Err(Error::new(
+        Exit::Late,
+        format!("the change is stored, but not all proxies run it: {advice}"),
+    ))
 }
 
 fn names(zones: &[ZoneState], which: impl Fn(&ZoneState) -> bool) -> Vec<&str> {

@@ -4,8 +4,8 @@
 //! makes are rolled back before the next page runs. `ursactl apply --dry-run` must accept each resource in a `yaml` block.
 //!
 //! A line of the form `COMMAND # expect: TEXT` runs in a subshell, and fails unless the command prints the text. If a `curl` command
-//! depends on an earlier write, that write must use `--wait`. But `--wait` waits only until the zones have the change, and on a busy
-//! machine a proxy may get it later. Therefore a `curl` is retried until it prints the text. Other commands are not retried.
+//! depends on an earlier write, that write must use `--wait`. But `--wait` does not cover what zones tell each other after a change,
+//! such as the root of a new CA. Therefore a `curl` is retried until it prints the text. Other commands are not retried.
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -261,8 +261,9 @@ impl Apply {
         if shows_plan && changes.first_mesh().is_some() {
             show_plan(&mut client, &changes, self.waves.force)?;
         }
-        if last.revision > 0 && !is_dry {
-            self.wait.after(&mut client, &last)?;
+        if !is_dry && (last.revision > 0 || failed.is_empty()) {
+            let writes = if is_written { 1 } else { new.len() };
+            self.wait.after_writes(&mut client, writes, &last)?;
         }
         match failed.as_slice() {
             [] => Ok(()),

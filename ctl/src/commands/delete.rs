@@ -78,25 +78,21 @@ impl Delete {
             note("Nothing was deleted.");
             return Ok(());
         }
-        let mut last = Answer::default();
+        let (mut last, mut writes) = (Answer::default(), 0);
         for Target { kind, mesh, name } in &targets {
             let name = name.as_deref().unwrap_or_default();
             let title = safe(&kind.title(mesh, name));
             match client.call(Method::DELETE, &(kind.item(mesh, name) + self.waves.query()), None) {
                 Ok(answer) => {
                     warnings(&answer.body);
-                    last = answer;
+                    (last, writes) = (answer, writes + 1);
                     print_step(&format!("{title} deleted\n"))?;
                 }
                 Err(error) if error.exit() == Exit::NotFound && self.ignore_not_found => print_step(&format!("{title} is not there\n"))?,
                 Err(error) => return Err(error.about(title)),
             }
         }
-        if last.revision > 0 {
-            self.wait.after(&mut client, &last)
-        } else {
-            Ok(())
-        }
+        self.wait.after_writes(&mut client, writes, &last)
     }
 
     /// Asks for confirmation if the deletion also deletes other resources. Without a terminal, prints a warning and continues.

@@ -10,4 +10,5 @@ pub mod cluster;
 pub mod deletions;
 pub mod events;
 pub mod history;
+pub mod in_effect;
 pub mod owned;

@@ -29,6 +29,7 @@ mod auth;
 mod body;
 mod call;
 mod check;
+mod checks;
 mod depth;
 mod envelope;
 mod error;
@@ -37,6 +38,7 @@ mod follow;
 mod gate;
 mod gateway_certificates;
 mod gui;
+mod in_effect;
 mod insight;
 mod kubernetes;
 pub mod oidc;
@@ -64,8 +66,10 @@ mod write;
 
 pub use auth::{Access, Caller, User};
 pub use call::{HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, STALE_HEADER};
+pub use checks::{PlaneSource, zone_checks};
 pub use error::Error;
 pub use gui::GuiFiles;
+pub use in_effect::IN_EFFECT_HEADER;
 pub use routes::{router, router_with};
 pub use wait::{APPLIED_HEADER, WAIT_HEADER};
 pub use warnings::StoredWarnings;
@@ -127,6 +131,8 @@ pub struct Api {
     pub provider: Option<oidc::Provider>,
     /// The files that are served at `/gui/`. Default: none.
     pub gui: GuiFiles,
+    /// The input of the checks of this control plane itself. With `None`, `GET /_health` checks only the mesh.
+    pub plane: Option<PlaneSource>,
 }
 
 /// How a machine that has enrolled reaches this control plane.
@@ -154,6 +160,7 @@ impl Api {
             events: Recorder::default(),
             provider: None,
             gui: &[],
+            plane: None,
         }
     }
 

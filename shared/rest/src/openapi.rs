@@ -20,7 +20,7 @@ const OF_LISTS: [&str; 10] = [
     "size", "offset", "after", "name", "filter", "zone", "watch", "revision", "history", "stale",
 ];
 const OF_ONE: [&str; 5] = ["format", "namespace", "revision", "history", "stale"];
-const OF_WRITES: [&str; 2] = ["wait", "force"];
+const OF_WRITES: [&str; 3] = ["wait", "waitForProxies", "force"];
 
 pub(crate) fn document(api: &Api) -> Value {
     let kinds = || ALL.iter().copied().filter(|kind| !kind.descriptor().internal);

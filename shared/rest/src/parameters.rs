@@ -9,7 +9,7 @@ use ursa_model::read::nearest;
 use crate::{error::Error, query::Query};
 
 /// The routes that only Ursa has, with all their parameters.
-const OWN_ROUTES: [(&str, &[&str]); 29] = [
+const OWN_ROUTES: [(&str, &[&str]); 34] = [
     (
         "/events",
         &[
@@ -21,23 +21,43 @@ const OWN_ROUTES: [(&str, &[&str]); 29] = [
         &["from", "to", "type", "mesh", "name", "history", "size", "offset", "stale"],
     ),
     ("/_history", &["from", "to", "type", "mesh", "name", "history", "size", "stale"]),
-    ("/_rollback", &["wait", "force", "stale"]),
+    ("/_rollback", &["wait", "waitForProxies", "force", "stale"]),
     ("/meshes/{mesh}/rollouts/{name}/_progress", &["stale"]),
     ("/meshes/{mesh}/rollouts/{name}/_pause", &["stale"]),
     ("/meshes/{mesh}/rollouts/{name}/_resume", &["stale"]),
-    ("/meshes/{mesh}/rollouts/{name}/_promote", &["all", "wait", "stale"]),
-    ("/meshes/{mesh}/rollouts/{name}/_abort", &["wait", "stale"]),
+    (
+        "/meshes/{mesh}/rollouts/{name}/_promote",
+        &["all", "wait", "waitForProxies", "stale"],
+    ),
+    ("/meshes/{mesh}/rollouts/{name}/_abort", &["wait", "waitForProxies", "stale"]),
     (
         "/changesets",
-        &["dryRun", "plan", "unchangedSince", "history", "wait", "force", "stale"],
+        &[
+            "dryRun",
+            "plan",
+            "unchangedSince",
+            "history",
+            "wait",
+            "waitForProxies",
+            "force",
+            "stale",
+        ],
     ),
     ("/meshes/{mesh}/_authorities", &["stale"]),
     ("/meshes/{mesh}/meshidentities/{name}/_rotation", &["stale"]),
     ("/who-am-i/access", &["access", "type", "mesh", "name", "stale"]),
     ("/zones/{name}/_owned", &["stale"]),
+    ("/zones/_held", &["zone", "stale"]),
+    ("/zones/_held/_confirm", &["zone", "type", "stale"]),
+    ("/zones/_held/_keep", &["zone", "stale"]),
+    (
+        "/zones/_held/_restore",
+        &["zone", "dryRun", "wait", "waitForProxies", "force", "stale"],
+    ),
     ("/zones/_drains", &["stale"]),
-    ("/zones/{name}/_drain", &["wait", "stale"]),
-    ("/zones/{name}/_undrain", &["wait", "stale"]),
+    ("/zones/{name}/_drain", &["wait", "waitForProxies", "stale"]),
+    ("/zones/{name}/_undrain", &["wait", "waitForProxies", "stale"]),
+    ("/_in-effect", &["revision", "history", "wait", "stale"]),
     ("/zones/_applied", &["revision", "history", "wait", "stale"]),
     (
         "/traffic",
@@ -60,8 +80,9 @@ const OWN_ROUTES: [(&str, &[&str]); 29] = [
 
 /// The known query parameters of the routes that are not in `OWN_ROUTES`: first those that Ursa added, then Kuma's. Source: Kuma,
 /// `pkg/api-server`.
-const OTHER_ROUTES: [&str; 21] = [
+const OTHER_ROUTES: [&str; 22] = [
     "wait",
+    "waitForProxies",
     "force",
     "watch",
     "after",

@@ -4,13 +4,13 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::response::{IntoResponse, Response};
-use http::{HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderValue, StatusCode};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 use tracing::error;
 use ursa_model::{ResourceKey, Timestamp};
 use ursa_runtime::{error::Chain, stages};
-use ursa_state::{Applied, Catalog, Changeset, GlobalRevision, Op, OpError, OpResult, RequestId};
+use ursa_state::{Applied, Catalog, Changeset, Op, OpError, OpResult, RequestId};
 use uuid::Uuid;
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     error::Error,
     ownership,
     rollout_guard::Aborts,
-    wait::{self, APPLIED_HEADER, Wait},
+    wait::Wait,
 };
 use ursa_backend::{Freshness, ProposeError, ProvisionalProposeError};
 
@@ -39,7 +39,7 @@ pub(crate) struct Write {
     /// When the request had been read completely, in nanoseconds since 1970.
     pub(crate) received_ns: u64,
     pub(crate) id: WriteId,
-    /// Set if the response must wait until the zones have stored the write.
+    /// Set if the response must wait until the zones have stored the write, or until the proxies run it.
     pub(crate) wait: Option<Wait>,
 }
 
@@ -214,14 +214,12 @@ async fn try_commit(
             let after = call.api().backend.catalog(Freshness::Stale).await.ok();
             let status = answer(&applied, after.as_ref(), Vec::new()).status();
             audit::written(&call.caller, &call.method, &subject, applied.revision, status, &id.client);
-            let zones = match wait {
-                Some(wait) if applied.rejected.is_none() => Some(wait_for_zones(call, &applied, wait, &mut warnings).await),
-                _ => None,
+            let headers = match wait {
+                Some(wait) if applied.rejected.is_none() => wait.after(call, &applied, &mut warnings).await,
+                _ => HeaderMap::new(),
             };
             let mut response = answer(&applied, after.as_ref(), warnings);
-            if let Some(all_applied) = zones {
-                response.headers_mut().insert(APPLIED_HEADER, all_applied);
-            }
+            response.headers_mut().extend(headers);
             set_revision(response.headers_mut(), &call.catalog, applied.revision);
             response
         }
@@ -235,18 +233,6 @@ async fn try_commit(
         response.headers_mut().insert(REQUEST_ID_HEADER, value);
     }
     Ok(response)
-}
-
-/// Waits until the zones have stored the committed revision, and adds a warning for zones that have not.
-async fn wait_for_zones(call: &Call, applied: &Applied, wait: Wait, warnings: &mut Vec<String>) -> HeaderValue {
-    let wanted = GlobalRevision {
-        history: call.catalog.durable.history_id(),
-        revision: applied.revision,
-    };
-    let zones = wait.until_applied(call, wanted).await;
-    let (all_applied, behind) = wait::report(&zones, wanted.revision);
-    warnings.extend(behind);
-    all_applied
 }
 
 /// Converts a failed proposal to the error response for the client.

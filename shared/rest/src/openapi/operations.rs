@@ -144,7 +144,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     ),
     Operation {
         site: Some(true),
-        query: &["wait"],
+        query: &["wait", "waitForProxies"],
         ..send(
             "post",
             "/meshes/{mesh}/rollouts",
@@ -242,6 +242,7 @@ pub(super) const OPERATIONS: &[Operation] = &[
     ),
     get("/dataplanes/_lost", INSPECT, "Proxies of all meshes that died in the last day"),
     get("/meshes/{mesh}/dataplanes/_lost", INSPECT, "Proxies that died in the last day"),
+    get("/_in-effect", CHANGES, "Which proxies run a revision, or all changes so far"),
     get("/events", CHANGES, "Recorded events, or with `follow` a stream of new ones"),
     Operation {
         site: Some(true),
@@ -282,6 +283,26 @@ pub(super) const OPERATIONS: &[Operation] = &[
             "Bring a drained zone's calls back in steps",
             || json!({"bake": "1m", "now": false, "force": false}),
         )
+    },
+    Operation {
+        site: Some(true),
+        ..get(
+            "/zones/_held",
+            CHANGES,
+            "The resources that zones hold although this control plane lacks them",
+        )
+    },
+    Operation {
+        site: Some(true),
+        ..plain("post", "/zones/_held/_confirm", CHANGES, "Delete the resources that zones hold")
+    },
+    Operation {
+        site: Some(true),
+        ..plain("post", "/zones/_held/_keep", CHANGES, "Let zones keep the resources that they hold")
+    },
+    Operation {
+        site: Some(true),
+        ..plain("post", "/zones/_held/_restore", CHANGES, "Store the resources that one zone holds")
     },
     Operation {
         query: &["format", "namespace"],
@@ -486,7 +507,12 @@ pub(super) const PARAMETERS: &[(&str, &str, &str)] = &[
     (
         "wait",
         "string",
-        "Wait until all zones have the revision, for at most this time, such as 5s",
+        "Wait at most this time, such as 5s, until all zones have the revision. For `/_in-effect`: until the proxies run it",
+    ),
+    (
+        "waitForProxies",
+        "string",
+        "Wait at most this time, such as 5s, until the proxies run the change",
     ),
     (
         "force",

@@ -14,7 +14,8 @@ use crate::{
 
 const TITLE: &str = "Could not retrieve resources";
 
-pub(super) async fn get(call: Call) -> Answer {
+/// Reads the parameters `revision` and `history`. The default is the newest revision.
+pub(super) fn revision(call: &Call) -> Result<GlobalRevision, Error> {
     let newest = call.catalog.durable.at_global();
     let history = call.query.first("history");
     if !history.is_empty() && history != newest.history.to_string() {
@@ -38,20 +39,17 @@ pub(super) async fn get(call: Call) -> Answer {
         let reason = format!("must be at most {}, the newest that this control plane knows", newest.revision);
         return Err(Error::invalid_field(TITLE, "revision", reason));
     }
-    let wanted = GlobalRevision {
-        history: newest.history,
-        revision,
-    };
-    let zones = match wait::asked(&call)? {
-        Some(wait) => wait.until_applied(&call, wanted).await,
-        None => {
-            let now = call.api().backend.observed().borrow().clone();
-            wait::zones(&call.catalog, &now, wanted)
-        }
-    };
+    Ok(GlobalRevision { revision, ..newest })
+}
+
+pub(super) async fn get(call: Call) -> Answer {
+    let wanted = revision(&call)?;
+    let time = wait::time(&call, wait::WAIT_HEADER, "wait")?;
+    let _place = time.map(|_| wait::permit(&call)).transpose()?;
+    let zones = wait::until_stored(&call, wanted, time.unwrap_or_default()).await;
     let body = Applied {
-        history: newest.history.to_string(),
-        revision,
+        history: wanted.history.to_string(),
+        revision: wanted.revision,
         applied: !zones.iter().any(ZoneState::is_pending),
         zones,
     };

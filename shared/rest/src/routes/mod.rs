@@ -35,15 +35,17 @@ mod drains;
 mod enrolments;
 pub(crate) mod events;
 mod fields;
-mod health;
+pub(crate) mod health;
+mod held;
 mod history;
+mod in_effect;
 mod index;
 mod insights;
 mod inspect;
 mod kri;
 mod legacy;
 mod list;
-mod lost;
+pub(crate) mod lost;
 mod owned;
 mod rollback;
 mod rollouts;
@@ -116,6 +118,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
             "/meshes/{mesh}/meshidentities/{name}/_rotation",
             post(authorities::rotate).delete(authorities::abort),
         )
+        .route("/_in-effect", get(in_effect::get))
         .route("/_changes", get(history::changes))
         .route("/_history", get(history::log))
         .route("/_rollback", post(rollback::post))
@@ -137,7 +140,7 @@ pub fn router_with(api: Api, more: Router) -> Router {
         .route("/enrolments", post(enrolments::post))
         .route("/enrolments/{name}/redeem", post(enrolments::redeem));
     if shared.api.site.is_global() {
-        router = drains::routes(router)
+        router = held::routes(drains::routes(router))
             .route("/zones/_applied", get(applied::get))
             .route("/zones/{name}/_owned", get(owned::get));
     }
