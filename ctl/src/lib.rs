@@ -22,6 +22,7 @@ mod kinds;
 mod plan;
 mod report;
 mod resource;
+mod revisions;
 mod sets;
 mod table;
 mod terminal;
@@ -165,6 +166,10 @@ pub struct Version {
 impl Command {
     /// Applies the flags that the user gave before the subcommand. If the same flag also follows the subcommand, that later value wins.
     fn with(mut self, early: Early) -> Self {
+        let only_shows = matches!(
+            self,
+            Self::Get(_) | Self::Describe(_) | Self::Proxies(_) | Self::Zones(_) | Self::Why(_) | Self::History(_) | Self::SupportBundle(_)
+        );
         let place: Option<&mut InMesh> = match &mut self {
             Self::Get(get::Get { place, .. })
             | Self::Describe(describe::Describe { place, .. })
@@ -193,6 +198,7 @@ impl Command {
         if let Some(place) = place {
             access::fill(&mut place.mesh, early.mesh.clone(), "URSACTL_MESH");
             place.access.take_early(early);
+            place.access.only_shows = only_shows;
             return self;
         }
         let access = match &mut self {
@@ -214,6 +220,7 @@ impl Command {
             _ => return self,
         };
         access.take_early(early);
+        access.only_shows = only_shows;
         self
     }
 }

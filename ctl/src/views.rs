@@ -37,7 +37,7 @@ pub(crate) fn row<'a>(kind: &'a Kind, resource: &'a Value, head: &'a [&'static s
 /// The columns of a type.
 pub(crate) fn head(kind: &Kind, meshes: bool, wide: bool) -> Vec<&'static str> {
     let own: &[&'static str] = match kind.name.as_str() {
-        "Dataplane" => &["STATUS", "ZONE", "WORKLOAD", "ADDRESS", "PORTS", "AGE", "WHY"],
+        "Dataplane" => &["STATUS", "ZONE", "WORKLOAD", "ADDRESS", "PORTS", "REVISION", "AGE", "WHY"],
         "Zone" => &["STATUS", "VERSION", "CONNECTED", "AGE", "WHY"],
         "MeshService" => &["STATUS", "ZONE", "PORTS", "PROXIES", "AGE", "WHY"],
         "MeshMultiZoneService" => &["ZONE", "PORTS", "PROXIES", "AGE"],
@@ -100,6 +100,7 @@ fn field(kind: &Kind, resource: &Value, column: &str) -> Cell {
         (_, "ZONE") => label(resource, ZONE).into(),
         (_, "AGE") => age(text(resource, "/creationTime")).into(),
         (_, "CHANGED") => age(text(resource, "/modificationTime")).into(),
+        (_, "REVISION") => resource[crate::revisions::FIELD].as_str().unwrap_or_default().into(),
         (_, "KRI") => text(resource, "/kri").into(),
         (_, "LABELS") => labels(resource).into(),
         (_, "WORKLOAD") => label(resource, WORKLOAD).into(),

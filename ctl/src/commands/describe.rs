@@ -13,6 +13,7 @@ use crate::durations::age;
 use crate::health::{self, Overview, of_conditions};
 use crate::kinds::{Kinds, Target};
 use crate::resource::{text, written, yaml};
+use crate::revisions;
 use crate::terminal::{Colour, Paint, line, print, safe, width};
 use crate::text::wrap;
 
@@ -113,6 +114,10 @@ fn describe(client: &mut Client, target: &Target, name: &str) -> Result<String> 
         let overview = Overview::of(&judged[0]);
         state(&mut page, &overview.health(), &events);
         connected(&mut page, &overview);
+        if kind.name == "Dataplane" {
+            revisions::add(client, &mut judged);
+            page.field("Revision", judged[0][revisions::FIELD].as_str().unwrap_or_default());
+        }
     }
     if kind.is_in_mesh()
         && let Some(rollout) = rollout::changing(&rollout::active(client, mesh).unwrap_or_default(), &kind.name, name)

@@ -181,6 +181,9 @@ pub(crate) fn show(client: &mut Client, targets: Vec<Target>, shown: &ListOption
             "Dataplane" if target.name.is_none() && query.is_empty() => found.extend(lost_proxies(client, &target.kind.list(mesh))),
             kind => health::judge(client, kind, mesh, &mut found)?,
         }
+        if is_table && revision.is_none() && target.kind.name == "Dataplane" {
+            crate::revisions::add(client, &mut found);
+        }
         // Resources of the same type share one table.
         match groups
             .last_mut()

@@ -139,11 +139,14 @@ struct Screen<'a> {
 
 impl<'a> Screen<'a> {
     fn new(output: Format, kind: &'a Kind, meshes: bool, has_overview: bool) -> Self {
+        // A watch reports changes of resources, and the revision that a proxy runs is not a part of its resource.
+        let mut head = views::head(kind, meshes, output == Format::Wide);
+        head.retain(|column| *column != "REVISION");
         Self {
             output,
             kind,
             has_overview,
-            head: views::head(kind, meshes, output == Format::Wide),
+            head,
             widths: Vec::new(),
             is_listed: false,
             known: BTreeMap::new(),

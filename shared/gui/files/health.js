@@ -6,8 +6,8 @@ import { Ago, Badge, Words } from './parts.js';
 /** The pause between two health requests, in milliseconds. Each request makes the control plane read every proxy. */
 const PAUSE = 4_000;
 
-const COLOURS = { online: 'good', degraded: 'fair', failing: 'bad', offline: 'bad' };
-const WORST_FIRST = ['failing', 'offline', 'degraded', 'unknown'];
+const COLOURS = { online: 'good', degraded: 'fair', behind: 'bad', failing: 'bad', offline: 'bad' };
+const WORST_FIRST = ['failing', 'offline', 'behind', 'degraded', 'unknown'];
 
 /** Returns the class that colours a state. */
 export const colourOf = (state) => COLOURS[state] ?? 'quiet';

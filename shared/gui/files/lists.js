@@ -4,6 +4,7 @@ import { Services } from './catalog.js';
 import { Health } from './health.js';
 import { useLost } from './lost.js';
 import { Ago, List, Problem, isWritable, listPath, nameOf, namespaceOf, to, useAnswer, zoneOf } from './parts.js';
+import { useRevisionOf } from './runs.js';
 import { isService } from './services.js';
 
 const name = (collection) => ['Name', (resource) => {
@@ -34,9 +35,10 @@ const columnsOf = (mesh, collection) => [NAMESPACE, ...(collection === 'workload
 /** Lists the proxies of a mesh, of a zone, or all. The lost proxies come first. */
 export function Proxies({ mesh, zone, empty }) {
   const { lost, error } = useLost(mesh);
+  const columns = [...PROXIES, ['Revision', useRevisionOf(), 'wide']];
   const path = `${listPath(mesh, 'dataplanes')}/_overview${zone ? `?zone=${encodeURIComponent(zone)}` : ''}`;
   return html`<${Problem} error=${error} />
-    <${List} path=${path} columns=${PROXIES} empty=${empty} urgent=${lost.filter((proxy) => !zone || zoneOf(proxy) === zone)}
+    <${List} path=${path} columns=${columns} empty=${empty} urgent=${lost.filter((proxy) => !zone || zoneOf(proxy) === zone)}
       note=${(number) => `and ${number} lost in the last day`} />`;
 }
 

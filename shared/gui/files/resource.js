@@ -9,6 +9,7 @@ import { Health, lastConnection } from './health.js';
 import { NAMESPACE, headingOf } from './lists.js';
 import { Ago, Facts, Problem, Shown, Table, isWritable, nameOf, namespaceOf, to, useAnswer, usePaths, zoneOf } from './parts.js';
 import { RolloutLines } from './rollouts.js';
+import { useRevisionOf } from './runs.js';
 import { collectionOf, isService } from './services.js';
 import { dateAndClock } from './times.js';
 import { toYaml, written } from './yaml.js';
@@ -76,12 +77,15 @@ function Envoy({ path }) {
     <${Problem} error=${error} />${answer !== undefined && html`<pre class="tall" tabindex="0">${answer}</pre>`}`;
 }
 
-/** Shows a proxy's health, connection time, certificate expiry and Envoy version. */
+const Revision = ({ proxy }) => useRevisionOf()(proxy) ?? 'unknown';
+
+/** Shows a proxy's health, revision, connection time, certificate expiry and Envoy version. */
 const Proxy = ({ path }) => html`<${Shown} path=${`${path}/_overview`}>${(proxy) => {
   const last = lastConnection(proxy.dataplaneInsight);
   const { mTLS } = proxy.dataplaneInsight ?? {};
   return html`<${Facts} facts=${[
     ['Status', html`<${Health} of=${proxy.health} />`],
+    ['Runs revision', html`<${Revision} proxy=${proxy} />`],
     ['Connected', html`<${Ago} time=${last?.connectTime} />`],
     ['Certificate until', mTLS?.certificateExpirationTime && dateAndClock(mTLS.certificateExpirationTime)],
     ['Envoy', last?.version?.envoy?.version],

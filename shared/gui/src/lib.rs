@@ -50,6 +50,7 @@ pub const FILES: &[(&str, &[u8])] = files![
     "revisions.js",
     "rollback.js",
     "rollouts.js",
+    "runs.js",
     "services.js",
     "squares.js",
     "style.css",

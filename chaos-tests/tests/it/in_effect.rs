@@ -1,0 +1,205 @@
+//! What Ursa says that its proxies run, beside what real callers get: after `--wait`, with a frozen Envoy, with a refused configuration, and
+//! with a listener that never becomes active.
+use http::Method;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+use ursa_harness::clouds::Clouds;
+use ursa_harness::clouds::proxies::{Destination, resource};
+use ursa_harness::mesh::topology::port;
+use ursa_test_kit::wait;
+use ursa_test_kit::workloads::{Call, Caller, Protocol};
+
+use crate::outages::verdicts::items;
+
+/// Returns a policy for the proxies of one workload.
+fn policy(kind: &str, name: &str, workload: &str, mut spec: Value) -> Value {
+    spec["targetRef"] = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": workload}});
+    resource(kind, name, spec)
+}
+
+fn denial() -> Value {
+    let everybody = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default."}}]);
+    policy(
+        "MeshTrafficPermission",
+        "shut",
+        "backend",
+        json!({"rules": [{"default": {"deny": everybody}}]}),
+    )
+}
+
+fn patch(name: &str, workload: &str, modification: Value) -> Value {
+    policy(
+        "MeshProxyPatch",
+        name,
+        workload,
+        json!({"default": {"appendModifications": [modification]}}),
+    )
+}
+
+/// Runs `ursactl`, and returns whether it succeeded and all that it printed.
+async fn ursactl(clouds: &Clouds, words: &str) -> (bool, String) {
+    let (succeeded, output, notes) = clouds.ursactl_with_notes(&Vec::from_iter(words.split(' '))).await.unwrap();
+    (succeeded, output + &notes)
+}
+
+async fn apply(clouds: &Clouds, resource: &Value, flags: &str) -> (bool, String) {
+    std::fs::write(clouds.paths.data.join("change.json"), resource.to_string()).unwrap();
+    ursactl(clouds, &format!("apply -q -f change.json --wait{flags}")).await
+}
+
+#[track_caller]
+fn expect((succeeded, text): (bool, String), success: bool, parts: &[&str]) {
+    assert!(
+        succeeded == success && parts.iter().all(|part| text.contains(part)),
+        "{succeeded}, {parts:?}: {text}"
+    );
+}
+
+/// Makes one call with each caller, without a retry, and returns which of them succeeded.
+async fn calls(callers: &[Caller]) -> Vec<bool> {
+    futures::future::join_all(callers.iter().map(async |caller| caller.call(Call::default()).await.is_ok())).await
+}
+
+/// Returns the state and the revision of a proxy, as `ursactl proxies` shows them.
+async fn shown(clouds: &Clouds, proxy: &str) -> (String, u64) {
+    let (_, table) = clouds.ursactl(&["proxies"]).await.unwrap();
+    let row = table.lines().find(|row| row.starts_with(proxy)).unwrap();
+    let cell = |column: &str| row[table.find(column).unwrap()..].split(' ').next().unwrap();
+    (cell("STATUS").to_owned(), cell("REVISION").parse().expect(&table))
+}
+
+#[tokio::test]
+async fn a_change_is_in_effect_only_where_envoy_runs_it() {
+    let data = tempfile::tempdir().unwrap();
+    let Some(mut clouds) = crate::clouds::clouds(&data, 1) else {
+        return;
+    };
+    clouds.start_global(port::KDS).await.unwrap();
+    clouds.start_zones().await.unwrap();
+    let _servers = clouds.start_backend(1).await.unwrap();
+    clouds.start_ingress(1, port::INGRESS).await.unwrap();
+    let global = clouds.node(1).unwrap();
+    let mut callers = Vec::new();
+    for protocol in [Protocol::Http1, Protocol::Grpc, Protocol::Tcp] {
+        callers.push(clouds.caller(Destination::West, protocol).await.unwrap());
+    }
+
+    // The first call after the command already meets the change.
+    expect(apply(&clouds, &denial(), "").await, true, &["is in east, west.", "In effect at"]);
+    assert_eq!(calls(&callers).await, [false; 3]);
+    expect(
+        ursactl(&clouds, "delete mtp shut --wait").await,
+        true,
+        &["In effect at 1 of 1 proxy."],
+    );
+    assert_eq!(calls(&callers).await, [true; 3]);
+
+    let east = clouds.zone("east").unwrap();
+    let own = policy(
+        "MeshTimeout",
+        "own",
+        "frontend",
+        json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "7s"}}]}),
+    );
+    let answer = east
+        .call(Method::PUT, "/meshes/default/meshtimeouts/own?waitForProxies=50s", Some(own))
+        .await
+        .unwrap();
+    assert_eq!(
+        answer.headers["ursa-in-effect"],
+        "true",
+        "a zone waits for its own proxies: {}",
+        answer.text()
+    );
+
+    // A frozen Envoy delays only the changes that affect it.
+    clouds.signal_envoy("backend-1", Signal::SIGSTOP).unwrap();
+    let path = "/meshes/default/meshtrafficpermissions/shut?wait=30s&waitForProxies=1s";
+    let answer = global.call(Method::PUT, path, Some(denial())).await.unwrap();
+    assert_eq!(
+        ["ursa-applied", "ursa-in-effect"].map(|name| &answer.headers[name]),
+        ["true", "false"]
+    );
+    let lagging = ["backend-1 in west does not run the change: its Envoy has not answered"];
+    expect(apply(&clouds, &denial(), " --timeout 1s").await, false, &lagging);
+    let timeout = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "7m"}}]});
+    let timeout = policy("MeshTimeout", "idle", "frontend", timeout);
+    expect(apply(&clouds, &timeout, "").await, true, &["In effect at 1 of 1 proxy."]);
+    clouds.signal_envoy("backend-1", Signal::SIGCONT).unwrap();
+    expect(ursactl(&clouds, "delete mtp shut --wait").await, true, &["In effect at"]);
+
+    // Envoy refuses the first patch, and gets the cluster without it. It accepts the second, but never activates the listener.
+    let before = global.get("/_in-effect").await.unwrap()["revision"].as_u64().unwrap();
+    let zero = json!({"cluster": {"operation": "Patch", "jsonPatches": [{"op": "replace", "path": "/connectTimeout", "value": "0s"}]}});
+    let refused = [
+        "In effect at 0 of 1 proxy.",
+        "frontend in east does not run the change: its Envoy refused clusters",
+    ];
+    expect(apply(&clouds, &patch("zero", "frontend", zero), "").await, false, &refused);
+    let manager = json!({
+        "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
+        "statPrefix": "extra",
+        "rds": {"routeConfigName": "nowhere", "configSource": {"ads": {}, "initialFetchTimeout": "0s"}},
+    });
+    let listener = json!({
+        "name": "extra",
+        "address": {"socketAddress": {"address": "127.0.1.1", "portValue": 7777}},
+        "filterChains": [{"filters": [{"name": "envoy.filters.network.http_connection_manager", "typedConfig": manager}]}],
+    });
+    let extra = patch(
+        "extra",
+        "backend",
+        json!({"listener": {"operation": "Add", "value": listener.to_string()}}),
+    );
+    global.put(extra).await.unwrap();
+    for proxy in ["frontend", "backend-1"] {
+        let (_, revision) = wait::for_state("it is behind", async || shown(&clouds, proxy).await, |(state, _)| state == "behind").await;
+        assert!(
+            revision <= before + u64::from(proxy != "frontend"),
+            "{proxy} runs {revision}, before was {before}"
+        );
+    }
+    let statistics = ursactl(&clouds, "inspect proxy backend-1 --type stats").await;
+    expect(statistics, true, &["listener_manager.total_listeners_warming: 1"]);
+    expect(
+        ursactl(&clouds, "check").await,
+        false,
+        &["2 of 3 proxies do not run their newest configuration"],
+    );
+    let events = async |reason: &str| {
+        let events = global.get(&format!("/events?reason={reason}")).await.unwrap();
+        Vec::from_iter(items(&events, "items").iter().map(|event| event["message"].to_string())).join("\n")
+    };
+    let has_causes = |text: &String| text.contains("(refused): its Envoy refused") && text.contains("(held back): a listener");
+    wait::for_state("the global has the events", async || events("ProxyBehind").await, has_causes).await;
+
+    // When they catch up, all of that ends.
+    expect(
+        ursactl(&clouds, "delete meshproxypatch zero extra --wait").await,
+        true,
+        &["In effect at 3 of 3 proxies."],
+    );
+    let is_well = |(_, text): &(bool, String)| text.contains("All 3 proxies are connected and ready") && !text.contains("refused a");
+    wait::for_state("check names no proxy", async || ursactl(&clouds, "check").await, is_well).await;
+    assert!(shown(&clouds, "frontend").await.1 > before + 2);
+    wait::for_state(
+        "the events end",
+        async || events("ProxyCaughtUp").await,
+        |text| text.lines().count() >= 2,
+    )
+    .await;
+
+    // Envoy never asks for the endpoints of a cluster that a patch removes. Later changes must not wait for that.
+    let remove = json!({"cluster": {"operation": "Remove", "match": {"name": "kri_msvc_default_west__backend_tcp"}}});
+    expect(
+        apply(&clouds, &patch("remove", "frontend", remove), "").await,
+        true,
+        &["In effect at 1 of 1 proxy."],
+    );
+    let later = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"http": {"requestTimeout": "9s"}}}]});
+    expect(
+        apply(&clouds, &policy("MeshTimeout", "idle", "frontend", later), "").await,
+        true,
+        &["In effect at 1 of 1 proxy."],
+    );
+}

@@ -1,0 +1,32 @@
+//! Finds the revision that each proxy runs, for `ursactl proxies` and `ursactl describe`.
+use serde_json::{Value, json};
+use ursa_api::in_effect::InEffect;
+use ursa_ctl_client::client::Client;
+
+use crate::health::Overview;
+use crate::resource::{DISPLAY_NAME, NAMESPACE, label, text};
+
+/// The field that [`add`] gives to the overview of a proxy.
+pub(crate) const FIELD: &str = "runsRevision";
+
+/// Adds the revision that it runs to the overview of each connected proxy. It is a revision of the control plane that `client` asks. A
+/// proxy whose revision is not known gets `unknown`. Adds nothing if the control plane is Kuma, or of an earlier version.
+pub(crate) fn add(client: &mut Client, proxies: &mut [Value]) {
+    let Ok(all) = client.read_as::<InEffect>("/_in-effect") else {
+        return;
+    };
+    let is_global = client.get("/").is_ok_and(|index| text(&index, "/mode") == "global");
+    for proxy in proxies {
+        if Overview::of(proxy).connection().open_since.is_none() {
+            continue;
+        }
+        let name = match (label(proxy, DISPLAY_NAME), label(proxy, NAMESPACE)) {
+            _ if !is_global => text(proxy, "/name").to_owned(),
+            (name, "") => name.to_owned(),
+            (name, namespace) => format!("{name}.{namespace}"),
+        };
+        let runs = all.revisions_of(label(proxy, "kuma.io/zone"), text(proxy, "/mesh"), &name);
+        let revision = runs.and_then(|runs| if is_global { runs.revision } else { runs.zone_revision });
+        proxy[FIELD] = json!(revision.map_or_else(|| "unknown".to_owned(), |revision| revision.to_string()));
+    }
+}
