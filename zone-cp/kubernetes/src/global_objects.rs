@@ -5,6 +5,7 @@
 
 mod api;
 pub(super) mod desired;
+mod in_effect;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -211,9 +212,19 @@ impl Publisher {
             self.record(result, &action, &objects, &global, &mut plan)?;
         }
         self.report_kept(&plan.kept);
+        let mut proxies = in_effect::Answers::default();
         for ((kind, object), key) in listed.iter().zip(read) {
-            let status = key.map(|key| plan.statuses.remove(&key));
-            let status = status.unwrap_or_else(|why| Some((Progress::Stalled("Invalid", why), Submission::of(object))));
+            let before = Submission::of(object);
+            let status = match key {
+                Ok(key) => {
+                    let mut status = plan.statuses.remove(&key);
+                    if let Some(status) = &mut status {
+                        proxies.complete(&mut connection, (&global, &key), before, status).await?;
+                    }
+                    status
+                }
+                Err(why) => Some((Progress::Stalled("Invalid", why), before)),
+            };
             if let Some((progress, submission)) = status {
                 is_done &= progress.write(&self.client, *kind, object, &submission).await && !progress.is_reconciling();
             }

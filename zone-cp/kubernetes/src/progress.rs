@@ -47,6 +47,18 @@ pub(super) struct Submission {
     pub(super) content_hash: Option<String>,
     /// Name of the rollout that delivers the accepted content. It is cleared when the rollout has succeeded.
     pub(super) rollout: Option<String>,
+    /// Set once the proxies run the accepted content.
+    pub(super) in_effect: Option<Confirmation>,
+}
+
+/// The answer of the global control plane that the proxies run a revision of an object.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Confirmation {
+    pub(super) revision: u64,
+    /// Number of zones that did not have the revision at that time. When the number changes, the zone asks again.
+    pub(super) missing_zones: usize,
+    pub(super) message: String,
 }
 
 impl Submission {

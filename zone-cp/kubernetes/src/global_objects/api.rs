@@ -3,6 +3,7 @@
 use hyper::{Method, StatusCode, header::HeaderValue};
 use serde::Deserialize;
 use serde_json::Value;
+use ursa_api::in_effect::InEffect;
 use ursa_api::owned::{Owned, OwnedResource};
 use ursa_client::{CONNECT, Connection, RESPONSE_TIMEOUT, part, request};
 use ursa_model::{ResourceKey, ownership::HEADER};
@@ -100,8 +101,16 @@ impl<'a> GlobalConnection<'a> {
         let body = self
             .exchange(Method::GET, &format!("/zones/{}/_owned", part(self.zone)), None)
             .await?;
-        Owned::deserialize(body)
-            .map_err(|why| Failure::Unavailable(format!("The answer of the global control plane cannot be read: {why}")))
+        Owned::deserialize(body).map_err(unreadable)
+    }
+
+    /// Asks which proxies run a revision, and gives them a second for it. Returns `None` if the global control plane is too old to know.
+    pub(super) async fn in_effect(&mut self, revision: u64, history: &str) -> Result<Option<InEffect>, Failure> {
+        let path = format!("/_in-effect?revision={revision}&history={}&wait=1s", part(history));
+        match self.exchange(Method::GET, &path, None).await {
+            Err(Failure::NotFound) => Ok(None),
+            body => InEffect::deserialize(body?).map(Some).map_err(unreadable),
+        }
     }
 
     /// Reads one resource from the global control plane. It is used for a resource that this Kubernetes cluster does not own yet.
@@ -133,4 +142,8 @@ impl<'a> GlobalConnection<'a> {
         };
         self.exchange(Method::POST, &path, body).await.map(drop)
     }
+}
+
+fn unreadable(why: serde_json::Error) -> Failure {
+    Failure::Unavailable(format!("The answer of the global control plane cannot be read: {why}"))
 }

@@ -156,6 +156,7 @@ impl<'a> Planner<'a> {
         let submitted = |rollout: Option<&str>| Submission {
             content_hash: hash.clone(),
             rollout: rollout.map(str::to_owned),
+            in_effect: None,
         };
         let unchanged = |progress| (progress, object.submission.clone());
         let waiting = || {
