@@ -146,6 +146,7 @@ impl<'a> Run<'a> {
     async fn all(mut self, rounds: usize) -> anyhow::Result<Value> {
         if self.join().await? {
             self.changes(rounds).await?;
+            self.waits().await?;
             self.restart().await?;
         }
         Ok(self.figures.into())
@@ -245,6 +246,45 @@ impl<'a> Run<'a> {
         for (what, effects) in &all {
             self.report_effects(what, effects, &last(effects));
         }
+        Ok(())
+    }
+
+    /// Measures what it costs to wait until all proxies run a policy, beside the same change without a wait.
+    async fn waits(&mut self) -> anyhow::Result<()> {
+        self.report.step(&format!("{}: waiting for the proxies", self.title));
+        let api = self.zone_cp.api();
+        let revision = async || api.get_json("/_in-effect").await?["revision"].as_u64().context("no revision");
+        let (first, mut cpu, mut running) = (revision().await?, [0.0; 2], Vec::new());
+        for round in 0..2 * POLICIES {
+            let change = async {
+                put_timeout(api, "all", None, 100 + round).await?;
+                let deadline = Instant::now() + CHANGE;
+                while round % 2 == 1 && running.len() <= round / 2 {
+                    let answer = api.get_json("/_in-effect?wait=2s").await?;
+                    if answer["inEffect"] == true || Instant::now() > deadline {
+                        running.push(answer["running"].as_u64().unwrap_or(0));
+                        break;
+                    }
+                }
+                anyhow::Ok(())
+            };
+            cpu[round % 2] += self.effect(change).await?.cpu_s;
+        }
+        let (written, ratio) = (revision().await? - first, cpu[1] / cpu[0]);
+        self.figures.insert("waited_cpu_ratio".into(), ratio.into());
+        self.report
+            .fact("CPU of a policy for all, with a wait against without", format!("{ratio:.2}"));
+        let all = u64::try_from(self.size.proxies)?;
+        let is_run = running.iter().all(|count| *count == all);
+        self.report.check(
+            "every proxy is reported to run each policy",
+            is_run,
+            format!("{running:?} of {all}"),
+        );
+        let policies = u64::try_from(2 * POLICIES)?;
+        let detail = format!("{written} revisions for {policies} policies");
+        self.report
+            .check("the proxies' revisions add nothing to the log", written == policies, detail);
         Ok(())
     }
 
