@@ -105,8 +105,9 @@ pub(crate) async fn serve_http_judge(ip: &str) -> Value {
             header("x-real-ip") == "1.2.3.4",
             body.len()
         );
+        let content_type = ("x-type", format!("{:?}", Vec::from_iter(request.headers.get_all("content-type"))));
         match header("authorization") {
-            "good" => ([("x-told", told), ("set-cookie", "renewed=1".into())], "a body").into_response(),
+            "good" => ([("x-told", told), content_type, ("set-cookie", "renewed=1".into())], "a body").into_response(),
             _ => (StatusCode::FOUND, [("location", "https://login.test/")]).into_response(),
         }
     };
@@ -178,6 +179,20 @@ async fn a_route_of_a_gateway_asks_by_http() {
         [&json!("POST /upload /upload false 3"), &json!("3"), &Value::Null]
     );
     assert_eq!(upload(b"123456789").await.status, 413);
+    assert_eq!(seen["x-type"], "[]");
+    for (sent, checked) in [("text/plain", "text/plain"), ("application/grpc+proto", "application/octet-stream")] {
+        let answer = get(&at, "/upload", &[headers[0], ("content-type", sent)]).await.unwrap();
+        let seen = answer.json()["headers"].take();
+        assert_eq!([&seen["content-type"], &seen["x-type"]], [sent, &format!("[{checked:?}]")]);
+    }
+
+    // Envoy's own error response to a gRPC request has the status 200, which must not count as the service's consent.
+    let dead = json!({"name": "judge", "endpoints": [{"address": it.a.backend_west, "port": network::next_port()}]});
+    it.zone.put_gateway(json!({"listeners": listeners, "backends": [dead]}));
+    it.push().await;
+    wait_answer("the dead service closes", &at, "/admin", &headers, |answer| answer.status == 503).await;
+    let as_grpc = get(&at, "/admin", &[("content-type", "application/grpc")]).await.unwrap();
+    assert_eq!((as_grpc.header("grpc-status"), as_grpc.body.as_str()), ("14", ""), "{as_grpc:?}");
 
     it.zone.put_gateway(json!({"listeners": listeners}));
     assert!(it.push().await.iter().any(|warning| warning.ends_with("so requests get 503")));

@@ -88,7 +88,6 @@ pub(super) fn follow(call: &Call<'_>, asking: &ServingProxy, authorizer: &Author
             ..doubt
         });
     };
-    // A proxy reads a refusal of its own call as the service's denial, which `failOpen` does not cover.
     let is_denied = failed.step == Step::Permission;
     let finding = match (is_denied, authorizer.fails_open) {
         (true, _) => {

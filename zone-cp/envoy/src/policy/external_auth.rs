@@ -48,6 +48,20 @@ const ORIGINAL_REQUEST: [(&str, &str); 6] = [
     ("x-original-method", "%REQ(:method)%"),
     ("x-original-uri", "%REQ(:path)%"),
 ];
+/// The header `content-type` as an HTTP authorization service gets it: the caller's value, unless that is gRPC's. Envoy reports its own
+/// errors to a gRPC request with status 200, which the check would read as consent, so an unreachable service would allow the request.
+/// Source: Envoy, `Http::Utility::prepareLocalReply`.
+const CONTENT_TYPE: (&str, &str) = (
+    "content-type",
+    "%CEL(!('content-type' in request.headers) ? '' : request.headers['content-type'].startsWith('application/grpc') ? 'application/octet-stream' : request.headers['content-type'])%",
+);
+/// The caller's content type never goes to an HTTP authorization service as it is. Envoy gives its own refusals and errors the status 200
+/// if a request has the content type of gRPC, and the filter would take that status for the service's consent. Source: Envoy,
+/// `Utility::sendLocalReply` in `source/common/http/utility.cc`.
+const CONTENT_TYPE: &str = "content-type";
+/// The content type for a service that needs one: the caller's, unless it is that of gRPC.
+const SAFE_CONTENT_TYPE: &str =
+    "%CEL(request.headers['content-type'].startsWith('application/grpc') ? 'application/octet-stream' : request.headers['content-type'])%";
 /// Other headers from which an HTTP authorization service may take the path. They are sent only if `requestHeaders` lists them.
 const CLAIMED_PATH: [&str; 2] = ["x-forwarded-prefix", "x-rewrite-url"];
 /// Headers with the client's address. A gateway does not pass the client's values of these headers to the authorization service. The values
@@ -108,6 +122,8 @@ impl Check {
         let is_http = conf.protocol == AuthProtocol::Http;
         let withheld = OF_CONNECTION
             .iter()
+            .chain([&CONTENT_TYPE.0])
+            .chain(&[CONTENT_TYPE])
             .chain(CLAIMED_PATH.iter().filter(|name| !is_requested(conf, name)))
             .filter(|_| is_http)
             .chain(CLIENT_ADDRESS.iter().filter(|_| self.at_gateway));
@@ -141,7 +157,12 @@ impl Check {
             .into_iter()
             .take(2)
             .map(|name| (name, "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"));
+        let needs_content_type = self.conf.max_body_bytes.is_some() || is_requested(&self.conf, CONTENT_TYPE);
         let added = ORIGINAL_REQUEST.into_iter().chain(client.filter(|_| self.at_gateway));
+        let added = added.chain(needs_content_type.then_some((CONTENT_TYPE, SAFE_CONTENT_TYPE)));
+        let names = &self.conf.request_headers;
+        let reads_type = names.is_empty() || is_requested(&self.conf, ALL_HEADERS) || is_requested(&self.conf, CONTENT_TYPE.0);
+        let added = added.chain(reads_type.then_some(CONTENT_TYPE));
         let added = added.map(|(key, value)| HeaderValue {
             key: key.into(),
             value: value.into(),
