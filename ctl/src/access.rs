@@ -12,6 +12,7 @@ use ursa_ctl_client::error::{Error, Result};
 use ursa_runtime::{text, tls};
 
 use crate::Early;
+use crate::terminal::warn;
 
 /// Maximum size of a token file.
 const MAX_TOKEN: u64 = 64 * 1024;
@@ -42,6 +43,9 @@ pub struct Access {
     /// File that stores the contexts [default: ~/.config/ursa/config.yaml]
     #[arg(long, value_name = "FILE", env = "URSACTL_CONFIG", hide_env_values = true, alias = "config-file")]
     pub config: Option<PathBuf>,
+    /// Whether the command only shows the state, and so may read a stale copy if the control plane has no leader.
+    #[arg(skip)]
+    pub only_shows: bool,
 }
 
 /// The flags of [`Access`] plus `--mesh`, for commands that work on one mesh.
@@ -76,8 +80,12 @@ impl Access {
     }
 
     pub fn open(&self) -> Result<Client> {
-        let context = self.resolve()?;
-        Client::new(&context)
+        self.client(&self.resolve()?)
+    }
+
+    fn client(&self, context: &Context) -> Result<Client> {
+        let client = Client::new(context)?;
+        Ok(if self.only_shows { client.with_stale_reads(warn) } else { client })
     }
 
     /// Returns the chosen context, with the overrides from the flags.
@@ -129,7 +137,7 @@ impl InMesh {
         if mesh.trim().is_empty() || mesh.contains('/') {
             return Err(Error::usage(format!("--mesh: {mesh:?} is not a valid mesh name")));
         }
-        Ok((Client::new(&context)?, mesh))
+        Ok((self.access.client(&context)?, mesh))
     }
 }
 

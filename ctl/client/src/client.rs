@@ -61,6 +61,19 @@ pub struct Client {
     /// Timeout for one response.
     patience: Duration,
     attempts: usize,
+    stale: StaleReads,
+    /// Whether a node has answered the last request with 503.
+    was_unavailable: bool,
+}
+
+/// Whether a client reads a node's own copy of the store, which may be out of date.
+#[derive(Clone, Copy)]
+enum StaleReads {
+    Never,
+    /// Only if no node can confirm its copy. The function then warns the user.
+    Allowed(fn(&str)),
+    /// From now on, because no node could confirm its copy.
+    InUse,
 }
 
 type Attempt<T> = std::result::Result<T, AttemptError>;
@@ -96,6 +109,8 @@ impl Client {
             open: None,
             patience: RESPONSE_TIMEOUT,
             attempts: ATTEMPTS.max(context.addresses.len()),
+            stale: StaleReads::Never,
+            was_unavailable: false,
         })
     }
 
@@ -109,6 +124,8 @@ impl Client {
             open: None,
             patience: self.patience,
             attempts: self.attempts,
+            stale: self.stale,
+            was_unavailable: false,
         })
     }
 
@@ -116,6 +133,13 @@ impl Client {
     pub fn without_retries(mut self, patience: Duration) -> Self {
         self.patience = patience;
         self.attempts = 1;
+        self
+    }
+
+    /// Lets reads fall back to a node's own copy of the store if the control plane has no leader. The client then calls `warn` once. Do not
+    /// use it in a command that derives a write from what it reads.
+    pub fn with_stale_reads(mut self, warn: fn(&str)) -> Self {
+        self.stale = StaleReads::Allowed(warn);
         self
     }
 
@@ -182,7 +206,24 @@ impl Client {
 
     /// Sends one request, with retries. A write is applied only once.
     pub fn call(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<Answer> {
-        self.send(&method, path, body, "")
+        let answer = self.send(&method, path, body, "");
+        let (Err(error), StaleReads::Allowed(warn), &Method::GET) = (&answer, self.stale, &method) else {
+            return answer;
+        };
+        if error.exit() != Exit::Unreachable || !self.was_unavailable {
+            return answer;
+        }
+        self.stale = StaleReads::InUse;
+        let stale = self.send(&method, path, body, "");
+        if stale.as_ref().is_err_and(|error| error.exit() == Exit::Unreachable) {
+            self.stale = StaleReads::Allowed(warn);
+            return answer;
+        }
+        let node = self.address();
+        warn(&format!(
+            "{error}. This is the own copy of {node}, which may be out of date; `ursactl check` says what to do"
+        ));
+        stale
     }
 
     /// Sends the request for `change`, and returns the response body.
@@ -200,6 +241,7 @@ impl Client {
         let id = format!("{:032x}", rand::random::<u128>().max(1));
         let mut attempt = 1;
         let mut told = None;
+        self.was_unavailable = false;
         loop {
             let asked = self.once(method, path, body, &id, tag);
             let error = match asked {
@@ -226,6 +268,7 @@ impl Client {
             _ => self.connect()?,
         };
         let (head, body) = self.runtime.block_on(open.exchange(request, self.patience))?;
+        self.was_unavailable |= head.status == StatusCode::SERVICE_UNAVAILABLE;
         let answer = self.read(&head, &body)?;
         self.open = Some(open);
         Ok(answer)
@@ -234,7 +277,8 @@ impl Client {
     /// Builds a request. `more` holds extra headers; empty ones are omitted.
     fn request(&self, method: &Method, path: &str, body: Option<&Value>, more: &[(&'static str, &str)]) -> Attempt<Request> {
         let mut request = ursa_client::request(self.address(), &self.token, method, path, body)?;
-        for (name, value) in [("user-agent", AGENT)].iter().chain(more) {
+        let stale = if matches!(self.stale, StaleReads::InUse) { "true" } else { "" };
+        for (name, value) in [("user-agent", AGENT), ("ursa-stale", stale)].iter().chain(more) {
             if let (false, Ok(value)) = (value.is_empty(), value.parse()) {
                 request.headers_mut().insert(*name, value);
             }
