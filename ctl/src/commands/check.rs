@@ -2,16 +2,19 @@
 //!
 //! The command first fetches the [`Facts`], then runs each of the [`CHECKS`] on them. A check does no I/O, so tests can give it
 //! prepared responses.
+//!
+//! The control plane runs most checks itself, and a global one adds those of its zones. Put a new check into `ursa_diagnosis::check`, where the
+//! pages and the global control plane get it too. The checks here need the user's context, or data that a global control plane has for all zones.
 use std::collections::BTreeMap;
 
 use clap::Args;
 use serde_json::{Value, json};
 use time::OffsetDateTime;
-use ursa_api::{applied::Applied, cluster::ClusterView, deletions::DeletionList, events::EventBody};
+use ursa_api::{applied::Applied, cluster::ClusterView, deletions::DeletionList, events::EventBody, in_effect::InEffect};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::{Error, Exit, Result};
-use ursa_diagnosis::check::{self, Report};
+use ursa_diagnosis::check::{self, Report, plane};
 use ursa_diagnosis::health::Named;
 use ursa_diagnosis::{Finding, Verdict};
 use ursa_runtime::clock::{ClockError, now_ms};
@@ -21,7 +24,7 @@ use crate::access::Access;
 use crate::health::Overview;
 use crate::report::render;
 use crate::resource::json as as_json;
-use crate::terminal::{Colour, Paint, print, print_data, width};
+use crate::terminal::{Colour, Paint, print, print_data, warn, width};
 
 mod clocks;
 mod credentials;
@@ -44,11 +47,11 @@ type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
 
 const CHECKS: [Row; 22] = [
     ("nodes", planes::nodes),
-    ("leader", planes::leader),
-    ("members", planes::members),
-    ("round-trips", planes::round_trips),
+    ("leader", |facts| facts.of_nodes("leader", plane::leader)),
+    ("members", |facts| facts.of_nodes("members", plane::members)),
+    ("round-trips", |facts| facts.of_nodes("round-trips", plane::round_trips)),
     ("clocks", clocks::differences),
-    ("disk", planes::disk),
+    ("disk", |facts| facts.of_nodes("disk", plane::disk)),
     ("token", credentials::token),
     ("certificate", credentials::of_node),
     ("authorities", credentials::authorities),
@@ -69,12 +72,13 @@ const CHECKS: [Row; 22] = [
 
 const HEALTH: &str = "/_health";
 /// The API paths to fetch, once each. Lists are read completely.
-const PATHS: [&str; 15] = [
+const PATHS: [&str; 16] = [
     "/",
     HEALTH,
     "/cluster",
     "/zones/_overview",
     "/zones/_applied",
+    "/_in-effect",
     "/held-removals",
     "/meshidentities",
     "/meshtrusts",
@@ -97,6 +101,7 @@ struct Facts {
     health: Option<Report>,
     cluster: Option<ClusterView>,
     applied: Option<Applied>,
+    in_effect: Option<InEffect>,
     deletions: Option<DeletionList>,
     /// The events in the responses, by path.
     events: BTreeMap<&'static str, Vec<EventBody>>,
@@ -112,7 +117,7 @@ struct Facts {
 
 impl Facts {
     fn read(context: Context, access: Access) -> Result<Self> {
-        let mut client = Client::new(&context)?;
+        let mut client = Client::new(&context)?.with_stale_reads(warn);
         let nodes: Vec<(String, Option<String>)> = context
             .addresses
             .iter()
@@ -120,7 +125,7 @@ impl Facts {
             .collect();
         let (mut answers, began) = (BTreeMap::new(), now_ms());
         for path in PATHS {
-            let is_list = path != "/" && !matches!(path, HEALTH | "/cluster" | "/zones/_applied" | "/held-removals");
+            let is_list = path != "/" && !matches!(path, HEALTH | "/cluster" | "/zones/_applied" | "/_in-effect" | "/held-removals");
             let answer = match is_list {
                 true => client.list(path, usize::MAX).map(|items| json!({"items": items})),
                 false => client.get(path),
@@ -152,6 +157,7 @@ impl Facts {
             health: answers.get(HEALTH).map(typed).transpose()?,
             cluster: answers.get("/cluster").map(typed).transpose()?,
             applied: answers.get("/zones/_applied").map(typed).transpose()?,
+            in_effect: answers.get("/_in-effect").map(typed).transpose()?,
             deletions: answers.get("/held-removals").map(typed).transpose()?,
             events: events.collect::<Result<_>>()?,
             answers,
@@ -174,9 +180,28 @@ impl Facts {
     /// Returns the findings of the health check `name`, which the control plane runs itself. If the control plane runs no health checks,
     /// calls `fallback` instead.
     fn of_control_plane(&self, name: &str, fallback: fn(&Self) -> Vec<Finding>) -> Vec<Finding> {
-        let Some(report) = &self.health else { return fallback(self) };
-        let own = report.checks.iter().filter(|check| check.check == name);
-        own.map(|check| check.finding.clone()).collect()
+        match self.health {
+            Some(_) => self.reported(name),
+            None => fallback(self),
+        }
+    }
+
+    fn reported(&self, name: &str) -> Vec<Finding> {
+        let all = self.health.iter().flat_map(|report| &report.checks);
+        all.filter(|check| check.check == name).map(|check| check.finding.clone()).collect()
+    }
+
+    /// Returns the findings of a check of the control plane itself. An earlier release does not run it, so `fallback` does.
+    fn of_itself(&self, name: &str, fallback: impl FnOnce() -> Option<Vec<Finding>>) -> Vec<Finding> {
+        match self.health.as_ref().is_some_and(|report| report.checks_itself) {
+            true => self.reported(name),
+            false => fallback().unwrap_or_default(),
+        }
+    }
+
+    /// Like [`Facts::of_itself`], for a check of the control plane's nodes.
+    fn of_nodes(&self, name: &str, fallback: impl FnOnce(&ClusterView) -> Vec<Finding>) -> Vec<Finding> {
+        self.of_itself(name, || self.cluster.as_ref().map(fallback))
     }
 
     /// Returns the display name and overview of each resource in the list at `path`.

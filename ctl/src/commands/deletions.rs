@@ -1,20 +1,25 @@
-//! `ursactl zone deletions`: shows the resources that a zone no longer had when it reconnected. Their deletion is pending, and an
-//! administrator can confirm or cancel it.
+//! `ursactl zone deletions`: shows the resources that a zone or the global control plane no longer had when it reconnected. Their deletion
+//! is pending, and an administrator can confirm or cancel it.
 use clap::Args;
 use ursa_api::deletions::{DeletionList, DeletionsView};
 use ursa_client::Change;
 use ursa_ctl_client::client::Client;
-use ursa_ctl_client::error::Result;
+use ursa_ctl_client::error::{Error, Result};
 
 use crate::access::Access;
 use crate::durations::age;
 use crate::table::{Cell, Table};
 use crate::terminal::{Paint, note, print, width};
 
+mod held;
+
+/// The name that stands for the global control plane, in place of a zone.
+const GLOBAL: &str = "global";
+
 #[derive(Args, Clone, Debug)]
 pub struct Deletions {
-    /// The zone whose resources are missing. At a zone control plane, write `global`, because its copies come from the global control plane
-    #[arg(value_name = "ZONE", required_if_eq_any([("confirm", "true"), ("keep", "true")]))]
+    /// The zone whose resources are missing, or `global` for the resources that the global control plane lacks and zones still hold
+    #[arg(value_name = "ZONE", required_if_eq_any([("confirm", "true"), ("keep", "true"), ("restore", "true")]))]
     zone: Option<String>,
     /// Delete the copies now; use it if the originals were deleted on purpose
     #[arg(long, conflicts_with = "keep")]
@@ -22,22 +27,45 @@ pub struct Deletions {
     /// Keep the copies until someone confirms their deletion
     #[arg(long)]
     keep: bool,
+    /// With `global`: store the copies of one zone at the global control plane again
+    #[arg(long, requires = "holder", conflicts_with_all = ["confirm", "keep"])]
+    restore: bool,
+    /// With `global`, at the global control plane: only the copies in this zone
+    #[arg(long = "in", value_name = "ZONE", requires = "zone")]
+    holder: Option<String>,
     /// With --confirm: only this type, such as MeshService
-    #[arg(long = "type", value_name = "TYPE", requires = "confirm")]
+    #[arg(long = "type", value_name = "TYPE", requires = "confirm", conflicts_with = "restore")]
     kind: Option<String>,
+    /// With --restore: only show what would be stored
+    #[arg(long, conflicts_with_all = ["confirm", "keep"])]
+    dry_run: bool,
     #[command(flatten)]
     pub access: Access,
 }
 
 impl Deletions {
     pub fn run(&self) -> Result<()> {
+        let (zone, holder) = (self.zone.clone().unwrap_or_default(), self.holder.as_deref());
+        if holder.is_some() && zone != GLOBAL {
+            return Err(Error::usage(
+                "--in selects copies of the global control plane's resources: write `global` as the zone",
+            ));
+        }
+        if self.dry_run && !self.restore {
+            return Err(Error::usage("--dry-run goes together with --restore"));
+        }
         let mut client = self.access.open()?;
-        let zone = self.zone.clone().unwrap_or_default();
+        if let Some(holder) = holder.filter(|_| self.restore) {
+            return held::restore(&mut client, holder, self.dry_run);
+        }
         let change = match (self.confirm, self.keep) {
-            (true, _) => Change::ConfirmDeletions(zone, self.kind.clone()),
-            (_, true) => Change::CancelDeletions(zone),
+            (true, _) => Change::ConfirmDeletions(zone.clone(), self.kind.clone()),
+            (_, true) => Change::CancelDeletions(zone.clone()),
             _ => return self.list(&mut client),
         };
+        if holder.is_some() || (zone == GLOBAL && held::is_for_zones(&mut client)?) {
+            return held::decide(&mut client, holder, self.confirm, self.kind.as_deref());
+        }
         let answer = client.change(&change)?;
         note(&change.told(&answer));
         Ok(())
@@ -48,23 +76,31 @@ impl Deletions {
         let mut table = Table::new(["ZONE", "TYPE", "COUNT", "MISSING FOR", "DELETED", "NAMES"]).with_text();
         let is_wanted = |item: &&DeletionsView| self.zone.as_ref().is_none_or(|zone| item.peer == *zone);
         for item in answer.items.iter().filter(is_wanted) {
+            let names = if item.titles.is_empty() { &item.names } else { &item.titles };
             table.row([
                 Cell::from(&item.peer),
                 Cell::from(&item.kind),
                 Cell::from(item.count.to_string()),
                 Cell::from(age(&item.since)),
                 Cell::from(when(item)),
-                Cell::from(item.names.join(", ")),
+                Cell::from(names.join(", ")),
             ]);
         }
-        for node in answer.unreachable_nodes {
+        for node in &answer.unreachable_nodes {
             note(&format!("Node {node} did not respond: its pending deletions are not listed."));
         }
-        if table.is_empty() {
-            note("No deletion is pending.");
-            return Ok(());
+        if !table.is_empty() {
+            print(&table.render(width(), Paint::stdout()))?;
         }
-        print(&table.render(width(), Paint::stdout()))
+        let holder = self.holder.as_deref().or(self.zone.as_deref().filter(|zone| *zone != GLOBAL));
+        let in_zones = held::list(client, holder)?;
+        if table.is_empty() && in_zones.zones.iter().all(|zone| zone.count == 0) {
+            note(match in_zones.missing.is_empty() && answer.unreachable_nodes.is_empty() {
+                true => "No deletion is pending.",
+                false => "No pending deletion is known.",
+            });
+        }
+        Ok(())
     }
 }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use ursa_api::applied::{Applied, ZoneState};
 use ursa_ctl_client::client::{Client, typed};
 use ursa_ctl_client::error::{Exit, Result};
+use ursa_diagnosis::health::State;
 use ursa_rollout::drain;
 
 use super::deletions::Deletions;
@@ -39,7 +40,7 @@ pub enum Zone {
     Undrain(Steps),
     /// Show the progress and the report of a zone's drain
     DrainStatus(DrainStatus),
-    /// Show, confirm or cancel pending deletions. If a zone or the global control plane reconnects without some of its resources, the other
+    /// Show, confirm, cancel or undo pending deletions. If a zone or the global control plane reconnects without some of its resources, the other
     /// side waits before it deletes its copies
     Deletions(Deletions),
 }
@@ -145,7 +146,7 @@ fn table(zones: &[Value], applied: &Applied, drains: &[drain::Status]) -> Table 
             Cell::from(text(zone, "/name")),
             health::cell(health.state),
             drain.map_or_else(Cell::default, drained),
-            progress.map_or_else(Cell::default, |progress| behind(progress, applied.revision)),
+            progress.map_or_else(Cell::default, |progress| behind(progress, applied.revision, health.state)),
             Cell::from(age(&connection.open_since.unwrap_or_default())),
             Cell::from(connection.version),
             Cell::from(health::reason(&health)),
@@ -164,7 +165,10 @@ fn drained(drain: &drain::Status) -> Cell {
 }
 
 /// Formats whether the zone is up to date, and if not, which revision it has.
-fn behind(zone: &ZoneState, newest: u64) -> Cell {
+fn behind(zone: &ZoneState, newest: u64, state: State) -> Cell {
+    if zone.applied && state == State::Behind {
+        return Cell::from("deletions pending").colour(Colour::Yellow);
+    }
     if zone.applied {
         return Cell::from("all");
     }

@@ -1,5 +1,7 @@
 //! Pending deletions: resources that a zone no longer sent after it reconnected, and that are not deleted yet.
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use ursa_model::{Kind, Labels, drain::Shift};
 
 /// The response of `GET /held-removals`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -22,6 +24,9 @@ pub struct DeletionsView {
     pub count: usize,
     /// At most 100 of the missing resources, as `mesh/name`.
     pub names: Vec<String>,
+    /// At a zone control plane, the resources of `names` in words, such as `the drain of zone shop (100 %)`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub titles: Vec<String>,
     /// The time at which the earliest of these resources went missing.
     pub since: String,
     /// The trigger for the deletion: `time` if the resources are deleted automatically at the time in `ends`, or `operator` if an
@@ -36,4 +41,99 @@ pub struct DeletionsView {
     pub kept: bool,
     /// The node to which the peer is connected.
     pub node: u64,
+}
+
+/// The resources that one zone holds although the global control plane lacks them, as after a restore. `GET /zones/_held` returns one for
+/// each zone.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct HeldResources {
+    pub zone: String,
+    pub count: usize,
+    /// The first of the resources. Drains and policies come first.
+    pub items: Vec<HeldResource>,
+    /// Whether a resource stays until an administrator decides. Otherwise the zone deletes all of them when their grace period ends.
+    pub needs_decision: bool,
+    /// Number of deletions that this request has confirmed.
+    pub confirmed: usize,
+}
+
+/// One resource that a zone holds although the global control plane lacks it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct HeldResource {
+    #[serde(rename = "type")]
+    pub kind: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub mesh: String,
+    /// The display name. Empty if the caller may not read the resource.
+    pub name: String,
+    /// The zone that has created the resource. Empty if the global control plane has created it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
+    /// The name of the rollout that has sent the resource. The name is empty if it is not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<String>,
+    /// Set if the resource stores a drain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain: Option<HeldDrain>,
+    /// The labels and the spec. A zone sends them only for a restore, and the API never returns them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content: Option<(Labels, Value)>,
+}
+
+/// A drain that a zone still follows.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldDrain {
+    /// The drained zone.
+    pub zone: String,
+    #[serde(flatten)]
+    pub shift: Shift,
+}
+
+/// The response of `POST /zones/_held/_restore`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Restored {
+    /// The resources that the global control plane has stored, in words. After a dry run, those that it would store.
+    pub restored: Vec<String>,
+    /// The other resources, each with the reason.
+    pub left_out: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl HeldResource {
+    /// Describes the resource in words. The text never has the name of a resource that only administrators may read.
+    pub fn title(&self) -> String {
+        let Self { kind, name, .. } = self;
+        let rollout = self.rollout.as_deref().map(|name| match name {
+            "" => "a rollout".to_owned(),
+            name => format!("rollout {name}"),
+        });
+        let in_mesh = match self.mesh.as_str() {
+            "" | "default" => String::new(),
+            mesh => format!(" in mesh {mesh}"),
+        };
+        match (&self.drain, rollout) {
+            (Some(HeldDrain { zone, shift }), _) if shift.percent > 0 => format!("the drain of zone {zone} ({} %)", shift.percent),
+            (Some(HeldDrain { zone, .. }), _) => format!("the record of an ended drain of zone {zone}"),
+            (_, Some(rollout)) if kind == Kind::Config.name() => format!("the record of {rollout}"),
+            (_, Some(rollout)) => format!("{kind} {name} of {rollout}{in_mesh}"),
+            _ if self.is_secret() => format!("one {kind}{in_mesh}"),
+            _ if !self.zone.is_empty() => format!("{kind} {name} of zone {}{in_mesh}", self.zone),
+            _ => format!("{kind} {name}{in_mesh}"),
+        }
+    }
+
+    /// Whether only administrators may read resources of this kind.
+    pub fn is_secret(&self) -> bool {
+        self.kind.parse::<Kind>().is_ok_and(|kind| kind.descriptor().admin_only)
+    }
+
+    /// Whether the resource is a policy, or a drain that moves calls.
+    pub fn directs_calls(&self) -> bool {
+        let is_policy = self.kind.parse::<Kind>().is_ok_and(|kind| kind.descriptor().policy.is_some());
+        is_policy || self.drain.as_ref().is_some_and(|drain| drain.shift.percent > 0)
+    }
 }

@@ -1,4 +1,7 @@
 //! Checks zones, proxies, services, calls, rollouts and policies, for `GET /_health` and `ursactl check`. A check that does not apply gives no finding.
+//!
+//! [`of`] checks the mesh, and [`plane`] the control plane itself. A global control plane adds the findings of its zones with
+//! [`Report::add_zones`], so a new check needs no code to appear there.
 
 use std::sync::Arc;
 
@@ -21,6 +24,17 @@ use crate::{
     services::Services,
 };
 
+mod identities;
+mod of_zones;
+pub mod plane;
+mod rewrites;
+
+pub use identities::unready_identities;
+pub use of_zones::ZoneChecks;
+pub(crate) use of_zones::named_zones;
+
+/// Maximum number of findings of one check. If a check has more, one finding counts the others.
+const MAX_FINDINGS: usize = 24;
 /// How long the health check keeps warning about a proxy that has died, in milliseconds.
 const LOST_FOR: u64 = 3600 * 1000;
 /// Maximum number of incidents that get a finding of their own.
@@ -31,12 +45,32 @@ const MANY_SERVICES: usize = 100;
 
 /// The response of `GET /_health`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Report {
     /// The worst verdict of the checks.
     pub verdict: Verdict,
     pub checks: Vec<Check>,
     /// The health of each zone. Empty at a zone control plane.
     pub zones: Vec<Named>,
+    /// Whether `checks` includes the checks of the control plane's nodes, disk, pending deletions and identities. Earlier releases lack them.
+    #[serde(default)]
+    pub checks_itself: bool,
+    /// The zones whose own checks are not known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unchecked_zones: Vec<String>,
+}
+
+impl Report {
+    /// Adds the checks of the control plane itself.
+    pub fn add_own(&mut self, checks: Vec<Check>) {
+        self.checks_itself = true;
+        self.extend(checks);
+    }
+
+    fn extend(&mut self, checks: impl IntoIterator<Item = Check>) {
+        self.checks.extend(checks);
+        self.verdict = self.checks.iter().map(|check| check.finding.verdict).max().unwrap_or(Verdict::Ok);
+    }
 }
 
 /// A finding, with the name of the check that has made it.
@@ -48,8 +82,17 @@ pub struct Check {
 }
 
 impl Check {
-    /// Attaches the name of a check to its findings.
-    pub fn all(name: &str, findings: Vec<Finding>) -> impl Iterator<Item = Self> {
+    /// Attaches the name of a check to its findings. If there are too many, it keeps the worst, and counts the others in one more finding.
+    pub fn all(name: &str, mut findings: Vec<Finding>) -> impl Iterator<Item = Self> + use<> {
+        if findings.len() > MAX_FINDINGS {
+            findings.sort_by_key(|finding| std::cmp::Reverse(finding.verdict));
+            let rest = findings.split_off(MAX_FINDINGS - 1);
+            let verdict = rest.first().map_or(Verdict::Ok, |next| next.verdict);
+            findings.push(match rest.iter().filter(|finding| finding.verdict > Verdict::Ok).count() {
+                0 => Finding::ok(format!("{} more checks of this kind pass", rest.len())),
+                more => Finding::new(verdict, format!("{more} more checks of this kind do not pass"), ""),
+            });
+        }
         let check = name.to_owned();
         findings.into_iter().map(move |finding| Self {
             check: check.clone(),
@@ -58,7 +101,7 @@ impl Check {
     }
 }
 
-/// Runs all checks.
+/// Runs the checks of the mesh.
 pub fn of(evidence: &Evidence) -> Report {
     let Evidence { catalog, here, now, .. } = evidence;
     let incidents = incident::of(evidence).alarms;
@@ -85,6 +128,8 @@ pub fn of(evidence: &Evidence) -> Report {
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
         ("objects", crate::objects::findings(evidence)),
+        ("identities", identities::findings(evidence)),
+        ("rewrites", rewrites::findings(evidence)),
         ("rollouts", rollouts(evidence)),
         ("drains", drains(evidence)),
         ("destinations", destinations(evidence)),
@@ -95,6 +140,8 @@ pub fn of(evidence: &Evidence) -> Report {
         verdict: checks.iter().map(|check| check.finding.verdict).max().unwrap_or(Verdict::Ok),
         checks,
         zones: zone_healths,
+        checks_itself: false,
+        unchecked_zones: Vec::new(),
     }
 }
 
@@ -129,7 +176,13 @@ pub fn zones(zones: &[Named]) -> Vec<Finding> {
             "There are no zones",
             "`ursactl zone enroll NAME` creates a token for a new zone",
         )],
-        zones => zones.iter().map(finding).collect(),
+        zones if zones.len() <= MAX_FINDINGS => zones.iter().map(finding).collect(),
+        zones => {
+            let (connected, mut found): (Vec<_>, Vec<_>) = zones.iter().map(finding).partition(|one| one.verdict == Verdict::Ok);
+            let summary = format!("{} of {} zones are connected", connected.len(), zones.len());
+            found.extend((!connected.is_empty()).then(|| Finding::ok(summary)));
+            found
+        }
     }
 }
 
@@ -168,6 +221,12 @@ pub fn connections(proxies: &[Named]) -> Vec<Finding> {
             Verdict::Failed,
             "are offline",
             "`ursactl proxies` says why, `ursactl describe proxy NAME` what happened",
+        ),
+        (
+            State::Behind,
+            Verdict::Failed,
+            "do not run their newest configuration",
+            "`ursactl proxies` says why. Roll back a change that they refuse; restart a proxy that does not answer",
         ),
         (State::Degraded, Verdict::Warning, "are degraded", "`ursactl proxies` says why"),
         (State::Unknown, Verdict::Unknown, "are in a zone that is not connected", ""),

@@ -24,13 +24,15 @@ export function Headline({ report, children }) {
 
 /** Maximum number of checks in the list. */
 const SHOWN = 8;
+const WORST_FIRST = ['failed', 'warning', 'unknown'];
 
-/** Lists the checks that did not pass. It leaves out those that repeat one of `alarms`. */
+/** Lists the checks that did not pass, the worst first. It leaves out those that repeat one of `alarms`. */
 export function Findings({ report, alarms = [] }) {
   // Compare only the text before the colon, because the numbers after it can differ between two responses.
   const subject = (text) => text.split(': ')[0];
   const known = new Set(alarms.map(({ summary }) => subject(summary)));
   const checks = report.answer?.checks.filter(({ verdict, message }) => verdict !== 'ok' && !known.has(subject(message))) ?? [];
+  checks.sort((a, b) => WORST_FIRST.indexOf(a.verdict) - WORST_FIRST.indexOf(b.verdict));
   const kind = checks.some(({ verdict }) => verdict === 'failed') ? 'bad' : 'fair';
   return checks.length > 0 && html`<div class="lines ${kind}"><ul>${checks.slice(0, SHOWN).map(({ verdict, message, advice }) => html`<li>
     <${Badge} kind=${COLOURS[verdict]}>${verdict}<//> <${Words} text=${message} />

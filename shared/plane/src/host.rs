@@ -44,6 +44,7 @@ use crate::{
     status::{self, StatusSource},
 };
 
+mod checks;
 mod nodes;
 mod zone_sync;
 
@@ -88,6 +89,7 @@ pub struct Host {
     group: Option<Group>,
     shown: StatusSource,
     pending_deletions: PendingDeletions,
+    added_checks: checks::AddedChecks,
     quotas: LeadersQuotas,
     listeners: Listeners,
 }
@@ -282,6 +284,7 @@ impl Host {
                 group,
                 shown,
                 pending_deletions,
+                added_checks: Arc::default(),
                 quotas,
                 listeners,
             };
@@ -394,6 +397,7 @@ impl Host {
                 port: entrance,
             });
             api.gui = gui;
+            api.plane = Some(self.plane_source());
             api.events = self.events.clone();
             api.access.anonymous_reads = self.login.anonymous_reads;
             api.provider = self.login.oidc.clone().map(Provider::new).transpose().context("login.oidc")?;

@@ -34,6 +34,8 @@ use ursa_sync::{
 
 use crate::Plane;
 
+mod held;
+
 /// Longest wait for the answer of another node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of resource names that a response lists for each zone and kind.
@@ -53,6 +55,7 @@ fn view(listed: PendingDeletionInfo, node: u64, kept: bool) -> DeletionsView {
         kind: listed.kind.name().to_owned(),
         count: listed.keys.len(),
         names: listed.keys.iter().take(MAX_NAMES).map(name).collect(),
+        titles: Vec::new(),
         since: listed.since.rfc3339(),
         waits_for: match listed.wait {
             Wait::Grace if !kept => "time",
@@ -123,7 +126,13 @@ impl PendingDeletions {
         let is_kept = |peer: &str| self.zone(peer).is_some_and(|zone| deletions::is_kept(&zone));
         let views = deletions.list().into_iter().map(|listed| {
             let kept = self.plane.role == Role::Global && is_kept(&listed.peer);
-            view(listed, self.node, kept)
+            let stored = self.plane.store.view();
+            let keys = listed.keys.iter().take(MAX_NAMES).filter(|_| self.plane.role == Role::Zone);
+            let titles = held::describe(&stored, keys).iter().map(|(item, _)| item.title()).collect();
+            DeletionsView {
+                titles,
+                ..view(listed, self.node, kept)
+            }
         });
         Ok((views.collect(), confirmed as u64))
     }
@@ -131,6 +140,16 @@ impl PendingDeletions {
     fn zone(&self, name: &str) -> Option<Arc<ursa_model::Resource>> {
         let key = ResourceKey::new(Kind::Zone, "", name).ok()?;
         self.plane.store.view().get(&key).cloned()
+    }
+
+    /// Lists the pending deletions of all nodes.
+    pub(crate) async fn list(&self) -> Result<DeletionList, Error> {
+        let (items, _, unreachable_nodes) = self.all(HeldRequest::default()).await?;
+        Ok(DeletionList {
+            total: items.len(),
+            items,
+            unreachable_nodes,
+        })
     }
 
     /// The pending deletions of all nodes, and the nodes that did not answer.
@@ -232,14 +251,7 @@ fn require_admin(caller: &Caller) -> Result<(), Error> {
 
 async fn list(State(pending): State<PendingDeletions>, Extension(caller): Extension<Caller>) -> Result<Response, Error> {
     require_admin(&caller)?;
-    let (items, _, unreachable_nodes) = pending.all(HeldRequest::default()).await?;
-    let total = items.len();
-    let list = DeletionList {
-        total,
-        items,
-        unreachable_nodes,
-    };
-    Ok(Json(list).into_response())
+    Ok(Json(pending.list().await?).into_response())
 }
 
 async fn confirm(

@@ -16,7 +16,7 @@ use tonic::Status;
 use ursa_model::{Kind, Resource, ZoneName, labels};
 use ursa_proto::peer::{ZoneAnswer, ZoneQuestion, observed_client::ObservedClient, zone_answer::Result as Outcome};
 use ursa_runtime::lease::within;
-use ursa_state::question::{self, Answer, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Respondent, ZONE_TIMEOUT};
+use ursa_state::question::{self, Answer, HeldAction, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Respondent, ZONE_TIMEOUT};
 use ursa_state::{Catalog, ObservedView, Role};
 use ursa_store::Store;
 use ursa_sync::{
@@ -31,6 +31,8 @@ const REST: usize = 1024;
 /// Timeout for querying a zone's recent traffic statistics. It is short, because the zone has the data in memory and an open GUI page polls
 /// for it.
 const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a zone's checks and for the list of its pending deletions. A zone has both in memory.
+const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for traffic history, which a zone reads from its disk.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Identical traffic queries within this time share one response, because many users may have the same GUI page open.
@@ -46,6 +48,9 @@ const SURVEYED: usize = 64;
 /// A traffic request to all zones, shared by everyone with the same query.
 type Asked = Shared<question::Traffic>;
 
+/// The answers of all zones to one question, shared by everyone who asks it.
+type SharedAnswers = Shared<question::Answers>;
+
 /// Forwards queries to zones, and limits how many run concurrently. Clones share the limit.
 #[derive(Clone)]
 pub(crate) struct ZoneQuestions {
@@ -53,6 +58,8 @@ pub(crate) struct ZoneQuestions {
     traffic: Arc<Mutex<Vec<(Instant, Query, Asked)>>>,
     /// The zones that failed to return traffic data, each with the time and the reason of the failure.
     silent: Arc<Mutex<BTreeMap<String, (Instant, Missing)>>>,
+    /// The running requests for the zones' checks, each with its start time.
+    checks: Arc<Mutex<Vec<(Instant, Question, SharedAnswers)>>>,
     lines: QuestionStreams,
     store: Store,
     places: Arc<Semaphore>,
@@ -75,6 +82,7 @@ impl ZoneQuestions {
         Self {
             traffic: Arc::default(),
             silent: Arc::default(),
+            checks: Arc::default(),
             lines,
             store,
             places: Arc::new(Semaphore::new(MAX_QUESTIONS)),
@@ -120,6 +128,34 @@ impl ZoneQuestions {
                 "zone {zone} is not connected to this node of the global control plane, and nodes {silent:?} did not answer"
             )),
         })
+    }
+
+    /// Asks these zones, or all zones if the list is empty, a small question. All are asked at once, so the answers take at most `timeout`.
+    fn ask_at_once(&self, only: &[String], question: &Question, timeout: Duration) -> question::Answers {
+        let view = self.store.view();
+        let names = view.list(Kind::Zone).map(|zone| zone.name());
+        let zones = names.filter(|zone| only.is_empty() || only.iter().any(|wanted| wanted == zone));
+        let ask = |zone: ZoneName| {
+            let (this, question) = (self.clone(), question.clone());
+            async move {
+                let answer = within(timeout, this.ask_zone(&zone, NOBODY, question)).await;
+                let late = || NoAnswer::unanswered(format_args!("zone {zone} did not answer within {timeout:?}"));
+                (zone.to_string(), answer.unwrap_or_else(|_| Err(late())))
+            }
+        };
+        Box::pin(join_all(zones.filter_map(|zone| zone.parse().ok()).map(ask)))
+    }
+
+    /// Asks all zones for their checks. Callers share a request while it runs, so that open pages cannot use up a zone's places for questions.
+    fn shared_checks(&self, question: Question) -> question::Answers {
+        let mut running = self.checks.lock();
+        running.retain(|(at, _, asked)| asked.peek().is_none() && at.elapsed() < STATE_TIMEOUT);
+        if let Some((.., asked)) = running.iter().find(|(_, other, _)| *other == question) {
+            return Box::pin(asked.clone());
+        }
+        let asked = self.ask_at_once(&[], &question, STATE_TIMEOUT).shared();
+        running.push((Instant::now(), question, asked.clone()));
+        Box::pin(asked)
     }
 
     /// Asks a zone on behalf of another node. If the zone is not connected to this node, the answer says so.
@@ -191,6 +227,14 @@ impl Respondent for ZoneQuestions {
     }
 
     fn survey(&self, mut question: Question) -> question::Answers {
+        match &question {
+            Question::Checks { .. } => return self.shared_checks(question),
+            Question::Held { zones, action } => {
+                let timeout = if *action == HeldAction::List { STATE_TIMEOUT } else { ZONE_TIMEOUT };
+                return self.ask_at_once(zones, &question, timeout);
+            }
+            _ => {}
+        }
         let catalog = Catalog {
             role: Role::Global,
             durable: self.store.view(),

@@ -48,6 +48,7 @@ pub mod ports;
 pub mod quotas;
 pub mod receiver;
 mod revision;
+pub mod rollout_record;
 pub mod scope;
 pub mod sender;
 pub mod server;

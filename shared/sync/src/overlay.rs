@@ -3,7 +3,7 @@
 //!
 //! The entries are computed from a catalog without I/O, and encoded once for all zones of a class. Zones get ordinary resources and need not
 //! know about rollouts. Only a wave for a percentage of the proxies needs [`Features::ROLLOUT_SHARES`]. Zones without that feature are skipped
-//! in such a wave.
+//! in such a wave. A [`RolloutRecord`] travels with the resources.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,6 +16,7 @@ use ursa_model::{
 use crate::{
     mapping::{Class, Context, Entry, Recipient, WireKey, map},
     peer::Features,
+    rollout_record::RolloutRecord,
 };
 
 /// The entries that replace the stored ones, by wire name. `None` means that the zone gets no resource of that name.
@@ -37,6 +38,8 @@ impl Overlay {
         let of = |stored: &Arc<Resource>| {
             let (spec, status) = rollout::active(stored)?;
             let (mesh, waves) = (stored.mesh(), spec.first_waves(status.wave));
+            let record = RolloutRecord::config(stored, &spec.changes).and_then(|config| map(context, class, &config).ok()?);
+            let record = record.map(|entry| ((Kind::Config, entry.name.clone()), Some(Arc::new(entry))));
             let mut by_percent = BTreeMap::new();
             for wave in waves {
                 by_percent.entry(wave.percent).or_insert_with(|| {
@@ -44,7 +47,7 @@ impl Overlay {
                         .changes
                         .iter()
                         .map(|change| replace(context, class, mesh, change, wave.percent));
-                    each.flatten().collect()
+                    each.flatten().chain(record.clone()).collect()
                 });
             }
             Some(Self {

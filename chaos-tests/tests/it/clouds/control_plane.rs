@@ -14,6 +14,7 @@ use ursa_harness::mesh::topology::port;
 use ursa_test_kit::links::Host;
 use ursa_test_kit::wait;
 
+use super::zone_checks::says;
 use super::{clouds, link};
 
 /// Runs `ursactl` on a host against node 1. Returns what it printed.
@@ -77,6 +78,13 @@ async fn far_nodes_lose_no_write_when_the_distance_jumps_the_leader_dies_or_a_li
             .map(|mesh| mesh["name"].as_str().unwrap());
         assert_eq!(Vec::from_iter(names), ["default", "far", "near", "without-leader", "without-link"]);
     }
+
+    for id in [2, 3] {
+        clouds.signal(&node_name(id), Signal::SIGKILL).unwrap().wait().await.unwrap();
+    }
+    let nodes = ["There is no leader", "global-cp recover", "Node 2 at", "Node 3 at"];
+    says(&clouds, "check", false, &nodes).await;
+    says(&clouds, "get meshes", true, &["without-link", "which may be out of date"]).await;
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 mod calls;
 mod control_plane;
 mod hidden;
+mod zone_checks;
 
 use std::time::Duration;
 

@@ -1,29 +1,19 @@
 //! Finds wrong clocks: on this machine, on the control plane's nodes, in zones, and on machines with proxies.
 use std::collections::BTreeMap;
 
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_diagnosis::{Finding, Verdict, check::plane};
 use ursa_runtime::clock::ClockError;
 
 use super::Facts;
 
 /// The query for `ClockDiffers` events. A zone repeats the event every minute or two while a clock is wrong.
 pub(super) const EVENTS: &str = "/events?type=Warning&reason=ClockDiffers&since=5m";
-const ADVICE: &str =
-    "Synchronise both with NTP (`timedatectl set-ntp true`): from five minutes on, new certificates and tokens are rejected";
 
 pub(super) fn differences(facts: &Facts) -> Vec<Finding> {
     let own = facts
         .own_clock
         .map(|error| format!("The clock of this machine is {error} that of the control plane"));
-    let nodes = facts.cluster.iter().flat_map(|cluster| {
-        cluster.members.iter().filter_map(|member| {
-            let error = ClockError::new(member.clock_ahead_ms?)?;
-            Some(format!(
-                "The clock of node {} is {error} that of node {}",
-                member.id, cluster.node_id
-            ))
-        })
-    });
+    let nodes = facts.of_nodes("clocks", |cluster| plane::clocks(cluster, ClockError::new));
     // Report each clock once. A drifting clock causes several events. Their messages have the same text before the word " is ", so that
     // text identifies the clock.
     let mut reported = BTreeMap::new();
@@ -32,8 +22,9 @@ pub(super) fn differences(facts: &Facts) -> Vec<Finding> {
         let line = format!("Zone {zone}, within the last five minutes: {message}");
         reported.entry((zone, message.split(" is ").next())).or_insert(line);
     }
-    let all = own.into_iter().chain(nodes).chain(reported.into_values());
-    all.map(|message| Finding::new(Verdict::Warning, message, ADVICE)).collect()
+    let warning = |message| Finding::new(Verdict::Warning, message, plane::CLOCK_ADVICE);
+    let of_zones = reported.into_values().map(warning);
+    own.map(warning).into_iter().chain(nodes).chain(of_zones).collect()
 }
 
 #[cfg(test)]

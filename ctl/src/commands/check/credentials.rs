@@ -1,26 +1,20 @@
 //! Checks expiry: the user's token, node certificates and certificate authorities.
 use serde_json::Value;
 use time::{Duration, OffsetDateTime};
-use ursa_diagnosis::{Finding, Verdict};
+use ursa_diagnosis::{Finding, Verdict, check::plane};
 use ursa_pki::Bundle;
 
 use super::Facts;
-use crate::durations::short;
 use crate::resource::{items, text};
 
 /// Warn this long before a certificate expires, which leaves time to get a new one.
-const SOON: Duration = Duration::days(30);
+const SOON: Duration = Duration::seconds(plane::CERTIFICATE_NOTICE);
 /// Warn this long before a user token expires. Such tokens are often valid for only a day.
 const SOON_OF_TOKEN: Duration = Duration::hours(4);
 
 /// Returns the finding for an expiry time. `what` is the subject of the message.
 fn judge(what: &str, ends: OffsetDateTime, now: OffsetDateTime, soon: Duration, advice: &str) -> Finding {
-    let left = ends - now;
-    match () {
-        () if left <= Duration::ZERO => Finding::new(Verdict::Failed, format!("{what} expired {} ago", short(-left)), advice),
-        () if left < soon => Finding::new(Verdict::Warning, format!("{what} expires in {}", short(left)), advice),
-        () => Finding::ok(format!("{what} expires in {}", short(left))),
-    }
+    plane::expiry(what, (ends - now).whole_seconds(), soon.whole_seconds(), advice)
 }
 
 pub(super) fn token(facts: &Facts) -> Vec<Finding> {
@@ -40,12 +34,7 @@ fn claims(part: &str) -> Option<Value> {
 }
 
 pub(super) fn of_node(facts: &Facts) -> Vec<Finding> {
-    let ends = facts.cluster.as_ref().and_then(|cluster| cluster.certificate_ends);
-    let ends = ends.and_then(|ends| OffsetDateTime::from_unix_timestamp(ends).ok());
-    let advice = "Make a new one with `global-cp pki node`, and replace the old one";
-    ends.map(|ends| judge("The certificate of the node that answers", ends, facts.now(), SOON, advice))
-        .into_iter()
-        .collect()
+    facts.of_nodes("certificate", |cluster| plane::certificate(cluster, facts.now().unix_timestamp()))
 }
 
 /// Checks the control plane's CA and the CAs of the meshes' trust domains.
@@ -60,7 +49,9 @@ pub(super) fn authorities(facts: &Facts) -> Vec<Finding> {
         let pems = items(trust, "/spec/caBundles").iter().map(|bundle| text(bundle, "/pem/value"));
         pems.map(move |pem| (title.clone(), pem, "Give its MeshIdentity a new CA"))
     });
-    let all = own.into_iter().chain(trusts).filter(|(_, pem, _)| !pem.is_empty());
+    // The control plane reports its own CA if that expires soon.
+    let own = own.into_iter().filter(|_| facts.reported("ca").is_empty());
+    let all = own.chain(trusts).filter(|(_, pem, _)| !pem.is_empty());
     let judged = all.flat_map(|(title, pem, advice)| {
         let certificates = Bundle::parse(pem).map(|bundle| bundle.certificates().to_vec()).unwrap_or_default();
         let judged = certificates

@@ -3,41 +3,28 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use ursa_diagnosis::{Finding, Verdict, check, listed};
+use ursa_model::kind::dataplane_insight::{BEHIND_AFTER, LagCause};
 
 use super::Facts;
-use crate::health::{Overview, of_conditions};
+use crate::health::Overview;
 use crate::resource::{label, text};
 
 pub(super) fn identities(facts: &Facts) -> Vec<Finding> {
     let all = facts.items("/meshidentities");
-    let unready = all
-        .iter()
-        .filter_map(|identity| Some((identity, of_conditions(identity).into_iter().next()?)));
-    let finding = |(identity, why): (&Value, String)| {
-        let message = format!("MeshIdentity {} cannot issue certificates: {why}", name(identity));
-        Finding::new(
-            Verdict::Failed,
-            message,
-            "Fix the MeshIdentity: proxies that have no certificate yet accept no calls",
-        )
-    };
-    let mut found: Vec<Finding> = unready.map(finding).collect();
-    // A global control plane does not see the status of a MeshIdentity in the zones, so look for warning events from the zones.
-    let told = facts.events("/events?type=Warning&reason=CertificateNotIssued&since=1h");
-    found.extend(told.filter(|event| !event.zone.is_empty()).map(|event| {
+    let statuses = all.iter().map(|identity| (name(identity), &identity["status"]));
+    let mut found = facts.of_itself("identities", || Some(check::unready_identities(statuses)));
+    // A global control plane does not see the status of a MeshIdentity in the zones. If a zone's own checks are not known, use its events.
+    let report = facts.health.as_ref().filter(|report| report.checks_itself);
+    let is_unchecked = |zone: &String| !zone.is_empty() && report.is_none_or(|report| report.unchecked_zones.contains(zone));
+    let events = facts.events("/events?type=Warning&reason=CertificateNotIssued&since=1h");
+    for event in events.filter(|event| !all.is_empty() && is_unchecked(&event.zone)) {
         let (identity, zone, why) = (&event.subject.name, &event.zone, &event.message);
         let message = format!("MeshIdentity {identity} could not issue certificates in zone {zone} within the last hour: {why}");
-        Finding::new(
-            Verdict::Warning,
-            message,
-            "`ursactl get meshidentities` at that zone shows its current state",
-        )
-    }));
-    match (all.len(), found.is_empty()) {
-        (0, _) => Vec::new(),
-        (_, true) => vec![Finding::ok("No MeshIdentity is known to have a problem")],
-        (_, false) => found,
+        let advice = "`ursactl get meshidentities` at that zone shows its current state";
+        found.retain(|finding| finding.verdict > Verdict::Ok);
+        found.push(Finding::new(Verdict::Warning, message, advice));
     }
+    found
 }
 
 /// The display name, or the stored name if there is none.
@@ -63,23 +50,36 @@ pub(super) fn unchecked_calls(facts: &Facts) -> Vec<Finding> {
     )
 }
 
+/// Finds Envoys that refuse their configuration. After ten seconds they are behind, and the check `connections` fails for them instead.
+fn refusing(facts: &Facts) -> Vec<Finding> {
+    let zones = facts.in_effect.as_ref().map_or(&[][..], |answer| &answer.zones);
+    let lagging = zones.iter().flat_map(|zone| &zone.lagging);
+    let now = lagging.filter(|proxy| proxy.cause == LagCause::Refused && proxy.seconds <= BEHIND_AFTER.as_secs());
+    let now: Vec<&str> = now.map(|proxy| proxy.name.as_str()).collect();
+    // A zone of an earlier version only counts the refusals since a proxy connected.
+    let is_unknown = |proxy: &&Value| !zones.iter().any(|zone| zone.zone == label(proxy, "kuma.io/zone"));
+    let others = facts.items("/dataplanes/_overview").iter().filter(is_unknown);
+    let earlier: Vec<&str> = others
+        .filter(|proxy| Overview::of(proxy).open_connection().refused > 0)
+        .map(name)
+        .collect();
+    let all = [
+        (now, "refuse a part of their configuration"),
+        (
+            earlier,
+            "have refused a configuration since they connected; it is not known whether they still do",
+        ),
+    ];
+    let finding = |(names, what): (Vec<&str>, &str)| {
+        let advice = "`ursactl events --reason ConfigRefused` says what they refuse";
+        (!names.is_empty()).then(|| Finding::new(Verdict::Warning, format!("The Envoys of {} {what}", listed(&names)), advice))
+    };
+    all.into_iter().filter_map(finding).collect()
+}
+
 /// Finds Envoys that rejected a configuration, and proxies that the control plane refused.
 pub(super) fn configuration(facts: &Facts) -> Vec<Finding> {
-    let proxies = facts.overviews("/dataplanes/_overview");
-    let refusing = proxies.filter(|(_, proxy)| proxy.open_connection().refused > 0);
-    let refusing: Vec<&str> = refusing.map(|(name, _)| name).collect();
-    let mut found = Vec::new();
-    if !refusing.is_empty() {
-        let message = format!(
-            "The Envoys of {} have refused a configuration and keep the previous one",
-            listed(&refusing)
-        );
-        found.push(Finding::new(
-            Verdict::Warning,
-            message,
-            "`ursactl events --reason ConfigRefused` says what they refuse",
-        ));
-    }
+    let mut found = refusing(facts);
     let mut refused: Vec<&str> = facts
         .events("/events?type=Warning&reason=ProxyRefused&since=1h")
         .map(|event| event.subject.name.as_str())

@@ -131,6 +131,14 @@ fn every_check_sees_what_it_is_for() {
     }
     let (verdict, text) = judged("configuration", &[(proxies, list(json!([proxy("a", &refusing)])))]);
     assert!(verdict == Some(Verdict::Warning) && text.contains("of a have refused"), "{text}");
+    for (lagging, wanted) in [
+        (json!([]), None),
+        (json!([{"name": "a", "cause": "refused"}]), Some(Verdict::Warning)),
+    ] {
+        let in_effect = ("/_in-effect", json!({"zones": [{"zone": "east", "lagging": lagging}]}));
+        let (verdict, text) = judged("configuration", &[(proxies, list(json!([proxy("a", &refusing)]))), in_effect]);
+        assert_eq!(verdict, wanted, "only a refusal that lasts counts: {text}");
+    }
 }
 
 #[test]
@@ -146,4 +154,16 @@ fn every_check_of_the_control_plane_is_shown_once() {
     let found = findings(&Facts::of([(HEALTH, health)].into()).unwrap());
     let failed = found.iter().filter(|one| one.finding.message == one.check);
     assert_eq!(Vec::from_iter(failed.map(|one| &one.check)), ["zones", "newer"]);
+}
+
+#[test]
+fn a_control_plane_that_checks_itself_is_not_checked_again() {
+    let check = |name: &str| json!({"check": name, "verdict": "failed", "message": name});
+    let health = json!({"verdict": "failed", "checks": [check("disk"), check("zone-checks/disk")], "zones": [], "checksItself": true});
+    let cluster = json!({"quorum": true, "leader": 1, "diskRefuses": "no space"});
+    let found = findings(&Facts::of([(HEALTH, health), ("/cluster", cluster)].into()).unwrap());
+    assert_eq!(
+        Vec::from_iter(found.iter().map(|one| &one.finding.message)),
+        ["disk", "zone-checks/disk"]
+    );
 }

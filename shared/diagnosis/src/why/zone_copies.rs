@@ -8,7 +8,7 @@ use ursa_model::{Kind, ResourceKey, Timestamp, kind::mesh_multi_zone_service::Me
 use ursa_state::{Catalog, KeyFilter, survey::Survey};
 
 use super::{CallEndpoints, Finding, Step};
-use crate::{Verdict, health, listed};
+use crate::{Verdict, check::named_zones, health, listed};
 
 /// A connected zone may lack a change that is no policy for this many milliseconds. In a busy mesh, one is always on its way.
 const IN_TRANSIT: u64 = 10_000;
@@ -52,9 +52,9 @@ pub fn add_zone_copies(steps: &mut Vec<Finding>, catalog: &Catalog, mesh: &str, 
             .filter(matters)
             .map(HeldResource::title)
             .collect();
-        let zones = listed(holders.iter().map(|zone| &zone.zone));
+        let zones = named_zones(&Vec::from_iter(holders.iter().map(|zone| &zone.zone)));
         let message = format!(
-            "Zone {zones} still applies resources that the global control plane lacks: {}",
+            "Resources that the global control plane lacks still apply in {zones}: {}",
             listed(titles)
         );
         found.push(Finding::unknown(
@@ -64,7 +64,7 @@ pub fn add_zone_copies(steps: &mut Vec<Finding>, catalog: &Catalog, mesh: &str, 
         ));
     }
     if !lagging.is_empty() {
-        let message = format!("Zone {} lacks changes of the global control plane", listed(lagging));
+        let message = format!("Changes of the global control plane are missing in {}", named_zones(&lagging));
         found.push(Finding::unknown(Step::Configuration, message, "`ursactl check` says why"));
     }
     // The calls' own results stay true. A failure that was derived from the resources does not.
@@ -81,11 +81,8 @@ pub fn add_zone_copies(steps: &mut Vec<Finding>, catalog: &Catalog, mesh: &str, 
         .iter()
         .filter(|missing| !health::is_zone_offline(catalog, None, &missing.zone));
     if let Some(missing) = silent.clone().next() {
-        let zones = listed(silent.map(|missing| &missing.zone));
-        let message = format!(
-            "It is not known whether zone {zones} holds resources that the global control plane lacks: {}",
-            missing.reason
-        );
+        let zones = named_zones(&Vec::from_iter(silent.map(|missing| &missing.zone)));
+        let message = format!("Pending deletions in {zones} could not be checked: {}", missing.reason);
         let advice = "Run `ursactl zone deletions` at the control plane of the zone";
         // Only a restore or a recovery makes it likely that a zone holds something.
         found.push(match catalog.durable.origin() {

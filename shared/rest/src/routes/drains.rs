@@ -18,7 +18,7 @@ use ursa_model::{Kind, Resource, ResourceKey, Timestamp};
 use ursa_rollout::drain::{self, Drain, Goal, Plan, Refusal, Request, Status};
 use ursa_state::{Applied, Catalog, Expect, Op};
 
-use super::{Answer, Routes};
+use super::{Answer, Routes, held};
 use crate::{
     body,
     call::{Call, json},
@@ -52,7 +52,18 @@ async fn list(call: Call) -> Answer {
 }
 
 async fn status(call: Call) -> Answer {
-    Ok(json(StatusCode::OK, &Status::of(zone(&call)?.name(), &call.catalog)))
+    let mut status = Status::of(zone(&call)?.name(), &call.catalog);
+    if let Some(lost) = held::lost_drain(&call, &status.zone)
+        .await
+        .filter(|lost| !lost.followers.is_empty())
+    {
+        status.record.message = format!(
+            "this control plane has no drain of it, but zones {} still follow one: `ursactl zone undrain {}` ends it",
+            ursa_diagnosis::listed(&lost.followers),
+            status.zone
+        );
+    }
+    Ok(json(StatusCode::OK, &status))
 }
 
 fn refused(refusal: Refusal) -> Error {
@@ -82,7 +93,13 @@ async fn change(call: Call, body: Body, goal: Goal) -> Answer {
     call.require_change(&stored.key, Some(&stored.spec.to_value()))?;
     let (request, id) = read(&call, body).await?;
     request.validate(goal).map_err(refused)?;
-    let (zone, catalog) = (stored.name(), &call.catalog);
+    // If zones still follow a drain that this control plane lacks, continue from their step. Storing any record replaces that drain.
+    let (zone, mut catalog) = (stored.name(), call.catalog.clone());
+    let lost = held::lost_drain(&call, zone).await.map(|lost| lost.record);
+    if let Some(op) = lost.as_ref().and_then(|record| record.put(zone, &catalog.durable)) {
+        (catalog.durable, _) = catalog.durable.preview(vec![op]).map_err(|(_, why)| Error::conflict(why))?;
+    }
+    let catalog = &catalog;
     let (plan, next) = match goal {
         Goal::Drain => {
             let plan = Plan::of(zone, catalog, call.api().backend.respondent().as_deref()).await;
@@ -101,9 +118,9 @@ async fn change(call: Call, body: Body, goal: Goal) -> Answer {
     if call.api().read_only {
         return Err(Error::read_only("this control plane takes no writes by its API"));
     }
-    let (op, conflict) = match next {
+    let (op, conflict) = match next.map(|next| next.or(lost)) {
         Ok(None) => return Ok(success(catalog, Vec::new())),
-        Ok(Some(record)) => (record.put(zone, &catalog.durable), None),
+        Ok(Some(record)) => (record.put(zone, &call.catalog.durable), None),
         // An earlier attempt of this request may have caused the conflict. So propose an operation whose precondition always fails. If the
         // store knows the request id, it returns the earlier attempt's result. Otherwise it rejects the operation.
         Err(Refusal::Conflict(why)) if id.chosen => {

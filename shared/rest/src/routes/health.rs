@@ -3,14 +3,16 @@
 
 use futures::future::join;
 use http::StatusCode;
-use ursa_diagnosis::{Evidence, check, incident, service_calls};
+use ursa_backend::Backend;
+use ursa_diagnosis::{Evidence, incident, service_calls};
 use ursa_model::Timestamp;
-use ursa_state::events::Reason;
+use ursa_state::{Catalog, events::Reason};
 use ursa_traffic::Query;
 
 use super::{Answer, lost, traffic};
 use crate::{
     call::{Call, json},
+    checks,
     error::Error,
 };
 
@@ -19,19 +21,9 @@ use crate::{
 const CLOCK_EVENTS: u64 = 5 * 60 * 1000;
 /// Maximum number of `ClockDiffers` events that are read.
 const MAX_CLOCK_EVENTS: usize = 100;
-/// Maximum number of events about objects that are read for each reason.
-const MAX_OBJECT_EVENTS: usize = 5000;
 
 pub(super) async fn get(call: Call) -> Answer {
-    let mut evidence = gather(&call, mesh(&call), Some(Query::default())).await?;
-    if let Some(events) = call.api().backend.events() {
-        for (reason, age) in ursa_diagnosis::OBJECT_EVENTS {
-            let since = Timestamp(evidence.now.0.saturating_sub(age));
-            let found = lost::read(&*events, "", reason, since, MAX_OBJECT_EVENTS).await?;
-            evidence.object_events.extend(found);
-        }
-    }
-    Ok(json(StatusCode::OK, &judge(move || check::of(&evidence)).await?))
+    Ok(json(StatusCode::OK, &checks::report(&call, mesh(&call)).await?))
 }
 
 pub(super) async fn of_services(call: Call) -> Answer {
@@ -45,7 +37,7 @@ fn mesh(call: &Call) -> Option<&str> {
 }
 
 /// Runs a diagnosis on a thread of its own, because it reads every proxy of a mesh.
-pub(super) async fn judge<T: Send + 'static>(diagnosis: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+pub(crate) async fn judge<T: Send + 'static>(diagnosis: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     let verdict = tokio::task::spawn_blocking(diagnosis).await;
     verdict.map_err(|_| Error::internal("Could not judge the health"))
 }
@@ -53,11 +45,22 @@ pub(super) async fn judge<T: Send + 'static>(diagnosis: impl FnOnce() -> T + Sen
 /// Collects the input data for a health diagnosis. It asks the zones for their traffic alarms and, if `calls` is set, for the traffic data
 /// that matches this query. It also reads the events that explain failures.
 pub(super) async fn gather(call: &Call, mesh: Option<&str>, calls: Option<Query>) -> Result<Evidence, Error> {
-    let mut evidence = Evidence::new(call.catalog.clone(), call.api().site.zone_name(), mesh, Timestamp::now());
-    if call.api().backend.respondent().is_some() {
+    collect(&*call.api().backend, &call.catalog, call.api().site.zone_name(), mesh, calls).await
+}
+
+/// Like [`gather`], but without a request. `here` is the zone of this control plane.
+pub(crate) async fn collect(
+    backend: &dyn Backend,
+    catalog: &Catalog,
+    here: Option<&str>,
+    mesh: Option<&str>,
+    calls: Option<Query>,
+) -> Result<Evidence, Error> {
+    let mut evidence = Evidence::new(catalog.clone(), here, mesh, Timestamp::now());
+    if backend.respondent().is_some() {
         let ask = |query: Query| {
             let mesh = mesh.map(str::to_owned);
-            traffic::asked(call, Query { mesh, ..query })
+            traffic::asked_at(backend, Query { mesh, ..query })
         };
         let findings = ask(Query {
             alarms: true,
@@ -70,9 +73,10 @@ pub(super) async fn gather(call: &Call, mesh: Option<&str>, calls: Option<Query>
         evidence.missing.extend(missing);
         evidence.missing.sort_by(|a, b| a.zone.cmp(&b.zone));
         evidence.missing.dedup_by(|a, b| a.zone == b.zone);
+        evidence.unanswering = traffic::unanswering_authorizers(backend, &evidence).await?;
     }
-    if let Some(events) = call.api().backend.events() {
-        evidence.lost = lost::find(call, mesh.unwrap_or_default()).await?;
+    if let Some(events) = backend.events() {
+        evidence.lost = lost::find(backend, catalog, mesh.unwrap_or_default()).await?;
         let since = Timestamp(evidence.now.0.saturating_sub(CLOCK_EVENTS));
         evidence.wrong_clocks = lost::read(&*events, "", Reason::ClockDiffers, since, MAX_CLOCK_EVENTS).await?;
     }

@@ -7,14 +7,17 @@ use http::StatusCode;
 use serde_json::json;
 use ursa_diagnosis::LostProxy;
 use ursa_model::{Kind, ResourceKey, Timestamp};
-use ursa_state::events::{Event, Filter, Reason};
+use ursa_state::{
+    Catalog,
+    events::{Event, Filter, Reason},
+};
 
 use super::Answer;
 use crate::{
     call::{Call, json},
     error::Error,
 };
-use ursa_backend::Events;
+use ursa_backend::{Backend, Events};
 
 /// How long a lost proxy is listed, in milliseconds.
 const LISTED: u64 = 24 * 3600 * 1000;
@@ -24,19 +27,19 @@ const MAX_LOST: usize = 1000;
 const MAX_CONNECTIONS: usize = 100_000;
 
 pub(super) async fn get(call: Call) -> Answer {
-    let items = find(&call, call.mesh()?).await?;
+    let items = find(&*call.api().backend, &call.catalog, call.mesh()?).await?;
     Ok(json(StatusCode::OK, &json!({"total": items.len(), "items": items})))
 }
 
 /// Finds the lost proxies of a mesh, or of all meshes if `mesh` is empty.
-pub(super) async fn find(call: &Call, mesh: &str) -> Result<Vec<LostProxy>, Error> {
+pub(super) async fn find(backend: &dyn Backend, catalog: &Catalog, mesh: &str) -> Result<Vec<LostProxy>, Error> {
     let mut lost = Vec::new();
-    if let Some(events) = call.api().backend.events() {
+    if let Some(events) = backend.events() {
         let day = Timestamp(Timestamp::now().0.saturating_sub(LISTED));
         lost = read(&*events, mesh, Reason::ProxyLost, day, MAX_LOST).await?;
         let mut seen = BTreeSet::new();
         lost.retain(|Event { subject, .. }| {
-            let is_back = ResourceKey::new(Kind::Dataplane, &subject.mesh, &subject.name).is_ok_and(|key| call.catalog.get(&key).is_some());
+            let is_back = ResourceKey::new(Kind::Dataplane, &subject.mesh, &subject.name).is_ok_and(|key| catalog.get(&key).is_some());
             !is_back && seen.insert((subject.mesh.clone(), subject.name.clone()))
         });
         // Remove the proxies that connected again after they were lost. Such a proxy may have shut down cleanly since, so a missing
@@ -58,7 +61,7 @@ pub(super) async fn find(call: &Call, mesh: &str) -> Result<Vec<LostProxy>, Erro
 }
 
 /// Reads the events that have this `reason`, newest first.
-pub(super) async fn read(events: &dyn Events, mesh: &str, reason: Reason, since: Timestamp, limit: usize) -> Result<Vec<Event>, Error> {
+pub(crate) async fn read(events: &dyn Events, mesh: &str, reason: Reason, since: Timestamp, limit: usize) -> Result<Vec<Event>, Error> {
     let filter = Filter {
         mesh: mesh.to_owned(),
         reason: reason.name().to_owned(),

@@ -63,3 +63,18 @@ async fn only_a_user_who_may_change_the_zone_drains_it() {
         }
     }
 }
+
+#[tokio::test]
+async fn only_an_administrator_decides_about_what_zones_hold() {
+    let (server, member) = with_rules(json!([{"types": ["Zone"], "access": ["UPDATE"]}])).await;
+    add_zone(&server).await;
+    member.call(&server, Method::GET, "/zones/_held", &Value::Null).await.is(200);
+    for action in ["_confirm", "_keep", "_restore"] {
+        let path = format!("/zones/_held/{action}?zone=");
+        member.call(&server, Method::POST, &format!("{path}east"), &json!({})).await.is(403);
+        for zone in ["nowhere", ""] {
+            server.post(&format!("{path}{zone}"), json!({})).await.is(400);
+        }
+    }
+    server.post("/zones/_held/_confirm?type=Nonsense", json!({})).await.is(400);
+}

@@ -22,6 +22,7 @@ use super::{Context, Draft, Entry, Problem, Provenance, hashed_name, provenance_
 use crate::{
     auth::SIGNING_KEY_PREFIX,
     peer::{Features, ReleaseLine},
+    rollout_record::RolloutRecord,
 };
 
 /// Name prefix under which zones know the public half of a signing key.
@@ -93,7 +94,10 @@ fn required_features(context: &Context<'_>, resource: &Resource, provenance: Pro
     let flags = resource.kind().descriptor().flags;
     let name = resource.name();
     match resource.kind() {
-        Kind::Config if drain::zone_of(resource).is_some() => return Ok(Some(Features::ZONE_DRAINS)),
+        // Every zone that supports drains accepts Configs of any name.
+        Kind::Config if drain::zone_of(resource).is_some() || RolloutRecord::of(resource).is_some() => {
+            return Ok(Some(Features::ZONE_DRAINS));
+        }
         Kind::Config if name != config::CLUSTER_ID => return Ok(None),
         Kind::GlobalSecret if PRIVATE_SECRETS.contains(&name) || name.starts_with(PRIVATE_SECRET_PREFIX) => return Ok(None),
         _ => {}

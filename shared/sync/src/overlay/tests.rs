@@ -150,3 +150,26 @@ fn the_log_and_the_past_hold_for_every_zone() {
         assert_eq!(versions(last_wave), versions(committed), "the commit sends nothing");
     }
 }
+
+#[test]
+fn a_zone_has_the_record_of_a_rollout_only_while_it_has_its_policies() {
+    let (memory, mut distributor) = (global(), Distributor::new(CLASS));
+    let mut records = |phase, recipient: Recipient| {
+        memory.ops(vec![rollout(phase, 2)]);
+        let content = distributor.update(memory.catalog()).seen_by(&recipient);
+        let read = |(_, entry): (_, &Arc<Entry>)| {
+            let got = wire::decode(Kind::Config, wire::RESOURCE_TYPE_URL, &entry.bytes).unwrap();
+            RolloutRecord::of(&Resource::unstored(got.key, got.labels, got.spec)).filter(|_| recipient.sees(entry))
+        };
+        Vec::from_iter(content.of_kind(Kind::Config).filter_map(read))
+    };
+    let [record] = &records("Running", ours("east"))[..] else {
+        panic!("east needs one record")
+    };
+    let policy = |mesh, name| Resource::unstored(key(KIND, mesh, name), Default::default(), timeout(2));
+    assert!(record.name == "r" && record.changes(&policy("default", "created")));
+    assert!(!record.changes(&policy("default", "other")) && !record.changes(&policy("other", "created")));
+    assert_eq!(records("Running", ours("west")), []);
+    assert_eq!(records("Running", zone("east", Features::HASH_SUFFIX)), [], "a Kuma zone");
+    assert_eq!(records("Succeeded", ours("east")), []);
+}

@@ -1,0 +1,37 @@
+//! Checks that MeshIdentities can issue certificates. Only a zone knows that, so the global control plane learns it from its zones' checks.
+
+use serde_json::Value;
+use ursa_model::Kind;
+
+use crate::{Evidence, Finding, Verdict};
+
+pub(super) fn findings(evidence: &Evidence) -> Vec<Finding> {
+    let all = evidence.list(Kind::MeshIdentity);
+    unready_identities(
+        all.iter()
+            .map(|one| (one.display_name(), one.status.as_ref().unwrap_or(&Value::Null))),
+    )
+}
+
+/// Returns a failure for each MeshIdentity whose status has a false condition. `identities` has the name and the status of each.
+pub fn unready_identities<'a>(identities: impl ExactSizeIterator<Item = (&'a str, &'a Value)>) -> Vec<Finding> {
+    let has_any = identities.len() > 0;
+    let finding = |(name, status): (&str, &Value)| {
+        let failed = status["conditions"].as_array()?.iter().find(|one| one["status"] == "False")?;
+        let text = |field: &str| failed[field].as_str().filter(|text| !text.is_empty());
+        let (condition, why) = (
+            text("type").unwrap_or_default(),
+            text("message").or(text("reason")).unwrap_or_default(),
+        );
+        Some(Finding::new(
+            Verdict::Failed,
+            format!("MeshIdentity {name} cannot issue certificates: {condition}: {why}"),
+            "Fix the MeshIdentity: proxies that have no certificate yet accept no calls",
+        ))
+    };
+    let mut found: Vec<Finding> = identities.filter_map(finding).collect();
+    if found.is_empty() && has_any {
+        found.push(Finding::ok("No MeshIdentity is known to have a problem"));
+    }
+    found
+}

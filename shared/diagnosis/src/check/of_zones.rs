@@ -1,0 +1,205 @@
+//! Adds the checks of all zones to the report of the global control plane.
+//!
+//! Invariants:
+//! - The report's verdict is at least as bad as that of every zone. A zone that gives no answer is unknown.
+//! - Zones with the same finding share one line, and the number of lines does not grow with the number of zones.
+//! - The global control plane runs the checks of the mesh for all zones. A zone's finding of such a check is shown only if the global's own
+//!   findings of that check are less severe. Otherwise it would repeat them in other words.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use ursa_state::survey::Survey;
+
+use super::{Check, Report};
+use crate::{
+    Finding, Verdict,
+    health::{Health, State},
+    listed,
+};
+
+/// The name of the check that says which zones have answered. A zone's check has this name, a slash and its own name.
+const NAME: &str = "zone-checks";
+
+/// A zone's answer to `Question::Checks`: the findings that its own `GET /_health` has.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ZoneChecks {
+    pub zone: String,
+    /// The findings about the mesh.
+    pub of_mesh: Vec<Check>,
+    /// The findings about the zone's control plane.
+    pub own: Vec<Check>,
+    /// The resources that the zone holds although the global control plane lacks them, in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held: Option<String>,
+}
+
+/// Returns `zone a` or `zones a, b`.
+pub(crate) fn named_zones(zones: &[impl AsRef<str>]) -> String {
+    format!("zone{} {}", if zones.len() == 1 { "" } else { "s" }, listed(zones))
+}
+
+impl Report {
+    /// Adds the findings of the zones that are not ok, and marks the zones that hold resources as behind.
+    pub fn add_zones(&mut self, survey: &Survey<ZoneChecks>) {
+        let mut worst = BTreeMap::<&str, Verdict>::new();
+        for Check { check, finding } in &self.checks {
+            let verdict = worst.entry(check).or_insert(Verdict::Ok);
+            *verdict = finding.verdict.max(*verdict);
+        }
+        let mut alike = BTreeMap::<_, Vec<&str>>::new();
+        let mut passing = 0;
+        for zone in &survey.zones {
+            let is_worse = |one: &&Check| one.finding.verdict > worst.get(one.check.as_str()).copied().unwrap_or(Verdict::Ok);
+            let is_problem = |one: &&Check| one.finding.verdict > Verdict::Ok;
+            passing += usize::from(!zone.of_mesh.iter().chain(&zone.own).any(|one| is_problem(&one)));
+            for Check { check, finding } in zone.own.iter().filter(is_problem).chain(zone.of_mesh.iter().filter(is_worse)) {
+                let key = (check.as_str(), finding.verdict, &finding.message, &finding.advice);
+                alike.entry(key).or_default().push(&zone.zone);
+            }
+        }
+        let mut by_check = BTreeMap::<&str, Vec<Finding>>::new();
+        for ((check, verdict, message, advice), zones) in alike {
+            let finding = Finding::new(verdict, format!("In {}: {message}", named_zones(&zones)), advice);
+            by_check.entry(check).or_default().push(finding);
+        }
+        // Remove a line such as "No deletion is pending" if a zone contradicts it. The lines about single zones and nodes stay true.
+        let contradicted: BTreeSet<&str> = ["deletions", "identities", "connections", "calls"].into();
+        let is_contradicted = |check: &str| contradicted.contains(check) && by_check.contains_key(check);
+        self.checks
+            .retain(|one| one.finding.verdict > Verdict::Ok || !is_contradicted(&one.check));
+        let mut answers = unknown(survey);
+        answers.extend((passing > 0).then(|| {
+            let all = survey.zones.len() + survey.missing.len();
+            Finding::ok(format!("{passing} of {all} zones pass their own checks"))
+        }));
+        let findings = by_check
+            .into_iter()
+            .flat_map(|(check, found)| Check::all(&format!("{NAME}/{check}"), found));
+        self.extend(Check::all(NAME, answers).chain(findings));
+        self.unchecked_zones = survey.missing.iter().map(|missing| missing.zone.clone()).collect();
+        self.mark_behind(survey);
+    }
+
+    fn mark_behind(&mut self, survey: &Survey<ZoneChecks>) {
+        let held: BTreeMap<&str, &String> = survey
+            .zones
+            .iter()
+            .filter_map(|one| Some((&*one.zone, one.held.as_ref()?)))
+            .collect();
+        for zone in self.zones.iter_mut().filter(|zone| zone.health.state == State::Online) {
+            if let Some(held) = held.get(zone.name.as_str()) {
+                zone.health = Health::new(
+                    State::Behind,
+                    format!("it still applies what the global control plane lacks: {held}"),
+                );
+            }
+        }
+    }
+}
+
+/// Returns one finding for each reason why zones gave no answer.
+fn unknown(survey: &Survey<ZoneChecks>) -> Vec<Finding> {
+    let mut by_reason = BTreeMap::<String, Vec<&str>>::new();
+    for missing in &survey.missing {
+        let reason = missing.reason.replace(&format!("zone {} ", missing.zone), "the zone ");
+        by_reason.entry(reason).or_default().push(&missing.zone);
+    }
+    let finding = |(reason, zones): (String, Vec<&str>)| {
+        let message = format!("The own checks of {} are not known: {reason}", named_zones(&zones));
+        Finding::new(Verdict::Unknown, message, "Run `ursactl check` at the control plane of the zone")
+    };
+    by_reason.into_iter().map(finding).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ursa_traffic::picture::Missing;
+
+    use super::*;
+    use crate::{
+        check::{MAX_FINDINGS, zones},
+        health::Named,
+    };
+
+    fn check(name: &str, verdict: Verdict, message: &str) -> Vec<Check> {
+        Check::all(name, vec![Finding::new(verdict, message, "")]).collect()
+    }
+
+    fn zone(name: &str, of_mesh: Vec<Check>, own: Vec<Check>) -> ZoneChecks {
+        let (zone, held) = (name.to_owned(), None);
+        ZoneChecks { zone, of_mesh, own, held }
+    }
+
+    fn offline(zone: &str) -> Missing {
+        let (zone, reason) = (zone.to_owned(), format!("zone {zone} is offline"));
+        Missing { zone, reason }
+    }
+
+    fn merged(checks: Vec<Check>, zones: Vec<ZoneChecks>, missing: Vec<Missing>) -> (Verdict, Vec<String>) {
+        let mut report = Report {
+            verdict: Verdict::Ok,
+            checks,
+            zones: Vec::new(),
+            checks_itself: true,
+            unchecked_zones: Vec::new(),
+        };
+        report.add_zones(&Survey { zones, missing });
+        (report.verdict, report.checks.into_iter().map(|one| one.finding.message).collect())
+    }
+
+    #[test]
+    fn a_check_that_the_global_does_not_know_is_shown() {
+        let zones = vec![
+            zone("east", vec![], check("newer", Verdict::Failed, "It is broken")),
+            zone("west", vec![], vec![]),
+        ];
+        let (verdict, lines) = merged(vec![], zones, vec![]);
+        assert_eq!(verdict, Verdict::Failed);
+        assert_eq!(lines, ["1 of 2 zones pass their own checks", "In zone east: It is broken"]);
+    }
+
+    #[test]
+    fn a_finding_about_the_mesh_is_shown_once() {
+        let east = || vec![zone("east", check("connections", Verdict::Failed, "web is offline"), vec![])];
+        let known = check("connections", Verdict::Failed, "web in east is offline");
+        assert_eq!(merged(known, east(), vec![]).1, ["web in east is offline"]);
+        let unaware = check("connections", Verdict::Ok, "All are connected");
+        assert_eq!(merged(unaware, east(), vec![]).1, ["In zone east: web is offline"]);
+        let full = || check("disk", Verdict::Failed, "The disk is full");
+        let both = merged(full(), vec![zone("east", vec![], full())], vec![]).1;
+        assert_eq!(both, ["The disk is full", "In zone east: The disk is full"], "these are two disks");
+    }
+
+    #[test]
+    fn a_zone_without_an_answer_is_not_well() {
+        let (verdict, lines) = merged(vec![], vec![], vec![offline("east"), offline("west")]);
+        assert_eq!(verdict, Verdict::Unknown);
+        assert_eq!(lines, ["The own checks of zones east, west are not known: the zone is offline"]);
+    }
+
+    #[test]
+    fn a_thousand_zones_give_a_short_report() {
+        let names: Vec<String> = (0..1000).map(|number| format!("z{number}")).collect();
+        let own = |name: &String| {
+            let verdict = if name == "z899" { Verdict::Failed } else { Verdict::Warning };
+            [
+                check("deletions", Verdict::Warning, "It holds a drain"),
+                check("disk", verdict, name),
+            ]
+            .concat()
+        };
+        let answers = names[..900].iter().map(|name| zone(name, vec![], own(name))).collect();
+        let (verdict, lines) = merged(vec![], answers, names[900..].iter().map(|name| offline(name)).collect());
+        assert_eq!((verdict, lines.len()), (Verdict::Failed, 2 + MAX_FINDINGS), "{lines:#?}");
+        assert_eq!(lines[1], "In zones z0, z1, z2, z3, z4 and 895 more: It holds a drain");
+        assert_eq!(lines[2], "In zone z899: z899", "the worst comes first");
+        let online = |name: &String| Named {
+            name: name.clone(),
+            health: Health::new(State::Online, ""),
+        };
+        let connected = zones(&Vec::from_iter(names.iter().map(online)));
+        assert_eq!(connected, [Finding::ok("1000 of 1000 zones are connected")]);
+    }
+}

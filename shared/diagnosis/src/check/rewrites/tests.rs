@@ -1,0 +1,78 @@
+//! Tests which histories count as a resource that is rewritten all the time.
+
+use serde_json::json;
+use ursa_model::Labels;
+use ursa_state::{Catalog, Changeset, Command, Expect, ObservedView, Op, Put, RequestId, Role, State};
+
+use super::*;
+
+const NOW: u64 = 1_800_000_000_000;
+
+fn put(kind: Kind, name: &str, label: u64, status: u64) -> Op {
+    Op::Put(Put {
+        key: ResourceKey::new(kind, "default", name).unwrap(),
+        labels: Labels::from([("version".to_owned(), label.to_string())]),
+        spec: json!({}),
+        status: Some(json!({"count": status})),
+        owner: None,
+        expect: Expect::Any,
+    })
+}
+
+/// Makes `count` writes, one every `pause` milliseconds, which end `ago` milliseconds before the check. Returns the zone's findings.
+fn found(actor: &str, count: u64, pause: u64, ago: u64, ops: impl Fn(u64) -> Vec<Op>) -> Vec<String> {
+    let mut state = State::default();
+    for number in 1..=count {
+        let at = Timestamp(NOW - ago - (count - number) * pause);
+        let mut set = Changeset::atomic(RequestId(number.into()), at, ops(number));
+        set.actor = actor.to_owned();
+        assert_eq!(state.apply(number, &Command::Change(set)).rejected, None);
+    }
+    let catalog = Catalog {
+        role: Role::Zone,
+        durable: state.view().clone(),
+        observed: ObservedView::default(),
+    };
+    let findings = findings(&Evidence::new(catalog, Some("east"), None, Timestamp(NOW)));
+    findings.into_iter().map(|finding| finding.message).collect()
+}
+
+#[test]
+fn a_loop_of_the_control_plane_is_found_after_a_minute_and_until_it_ends() {
+    let address = |number| vec![put(Kind::MeshZoneAddress, "ingress", number % 2, 0)];
+    let [message] = &found("", 400, 200, 0, address)[..] else {
+        panic!("one finding is needed")
+    };
+    assert!(
+        message.starts_with("MeshZoneAddress ingress is rewritten all the time: 300 times"),
+        "{message}"
+    );
+    assert_eq!(found("", 200, 200, 0, address), [""; 0], "it began 40 s ago");
+    assert_eq!(found("", 400, 200, 11_000, address), [""; 0], "it has ended");
+    assert_eq!(
+        found("", 400, 200, 0, |number| vec![put(Kind::MeshService, "web", 0, number % 2)]).len(),
+        1
+    );
+}
+
+#[test]
+fn the_changes_of_a_user_count_only_after_ten_minutes() {
+    let policy = |number| vec![put(Kind::MeshTimeout, "slow", number % 2, 0)];
+    for pause in [50, 500, 3000] {
+        assert_eq!(found("admin", 200, pause, 0, policy), [""; 0], "one write every {pause} ms");
+    }
+    assert_eq!(found("admin", 700, 1000, 0, policy).len(), 1);
+    assert_eq!(
+        found("admin", 700, 1000, 0, |number| vec![put(Kind::MeshTimeout, "slow", number, 0)]).len(),
+        1
+    );
+}
+
+#[test]
+fn pods_that_come_and_go_are_no_loop() {
+    let pod = |number| put(Kind::Dataplane, &format!("web-{number}"), 0, 0);
+    let counted = |number| vec![pod(number), put(Kind::MeshService, "web", 0, number % 2)];
+    let listed = |number| vec![pod(number), put(Kind::MeshService, "web", number, 0)];
+    assert_eq!(found("", 700, 1000, 0, counted), [""; 0]);
+    assert_eq!(found("", 700, 1000, 0, listed), [""; 0]);
+}

@@ -1,0 +1,114 @@
+//! Collects what a control plane knows about itself for its health checks. In a zone, it also answers the global control plane's questions
+//! about these checks and about pending deletions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use ursa_diagnosis::{
+    Finding,
+    check::{
+        Check,
+        plane::{self, PlaneState},
+    },
+};
+use ursa_model::{Resource, ZoneName};
+use ursa_rest::PlaneSource;
+use ursa_runtime::clock::ClockError;
+use ursa_state::{
+    Role,
+    question::{self, HeldAction, NoAnswer, Question, Respondent},
+};
+use ursa_traffic::Query;
+
+use super::Host;
+use crate::{Plane, pending_deletions::PendingDeletions};
+
+/// The checks that the program has added, with their names.
+pub(super) type AddedChecks = Arc<Mutex<Vec<(&'static str, Box<dyn Fn() -> Vec<Finding> + Send>)>>>;
+
+impl Host {
+    /// Adds a check to `GET /_health`. In a zone, the global control plane shows its findings too. `check` must not block.
+    pub fn add_check(&self, name: &'static str, check: impl Fn() -> Vec<Finding> + Send + 'static) {
+        self.added_checks.lock().push((name, Box::new(check)));
+    }
+
+    pub(super) fn plane_source(&self) -> PlaneSource {
+        let (status, pending, added) = (self.shown.clone(), self.pending_deletions.clone(), self.added_checks.clone());
+        let (role, ca_pem) = (self.plane.role, self.tls.ca_pem().to_owned());
+        Arc::new(move || {
+            let mut state = PlaneState {
+                cluster: status.view(),
+                ca_pem: ca_pem.clone(),
+                more: added.lock().iter().flat_map(|(name, check)| Check::all(name, check())).collect(),
+                ..PlaneState::default()
+            };
+            let clocks = state.cluster.iter().flat_map(|cluster| plane::clocks(cluster, ClockError::new));
+            state.more.extend(Check::all("clocks", clocks.collect()));
+            let pending = pending.clone();
+            Box::pin(async move {
+                match role {
+                    Role::Global => state.deletions = pending.list().await.ok(),
+                    Role::Zone => state.held = Some(pending.held("", HeldAction::List)),
+                }
+                state
+            })
+        })
+    }
+
+    /// Returns the respondent for the questions of the global control plane. It passes the questions about proxies on to `proxies`.
+    pub fn answers_for_global(&self, zone: &ZoneName, proxies: Arc<dyn Respondent>) -> Arc<dyn Respondent> {
+        Arc::new(ZoneAnswers {
+            zone: zone.to_string(),
+            plane: self.plane.clone(),
+            state: self.plane_source(),
+            pending: self.pending_deletions.clone(),
+            proxies,
+        })
+    }
+}
+
+/// Answers the questions about a zone's control plane.
+struct ZoneAnswers {
+    zone: String,
+    plane: Plane,
+    state: PlaneSource,
+    pending: PendingDeletions,
+    proxies: Arc<dyn Respondent>,
+}
+
+impl Respondent for ZoneAnswers {
+    fn ask(&self, dataplane: &Resource, question: Question) -> question::Answer {
+        self.proxies.ask(dataplane, question)
+    }
+
+    fn traffic(&self, query: Query) -> question::Traffic {
+        self.proxies.traffic(query)
+    }
+
+    fn survey(&self, question: Question) -> question::Answers {
+        let zone = self.zone.clone();
+        let answer = |zone, json: serde_json::Result<Vec<u8>>| vec![(zone, json.map(Bytes::from).map_err(NoAnswer::unanswered))];
+        match question {
+            Question::Checks { mesh } => {
+                let (plane, state) = (self.plane.clone(), self.state.clone());
+                Box::pin(async move {
+                    let checks = ursa_rest::zone_checks(&plane, &state, &zone, mesh.as_deref()).await;
+                    answer(zone, serde_json::to_vec(&checks))
+                })
+            }
+            Question::Held { action, .. } => {
+                let held = self.pending.held(&zone, action);
+                if matches!(action, HeldAction::Confirm(_) | HeldAction::Keep) && held.count > 0 {
+                    tracing::info!(
+                        ?action,
+                        held.confirmed,
+                        "the global control plane has decided about the pending deletions"
+                    );
+                }
+                Box::pin(std::future::ready(answer(zone, serde_json::to_vec(&held))))
+            }
+            other => self.proxies.survey(other),
+        }
+    }
+}

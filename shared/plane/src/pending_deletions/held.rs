@@ -1,0 +1,80 @@
+//! Describes the resources that a zone holds although the global control plane lacks them, and carries out the global's decision about them.
+
+use std::sync::Arc;
+
+use ursa_api::deletions::{HeldDrain, HeldResource, HeldResources};
+use ursa_model::{Kind, Resource, ResourceKey, drain, labels, share};
+use ursa_state::{View, question::HeldAction};
+use ursa_sync::{deletions::GLOBAL, receiver::Wait, rollout_record::RolloutRecord};
+
+use super::{MAX_NAMES, PendingDeletions};
+
+/// Maximum number of resources in an export. It equals the limit of one changeset.
+const MAX_EXPORTED: usize = 5_000;
+/// An export ends after the resource with which its labels and specs reach this size in bytes.
+const MAX_EXPORTED_BYTES: usize = 2 * 1024 * 1024;
+
+/// Returns a description of each of these resources that is still stored, with the resource.
+pub(super) fn describe<'a>(view: &'a View, keys: impl Iterator<Item = &'a ResourceKey>) -> Vec<(HeldResource, &'a Arc<Resource>)> {
+    let rollouts: Vec<RolloutRecord> = view.list(Kind::Config).filter_map(|config| RolloutRecord::of(config)).collect();
+    let one = |resource: &'a Arc<Resource>| {
+        // A zone gives both labels to its resources. A user of the global control plane may set the zone alone.
+        let zone = resource.zone().filter(|_| resource.label(labels::ENV).is_some());
+        let sender = rollouts.iter().find(|rollout| zone.is_none() && rollout.changes(resource)).cloned();
+        let rollout = sender.or_else(|| RolloutRecord::of(resource)).map(|rollout| rollout.name);
+        let drain = drain::zone_of(resource).map(|zone| HeldDrain {
+            zone: zone.to_owned(),
+            shift: drain::read(resource).unwrap_or_default(),
+        });
+        let held = HeldResource {
+            kind: resource.kind().name().to_owned(),
+            mesh: resource.mesh().to_owned(),
+            name: resource.display_name().to_owned(),
+            zone: zone.unwrap_or_default().to_owned(),
+            rollout: rollout.or_else(|| resource.label(share::LABEL).map(|_| String::new())),
+            drain,
+            content: None,
+        };
+        (held, resource)
+    };
+    keys.filter_map(|key| view.get(key)).map(one).collect()
+}
+
+impl PendingDeletions {
+    /// Carries out `action` in this zone, and lists the resources that the zone held before.
+    pub(crate) fn held(&self, zone: &str, action: HeldAction) -> HeldResources {
+        let mut held = HeldResources {
+            zone: zone.to_owned(),
+            ..HeldResources::default()
+        };
+        let Some(deletions) = self.deletions.get() else { return held };
+        let (pending, view) = (deletions.list(), self.plane.store.view());
+        let mut all = describe(&view, pending.iter().flat_map(|of_kind| &of_kind.keys));
+        held.count = all.len();
+        held.needs_decision = pending.iter().any(|of_kind| of_kind.kept || of_kind.wait != Wait::Grace);
+        match action {
+            HeldAction::Confirm(kind) => held.confirmed = deletions.confirm(GLOBAL, kind).unwrap_or(0),
+            HeldAction::Keep if held.count > 0 => deletions.keep(GLOBAL, true),
+            HeldAction::Keep | HeldAction::List | HeldAction::Export => {}
+        }
+        if action != HeldAction::Export {
+            all.sort_by_key(|(item, _)| (item.drain.is_none(), !item.directs_calls(), item.rollout.is_none()));
+            held.items = all.into_iter().take(MAX_NAMES).map(|(item, _)| item).collect();
+            return held;
+        }
+        // Export the resources that a restore can store first, so that a repeated restore gets the rest. A Mesh and its signing key must
+        // be in the first export.
+        let is_left_out = |item: &HeldResource| !item.zone.is_empty() || item.rollout.is_some();
+        all.sort_by_key(|(item, resource)| (is_left_out(item), resource.kind() != Kind::Mesh, resource.kind() != Kind::Secret));
+        let mut bytes = 0;
+        for (mut item, resource) in all.into_iter().take(MAX_EXPORTED) {
+            item.content = Some((resource.labels.clone(), resource.spec.to_value()));
+            bytes += serde_json::to_vec(&item).map_or(0, |text| text.len());
+            held.items.push(item);
+            if bytes >= MAX_EXPORTED_BYTES {
+                break;
+            }
+        }
+        held
+    }
+}
