@@ -37,7 +37,7 @@ const INJECT: &str = "/inject-sidecar";
 const LABEL: &str = "/label";
 /// Labels of OpenShift's build and deployer Pods, whose accounts lack the privileges that a sidecar needs. Kuma skips them too
 /// (`pkg/config/plugins/runtime/k8s/config.go`, `Exceptions`).
-const OF_OPENSHIFT: [&str; 2] = ["openshift.io/build.name", "openshift.io/deployer-pod-for.name"];
+pub(super) const OF_OPENSHIFT: [&str; 2] = ["openshift.io/build.name", "openshift.io/deployer-pod-for.name"];
 /// Prefix of the user names of Kubernetes' controllers, which delete dependent objects. Each controller has its own account, unless
 /// `kube-controller-manager` runs without `--use-service-account-credentials`.
 const CONTROLLERS: &str = "system:serviceaccount:kube-system:";

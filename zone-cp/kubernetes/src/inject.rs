@@ -35,6 +35,8 @@ const TRANSPARENT: &str = "--transparent-proxy";
 /// Termination message policy: `kubectl describe` shows the end of a failed container's log.
 const ENDED: &str = "FallbackToLogsOnError";
 const CONTROL_PLANE: &str = "--cp-address=";
+/// The sidecar's environment variable with the CA of the control plane.
+const CA_VARIABLE: &str = "KUMA_CONTROL_PLANE_CA_CERT";
 /// Default port of the sidecar's probe proxy, which forwards the kubelet's probes to the containers. The annotation [`PROBE_PORT`] changes
 /// the port. The value 0 disables the probe proxy. The probed ports are then excluded from traffic redirection, as in Kuma
 /// (`RealProbePorts`, `pkg/plugins/runtime/k8s/probes`).
@@ -351,6 +353,24 @@ pub(super) fn control_plane(pod: &Pod) -> Option<&str> {
     sidecar.args.iter().flatten().find_map(|arg| arg.strip_prefix(CONTROL_PLANE))
 }
 
+/// Returns the CA with which a Pod's sidecar verifies the control plane.
+pub(super) fn trusted_ca(pod: &Pod) -> Option<&str> {
+    let spec = pod.spec.as_ref()?;
+    let sidecar = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .chain(&spec.containers)
+        .find(|container| container.name == SIDECAR)?;
+    sidecar
+        .env
+        .iter()
+        .flatten()
+        .find(|variable| variable.name == CA_VARIABLE)?
+        .value
+        .as_deref()
+}
+
 fn annotation<'a>(pod: &'a Value, key: &str) -> Option<&'a str> {
     pod.pointer("/metadata/annotations")?.get(key)?.as_str()
 }
@@ -438,7 +458,7 @@ fn run(mesh: &str, sidecar: &Sidecar, probe_port: u16, probes: &BTreeSet<String>
             {"name": "POD_NAME", "valueFrom": from("metadata.name")},
             {"name": "POD_NAMESPACE", "valueFrom": from("metadata.namespace")},
             {"name": "POD_IP", "valueFrom": from("status.podIP")},
-            {"name": "KUMA_CONTROL_PLANE_CA_CERT", "value": sidecar.ca_pem},
+            {"name": CA_VARIABLE, "value": sidecar.ca_pem},
         ],
         "terminationMessagePolicy": ENDED,
         "startupProbe": {"httpGet": started, "periodSeconds": 1, "failureThreshold": 300},

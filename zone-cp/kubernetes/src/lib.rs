@@ -20,6 +20,7 @@
 //! - [`export`] and [`multi_cluster`] implement ServiceExport and ServiceImport.
 //! - [`cert_manager`] asks cert-manager to sign the zone's CAs.
 //! - [`scale`] starts a Deployment that has no replicas.
+//! - [`checks`] has the health checks of the cluster.
 //! - [`events`] posts warnings as Kubernetes events.
 //! - [`gateway_api`] has the types of the Gateway API.
 //! - [`service_routes`] and [`routes`] apply the Gateway API's HTTPRoutes and GRPCRoutes to the mesh.
@@ -35,6 +36,7 @@ mod active;
 mod admission;
 mod authority;
 mod cert_manager;
+mod checks;
 mod config;
 pub mod crds;
 mod events;
@@ -158,7 +160,8 @@ impl Cluster {
             multi_cluster::start(&self.client, &access, place.clone(), is_federated, host);
             let own = |service: &str| format!("https://{service}.{}.svc:5678", self.config.namespace);
             let addresses = [own(&self.config.service), own(SERVICE)];
-            pods::start(&self.client, &access, place.clone(), &addresses, host);
+            let checks = checks::start(&self.client, &access, &self.config.namespace, host);
+            pods::start(&self.client, &access, place.clone(), &addresses, checks, host);
             events::start(&self.client, place.clone(), self.config.service.clone(), host);
             service_routes::start(&self.client, &access, place.clone(), host);
             let address = own(if self.has_service().await { SERVICE } else { &self.config.service });

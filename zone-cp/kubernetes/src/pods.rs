@@ -17,8 +17,12 @@ use tokio::sync::mpsc;
 use tracing::warn;
 use ursa_model::{
     Kind, Labels, ResourceKey,
-    kind::dataplane::{NO_SERVICE_PORT, ReachableBackends},
+    kind::{
+        dataplane::{NO_SERVICE_PORT, ReachableBackends},
+        mesh_zone_address::DERIVED_LABELS,
+    },
     labels,
+    relay::INGRESS_IDS,
 };
 use ursa_plane::{Host, Plane};
 use ursa_runtime::{Backoff, CancellationToken, tasks::OnExit};
@@ -29,6 +33,7 @@ use ursa_state::{
 use ursa_zone_world::phase::{self, Phase};
 
 use super::{
+    checks::Checks,
     export::{self, Export},
     generated::{self, is_ours, labels_of},
     inject::{self, INJECTED, MESH, is_gateway, mesh_of},
@@ -407,7 +412,7 @@ impl Cluster {
 /// Keeps the labels that the zone derives from Dataplanes: copies them from the stored resource into `put`. A Service cannot set these
 /// labels.
 fn keep_derived_labels(put: &mut Put, view: &View) {
-    let is_derived = |key: &str| ursa_model::instances::is_label(key) || ursa_model::kind::mesh_zone_address::DERIVED_LABELS.contains(&key);
+    let is_derived = |key: &str| ursa_model::instances::is_label(key) || DERIVED_LABELS.contains(&key) || key.starts_with(INGRESS_IDS);
     put.labels.retain(|key, _| !is_derived(key));
     let stored = view.get(&put.key).into_iter().flat_map(|stored| &stored.labels);
     put.labels.extend(
@@ -443,7 +448,7 @@ fn is_ready(pod: &Pod) -> bool {
 }
 
 /// Starts the task that keeps Dataplanes and MeshServices in step with Pods and Services.
-pub(super) fn start(client: &Client, access: &Access, place: Installation, addresses: &[String], host: &Host) {
+pub(super) fn start(client: &Client, access: &Access, place: Installation, addresses: &[String], checks: Checks, host: &Host) {
     let (to, heard) = mpsc::channel(1024);
     let pods = Watch::<Pod> {
         what: "Pod".into(),
@@ -491,12 +496,13 @@ pub(super) fn start(client: &Client, access: &Access, place: Installation, addre
         ..Cluster::default()
     };
     host.tasks.spawn("kubernetes-mesh", OnExit::Shutdown, |cancel| {
-        keep(cluster, plane, events, place, heard, cancel)
+        keep(cluster, checks, plane, events, place, heard, cancel)
     });
 }
 
 fn keep(
     mut cluster: Cluster,
+    checks: Checks,
     plane: Plane,
     events: Recorder,
     place: Installation,
@@ -537,6 +543,7 @@ fn keep(
                 let mut ops = Vec::new();
                 for namespace in &stale {
                     let wanted = cluster.wanted(namespace, &view, &place);
+                    checks.note_pods(namespace, of_namespace(&cluster.pods, namespace));
                     ops.extend(wanted.ops);
                     let before = known.remove(namespace).unwrap_or_default();
                     for (key, (reason, why)) in wanted.wrong.iter().filter(|(key, wrong)| before.get(*key) != Some(*wrong)) {

@@ -77,20 +77,37 @@ where
         tell: impl Fn(Update<K>) -> T + Send + Sync + 'static,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
+        self.run_where(None, to, tell, cancel)
+    }
+
+    /// Like [`Watch::run`], but watches only the objects that match the field selector `fields`.
+    pub(super) fn run_where<T: Send + 'static>(
+        self,
+        fields: Option<&'static str>,
+        to: mpsc::Sender<T>,
+        tell: impl Fn(Update<K>) -> T + Send + Sync + 'static,
+        cancel: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             tokio::select! {
                 biased;
                 () = cancel.cancelled() => {}
                 () = to.closed() => {}
-                () = self.forward(&to, &tell, &cancel) => {}
+                () = self.forward(fields, &to, &tell, &cancel) => {}
             }
         })
     }
 
-    async fn forward<T>(&self, to: &mpsc::Sender<T>, tell: &impl Fn(Update<K>) -> T, cancel: &CancellationToken) {
+    async fn forward<T>(&self, fields: Option<&str>, to: &mpsc::Sender<T>, tell: &impl Fn(Update<K>) -> T, cancel: &CancellationToken) {
+        let name = self.name.as_ref().map(|name| format!("metadata.name={name}"));
         let config = Config {
             label_selector: self.labels.clone(),
-            field_selector: self.name.as_ref().map(|name| format!("metadata.name={name}")),
+            field_selector: name
+                .as_deref()
+                .into_iter()
+                .chain(fields)
+                .map(str::to_owned)
+                .reduce(|a, b| format!("{a},{b}")),
             ..Config::default()
         };
         let start = || watcher(self.api.clone(), config.clone()).boxed();

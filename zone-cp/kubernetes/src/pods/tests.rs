@@ -302,3 +302,21 @@ fn a_pod_or_service_that_becomes_invalid_keeps_its_resources() {
     let stays = wanted.wrong.values().filter(|(_, why)| why.contains("last valid"));
     assert_eq!(stays.count(), 3, "{wanted:?}");
 }
+
+#[test]
+fn the_address_of_an_ingress_keeps_the_labels_that_the_zone_derives() {
+    let address = |labels: Labels| Put {
+        key: ResourceKey::new(Kind::MeshZoneAddress, "default", "ingress").unwrap(),
+        labels,
+        spec: json!({}),
+        status: None,
+        owner: None,
+        expect: Expect::Any,
+    };
+    let mut derived = ursa_model::relay::id_labels(&["spiffe://default.east.mesh.local/ingress".to_owned()]);
+    derived.extend(DERIVED_LABELS.map(|key| (key.to_owned(), "true".to_owned())));
+    let (view, _) = State::default().view().preview(vec![Op::Put(address(derived.clone()))]).unwrap();
+    let mut wanted = address(Labels::new());
+    keep_derived_labels(&mut wanted, &view);
+    assert_eq!(wanted.labels, derived, "otherwise the two writers undo each other for ever");
+}

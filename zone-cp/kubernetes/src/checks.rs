@@ -1,0 +1,262 @@
+//! The health checks of a zone's Kubernetes cluster: whether the API server responds, whether Pods lack their sidecar, and whether sidecars
+//! trust an earlier CA of the control plane.
+//!
+//! Tasks keep the facts up to date, so a check never waits for the API server. A fact that has not been read is unknown.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use k8s_openapi::api::core::v1::{Namespace, Pod};
+use kube::{Api, Client, ResourceExt, core::PartialObjectMeta};
+use parking_lot::Mutex;
+use tokio::{sync::mpsc, time::Instant};
+use ursa_diagnosis::{Finding, Verdict, listed};
+use ursa_pki::Bundle;
+use ursa_plane::Host;
+use ursa_runtime::{error::Chain, heartbeat, lease::within, tasks::OnExit};
+
+use super::{
+    admission::OF_OPENSHIFT,
+    inject::{self, INJECTED, INJECTION, MESH},
+    watch::{Access, Update, Watch},
+};
+
+/// Interval and timeout of the request that probes the API server.
+const PROBE: Duration = Duration::from_secs(5);
+/// The check fails if the API server has not responded for this long. A restart of the API server takes less.
+const SILENT: Duration = Duration::from_secs(20);
+/// The field selector of the Pods that have not ended.
+const NOT_ENDED: &str = "status.phase!=Succeeded,status.phase!=Failed";
+
+/// The namespace and the name of a Pod.
+type Name = (String, String);
+
+/// What the checks know about the cluster. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct Checks(Arc<Mutex<Facts>>);
+
+#[derive(Default)]
+struct Facts {
+    /// The namespace of this control plane. Its Pods get no sidecar, as those of `kube-system`.
+    own_namespace: String,
+    /// The CA of this control plane's certificates.
+    ca_pem: String,
+    /// When the first of the consecutive failed probes began, and why the last one failed.
+    silent: Option<(Instant, String)>,
+    /// The namespaces whose Pods get a sidecar. `None` until they are read.
+    namespaces: Option<BTreeSet<String>>,
+    /// The Pods without a sidecar and without the label of a mesh, each with whether it asks for a sidecar itself. `None` until they are read.
+    unlabelled: Option<BTreeMap<Name, bool>>,
+    /// The problems of the Pods with the label of a mesh, by namespace and name.
+    labelled: BTreeMap<String, Vec<(String, Problem)>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Problem {
+    /// The field says whether the Pod asks for a sidecar itself.
+    NoSidecar(bool),
+    OldCa,
+}
+
+/// If the Pod runs without a sidecar and has not opted out, returns whether it asks for a sidecar itself. The rules are those of the
+/// webhooks in [`super::admission`].
+fn lacks_sidecar(pod: &impl ResourceExt) -> Option<bool> {
+    let injection = pod.labels().get(INJECTION).map(String::as_str);
+    let is_exempt =
+        matches!(injection, Some("disabled" | "false" | "no")) || OF_OPENSHIFT.iter().any(|key| pod.labels().contains_key(*key));
+    let has_sidecar = pod.annotations().get(INJECTED).is_some_and(|value| value == "true");
+    (!is_exempt && !has_sidecar && pod.meta().deletion_timestamp.is_none()).then_some(matches!(injection, Some("enabled" | "true" | "yes")))
+}
+
+/// Whether two bundles of CAs have no certificate in common.
+fn is_other_ca(trusted: &str, own: &str) -> bool {
+    if trusted == own {
+        return false;
+    }
+    let (Ok(trusted), Ok(own)) = (Bundle::parse(trusted), Bundle::parse(own)) else {
+        return false;
+    };
+    !trusted.certificates().iter().any(|ca| own.certificates().contains(ca))
+}
+
+impl Checks {
+    /// Records the problems of one namespace's Pods that have the label of a mesh.
+    pub(super) fn note_pods<'a>(&self, namespace: &str, pods: impl Iterator<Item = &'a Pod>) {
+        let own = self.0.lock().ca_pem.clone();
+        let has_ended = |pod: &Pod| {
+            matches!(
+                pod.status.as_ref().and_then(|status| status.phase.as_deref()),
+                Some("Succeeded" | "Failed")
+            )
+        };
+        let problem = |pod: &Pod| {
+            let is_old = pod.metadata.deletion_timestamp.is_none() && inject::trusted_ca(pod).is_some_and(|ca| is_other_ca(ca, &own));
+            let problem = lacks_sidecar(pod).map(Problem::NoSidecar).or(is_old.then_some(Problem::OldCa))?;
+            Some((pod.name_any(), problem))
+        };
+        let found: Vec<_> = pods.filter(|pod| !has_ended(pod)).filter_map(problem).collect();
+        match found.is_empty() {
+            true => self.0.lock().labelled.remove(namespace),
+            false => self.0.lock().labelled.insert(namespace.to_owned(), found),
+        };
+    }
+
+    fn note_namespaces(&self, update: Update<PartialObjectMeta<Namespace>>) {
+        let mut facts = self.0.lock();
+        let all = facts.namespaces.get_or_insert_default();
+        match update {
+            Update::Listed(listed, _) => *all = listed.iter().map(ResourceExt::name_any).collect(),
+            Update::Applied(one) => drop(all.insert(one.name_any())),
+            Update::Deleted(one) => drop(all.remove(&one.name_any())),
+        }
+    }
+
+    fn note_unlabelled(&self, update: Update<PartialObjectMeta<Pod>>) {
+        let name = |pod: &PartialObjectMeta<Pod>| (pod.namespace().unwrap_or_default(), pod.name_any());
+        let entry = |pod: &PartialObjectMeta<Pod>| Some((name(pod), lacks_sidecar(pod)?));
+        let mut facts = self.0.lock();
+        let all = facts.unlabelled.get_or_insert_default();
+        match update {
+            Update::Listed(listed, _) => *all = listed.iter().filter_map(entry).collect(),
+            Update::Applied(pod) => {
+                all.remove(&name(&pod));
+                all.extend(entry(&pod));
+            }
+            Update::Deleted(pod) => drop(all.remove(&name(&pod))),
+        }
+    }
+
+    /// Sends one request that the API server must answer from its database, and records the result.
+    async fn probe(&self, namespaces: &Api<Namespace>) {
+        let (began, own) = (Instant::now(), self.0.lock().own_namespace.clone());
+        let error = match within(PROBE, namespaces.get_metadata_opt(&own)).await {
+            Ok(Ok(_)) => None,
+            Ok(Err(error)) => Some(Chain(&error).to_string()),
+            Err(_) => Some("requests time out".to_owned()),
+        };
+        let mut facts = self.0.lock();
+        let since = facts.silent.take().map_or(began, |(since, _)| since);
+        facts.silent = error.map(|why| (since, why));
+    }
+
+    fn findings(&self) -> Vec<Finding> {
+        let facts = self.0.lock();
+        [facts.api_server(), facts.without_sidecar(), facts.old_cas()]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}
+
+impl Facts {
+    fn api_server(&self) -> Option<Finding> {
+        let (since, why) = self.silent.as_ref().filter(|(since, _)| since.elapsed() >= SILENT)?;
+        Some(Finding::new(
+            Verdict::Failed,
+            format!(
+                "The Kubernetes API server has not served the control plane for {} s: {why}",
+                since.elapsed().as_secs()
+            ),
+            "Repair the cluster's API server. Running Pods keep their configuration, but the mesh sees no new Pods, Services or policies",
+        ))
+    }
+
+    fn problems(&self) -> impl Iterator<Item = (&str, &str, Problem)> {
+        let labelled = self
+            .labelled
+            .iter()
+            .flat_map(|(namespace, pods)| pods.iter().map(move |(pod, problem)| (namespace, pod, *problem)));
+        let others = self.unlabelled.iter().flatten();
+        let all = labelled.chain(others.map(|((namespace, pod), asks)| (namespace, pod, Problem::NoSidecar(*asks))));
+        all.map(|(namespace, pod, problem)| (namespace.as_str(), pod.as_str(), problem))
+    }
+
+    fn without_sidecar(&self) -> Option<Finding> {
+        let (Some(namespaces), Some(_)) = (&self.namespaces, &self.unlabelled) else {
+            let message = "Pods without a sidecar are not known: the cluster's Pods and namespaces have not been read yet";
+            return Some(Finding::new(Verdict::Unknown, message, ""));
+        };
+        let needs_sidecar = |(namespace, _, problem): &(&str, &str, Problem)| {
+            let is_skipped = ["kube-system", &self.own_namespace].contains(namespace);
+            !is_skipped && matches!(problem, Problem::NoSidecar(asks) if *asks || namespaces.contains(*namespace))
+        };
+        let pods = names(self.problems().filter(needs_sidecar))?;
+        Some(Finding::new(
+            Verdict::Warning,
+            format!("Pods of the mesh run without a sidecar, so their calls have no encryption and no permissions: {pods}"),
+            format!("Restart them. If a Pod shall stay outside of the mesh, give it the label `{INJECTION}: disabled`"),
+        ))
+    }
+
+    fn old_cas(&self) -> Option<Finding> {
+        let pods = names(self.problems().filter(|(.., problem)| *problem == Problem::OldCa))?;
+        Some(Finding::new(
+            Verdict::Failed,
+            format!("Sidecars trust an earlier CA of the zone control plane, so they cannot connect to it: {pods}"),
+            "Restart their Pods. The control plane has a new CA if its namespace was deleted and installed again",
+        ))
+    }
+}
+
+/// Lists Pods as `namespace/name`. Returns `None` if there are none.
+fn names<'a>(pods: impl Iterator<Item = (&'a str, &'a str, Problem)>) -> Option<String> {
+    Some(listed(pods.map(|(namespace, pod, _)| format!("{namespace}/{pod}")))).filter(|names| !names.is_empty())
+}
+
+/// Adds the checks to the host, and starts the tasks that collect their facts. The caller must pass the Pods with the label of a mesh to
+/// [`Checks::note_pods`].
+pub(super) fn start(client: &Client, access: &Access, own_namespace: &str, host: &Host) -> Checks {
+    let checks = Checks(Arc::new(Mutex::new(Facts {
+        own_namespace: own_namespace.to_owned(),
+        ca_pem: host.tls.ca_pem().to_owned(),
+        ..Facts::default()
+    })));
+    let namespaces = Watch::<PartialObjectMeta<Namespace>> {
+        what: "Namespace".into(),
+        api: Api::all(client.clone()),
+        labels: Some(format!("{INJECTION} in (enabled,true,yes)")),
+        name: None,
+        access: access.clone(),
+    };
+    let pods = Watch::<PartialObjectMeta<Pod>> {
+        what: "Pod".into(),
+        api: Api::all(client.clone()),
+        labels: Some(format!("!{MESH}")),
+        name: None,
+        access: access.clone(),
+    };
+    let noting = checks.clone();
+    host.tasks.spawn("kubernetes-checks", OnExit::Ignore, |cancel| async move {
+        let ((to_namespaces, mut namespace_updates), (to_pods, mut pod_updates)) = (mpsc::channel(64), mpsc::channel(64));
+        let watches = futures::future::join(
+            namespaces.run(to_namespaces, |update| update, cancel.clone()),
+            pods.run_where(Some(NOT_ENDED), to_pods, |update| update, cancel),
+        );
+        let notes = async {
+            loop {
+                tokio::select! {
+                    Some(update) = namespace_updates.recv() => noting.note_namespaces(update),
+                    Some(update) = pod_updates.recv() => noting.note_unlabelled(update),
+                    else => return,
+                }
+            }
+        };
+        futures::future::join(watches, notes).await;
+    });
+    let (probing, api) = (checks.clone(), Api::all(client.clone()));
+    host.tasks.spawn("kubernetes-probe", OnExit::Ignore, |cancel| async move {
+        let mut ticks = heartbeat::every(PROBE, &cancel);
+        while ticks.tick().await {
+            cancel.run_until_cancelled(probing.probe(&api)).await;
+        }
+    });
+    let shown = checks.clone();
+    host.add_check("kubernetes", move || shown.findings());
+    checks
+}
+
+#[cfg(test)]
+mod tests;

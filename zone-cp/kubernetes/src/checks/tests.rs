@@ -1,0 +1,89 @@
+//! Tests the checks of a cluster with prepared objects and a mock API server.
+
+use serde_json::{Value, json};
+use ursa_runtime::tls::ServerTls;
+
+use super::*;
+use crate::watch::{Availability, tests::client};
+
+fn object<K: serde::de::DeserializeOwned>(namespace: &str, name: &str, labels: Value) -> K {
+    serde_json::from_value(json!({"metadata": {"namespace": namespace, "name": name, "labels": labels}})).unwrap()
+}
+
+/// Returns the checks of a cluster that has been read. The Pods of the namespaces `shop` and `kube-system` are to get a sidecar.
+fn read(pods: Vec<PartialObjectMeta<Pod>>) -> Checks {
+    let checks = Checks::default();
+    let namespaces = ["shop", "kube-system"].map(|name| object("", name, json!({})));
+    checks.note_namespaces(Update::Listed(namespaces.into(), Availability::Served));
+    checks.note_unlabelled(Update::Listed(pods, Availability::Served));
+    checks
+}
+
+/// Returns the verdict of each finding, and the end of its message.
+fn found(checks: &Checks) -> Vec<(Verdict, String)> {
+    let end = |finding: Finding| (finding.verdict, finding.message.rsplit(": ").next().unwrap().to_owned());
+    checks.findings().into_iter().map(end).collect()
+}
+
+#[test]
+fn a_pod_that_should_have_a_sidecar_is_named() {
+    assert_eq!(found(&Checks::default())[0].0, Verdict::Unknown);
+    let checks = read(vec![
+        object("shop", "bare", json!({})),
+        object("shop", "opted-out", json!({INJECTION: "disabled"})),
+        object("shop", "build", json!({"openshift.io/build.name": "x"})),
+        object("kube-system", "dns", json!({})),
+        object("other", "outside", json!({})),
+        object("other", "opted-in", json!({INJECTION: "enabled"})),
+    ]);
+    let labelled: Pod = object("shop", "labelled", json!({MESH: "default"}));
+    let (mut ended, mut injected) = (labelled.clone(), labelled.clone());
+    ended.status = serde_json::from_value(json!({"phase": "Succeeded"})).unwrap();
+    injected.annotations_mut().insert(INJECTED.into(), "true".into());
+    checks.note_pods("shop", [labelled, ended, injected].iter());
+    assert_eq!(
+        found(&checks),
+        [(Verdict::Warning, "shop/labelled, other/opted-in, shop/bare".into())]
+    );
+    checks.note_pods("shop", std::iter::empty());
+    checks.note_unlabelled(Update::Deleted(Box::new(object("other", "opted-in", json!({})))));
+    checks.note_unlabelled(Update::Applied(Box::new(object("shop", "bare", json!({INJECTION: "disabled"})))));
+    assert_eq!(found(&checks), []);
+}
+
+#[test]
+fn a_sidecar_that_trusts_only_another_ca_fails() {
+    let [old, new] = [(); 2].map(|()| {
+        let folder = tempfile::tempdir().unwrap();
+        ServerTls::load_or_create(folder.path(), &["localhost".into()])
+            .unwrap()
+            .ca_pem()
+            .to_owned()
+    });
+    let pod = |(name, ca): (&str, String)| -> Pod {
+        let sidecar = json!({"name": inject::SIDECAR, "env": [{"name": "KUMA_CONTROL_PLANE_CA_CERT", "value": ca}]});
+        let metadata = json!({"name": name, "annotations": {INJECTED: "true"}});
+        serde_json::from_value(json!({"metadata": metadata, "spec": {"containers": [], "initContainers": [sidecar]}})).unwrap()
+    };
+    let checks = read(Vec::new());
+    checks.0.lock().ca_pem = new.clone();
+    let pods = [("both", format!("{old}{new}")), ("old", old), ("new", new)].map(pod);
+    checks.note_pods("shop", pods.iter());
+    assert_eq!(found(&checks), [(Verdict::Failed, "shop/old".into())]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_frozen_api_server_fails_until_it_responds() {
+    let checks = read(Vec::new());
+    checks.0.lock().own_namespace = "ursa-system".into();
+    let frozen = Api::all(client(Vec::new()));
+    checks.probe(&frozen).await;
+    assert_eq!(found(&checks), [], "one slow request is no outage");
+    for _ in 0..3 {
+        checks.probe(&frozen).await;
+    }
+    assert_eq!(found(&checks), [(Verdict::Failed, "requests time out".into())]);
+    let namespace = json!({"metadata": {"name": "ursa-system"}}).to_string();
+    checks.probe(&Api::all(client(vec![(200, namespace)]))).await;
+    assert_eq!(found(&checks), []);
+}
