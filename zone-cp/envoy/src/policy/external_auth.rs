@@ -55,13 +55,6 @@ const CONTENT_TYPE: (&str, &str) = (
     "content-type",
     "%CEL(!('content-type' in request.headers) ? '' : request.headers['content-type'].startsWith('application/grpc') ? 'application/octet-stream' : request.headers['content-type'])%",
 );
-/// The caller's content type never goes to an HTTP authorization service as it is. Envoy gives its own refusals and errors the status 200
-/// if a request has the content type of gRPC, and the filter would take that status for the service's consent. Source: Envoy,
-/// `Utility::sendLocalReply` in `source/common/http/utility.cc`.
-const CONTENT_TYPE: &str = "content-type";
-/// The content type for a service that needs one: the caller's, unless it is that of gRPC.
-const SAFE_CONTENT_TYPE: &str =
-    "%CEL(request.headers['content-type'].startsWith('application/grpc') ? 'application/octet-stream' : request.headers['content-type'])%";
 /// Other headers from which an HTTP authorization service may take the path. They are sent only if `requestHeaders` lists them.
 const CLAIMED_PATH: [&str; 2] = ["x-forwarded-prefix", "x-rewrite-url"];
 /// Headers with the client's address. A gateway does not pass the client's values of these headers to the authorization service. The values
@@ -123,7 +116,6 @@ impl Check {
         let withheld = OF_CONNECTION
             .iter()
             .chain([&CONTENT_TYPE.0])
-            .chain(&[CONTENT_TYPE])
             .chain(CLAIMED_PATH.iter().filter(|name| !is_requested(conf, name)))
             .filter(|_| is_http)
             .chain(CLIENT_ADDRESS.iter().filter(|_| self.at_gateway));
@@ -157,9 +149,7 @@ impl Check {
             .into_iter()
             .take(2)
             .map(|name| (name, "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%"));
-        let needs_content_type = self.conf.max_body_bytes.is_some() || is_requested(&self.conf, CONTENT_TYPE);
         let added = ORIGINAL_REQUEST.into_iter().chain(client.filter(|_| self.at_gateway));
-        let added = added.chain(needs_content_type.then_some((CONTENT_TYPE, SAFE_CONTENT_TYPE)));
         let names = &self.conf.request_headers;
         let reads_type = names.is_empty() || is_requested(&self.conf, ALL_HEADERS) || is_requested(&self.conf, CONTENT_TYPE.0);
         let added = added.chain(reads_type.then_some(CONTENT_TYPE));
