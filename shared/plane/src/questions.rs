@@ -17,7 +17,7 @@ use ursa_model::{Kind, Resource, ZoneName, labels};
 use ursa_proto::peer::{ZoneAnswer, ZoneQuestion, observed_client::ObservedClient, zone_answer::Result as Outcome};
 use ursa_runtime::lease::within;
 use ursa_state::question::{self, Answer, HeldAction, MAX_ANSWER, MAX_QUESTIONS, NoAnswer, Question, Respondent, ZONE_TIMEOUT};
-use ursa_state::{Catalog, ObservedView, Role};
+use ursa_state::{Catalog, ObservedView, Role, in_effect};
 use ursa_store::Store;
 use ursa_sync::{
     mapping,
@@ -31,7 +31,7 @@ const REST: usize = 1024;
 /// Timeout for querying a zone's recent traffic statistics. It is short, because the zone has the data in memory and an open GUI page polls
 /// for it.
 const TRAFFIC_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a zone's checks and for the list of its pending deletions. A zone has both in memory.
+/// Timeout for a zone's checks, its pending deletions and its proxies' revisions. A zone has all that in memory.
 const STATE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for traffic history, which a zone reads from its disk.
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -138,8 +138,13 @@ impl ZoneQuestions {
         let ask = |zone: ZoneName| {
             let (this, question) = (self.clone(), question.clone());
             async move {
+                // Whoever waits for the proxies of a slow zone must ask again, and not take it for a zone that cannot know.
+                let is_awaited = matches!(question, Question::InEffect { .. });
                 let answer = within(timeout, this.ask_zone(&zone, NOBODY, question)).await;
-                let late = || NoAnswer::unanswered(format_args!("zone {zone} did not answer within {timeout:?}"));
+                let late = || match is_awaited {
+                    true => NoAnswer::Busy,
+                    false => NoAnswer::unanswered(format_args!("zone {zone} did not answer within {timeout:?}")),
+                };
                 (zone.to_string(), answer.unwrap_or_else(|_| Err(late())))
             }
         };
@@ -229,6 +234,10 @@ impl Respondent for ZoneQuestions {
     fn survey(&self, mut question: Question) -> question::Answers {
         match &question {
             Question::Checks { .. } => return self.shared_checks(question),
+            Question::InEffect { wait_ms, .. } => {
+                let wait = Duration::from_millis(*wait_ms).min(in_effect::MAX_WAIT);
+                return self.ask_at_once(&[], &question, wait + STATE_TIMEOUT);
+            }
             Question::Held { zones, action } => {
                 let timeout = if *action == HeldAction::List { STATE_TIMEOUT } else { ZONE_TIMEOUT };
                 return self.ask_at_once(zones, &question, timeout);
