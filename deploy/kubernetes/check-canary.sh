@@ -99,4 +99,5 @@ for colour in green blue green blue green; do
 done
 stop_calls cart
 
+check_at_rest api GET /_in-effect
 result

@@ -85,4 +85,5 @@ check "the zone renews its CA" is_renewed
 check "  and Pods call each other" calls
 check "no CertificateRequest stays" lacks . k get certificaterequests -o name
 check "the signed CA is kept in the cluster" has company-signed-ca k get secrets -o name
+check_at_rest zone_in_effect
 result

@@ -146,6 +146,7 @@ if [ "$KILL_PODS" ]; then
   check "  and plain text is refused" refused "error getting response" s exec stranger -- wget -q -O- "http://$(s get pod web -o 'jsonpath={.status.podIP}'):8080/"
 fi
 
+check_at_rest zone_in_effect
 check "the chart is uninstalled" helm uninstall east -n "$NAMESPACE"
 check "  and the node's configuration is as before" sh -c "jq -S . /etc/cni/net.d/10-bridge.conflist >'$out/after.json' && jq -S . '$out/overwritten.json' | diff - '$out/after.json'"
 pod last true "$outside" | s apply -f - >/dev/null

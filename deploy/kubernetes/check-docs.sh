@@ -136,6 +136,7 @@ check "  and the next control plane withdraws a deleted grant" has 500 status_at
 kubectl -n shop delete httproute more >/dev/null
 check "  and a deleted route" has 404 status_at /admin
 check "  and still serves the rest" has 200 status_at /
+check_at_rest zone_in_effect
 
 kubectl -n shop delete gateway edge >/dev/null
 check "the copy of the certificate goes with the Gateway" lacks . k get secrets,configmaps -l ursa.io/gateway -o name

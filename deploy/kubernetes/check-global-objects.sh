@@ -69,4 +69,5 @@ check "  so its resources are still there" has '^a$' names
 global_timeout a 9s >/dev/null
 check "  and it takes them over again" is InAllZones meshtimeout/a
 
+check_at_rest api GET /_in-effect
 result

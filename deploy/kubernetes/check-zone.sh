@@ -422,4 +422,5 @@ check "it is installed anew, under another name" kubectl -n "$zone" rollout stat
 local=$(address "$zone" ursa-zone-cp)
 check "  and Pods of before ask it" at_zone "/meshes/default/dataplanes/client.$shop/clusters"
 
+check_at_rest at_global /_in-effect
 result

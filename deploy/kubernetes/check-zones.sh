@@ -68,4 +68,5 @@ check "  through which it is called" answers "web.$shop.svc.west.mesh.local" wes
 check "  also under the name of the Service" answers web west
 check "  and for the server outside of the mesh" answers outside.extsvc.mesh.local outside
 
+check_at_rest api GET /_in-effect
 result

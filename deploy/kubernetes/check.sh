@@ -122,4 +122,5 @@ helm_ install >"$out/helm.log"
 check "an installation in the same place goes on" access
 check "  with the resource" kept
 
+not_at_rest "the global control plane runs without zones and proxies"
 result

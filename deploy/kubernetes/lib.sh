@@ -3,6 +3,8 @@ passed=0 failed=0
 # SLACK=n stretches every wait on a busy machine.
 PATIENCE=$((${PATIENCE:-60} * ${SLACK:-1}))
 mkdir -p "$out"
+# shellcheck source=deploy/test-bed/at-rest.sh
+source "$(dirname "${BASH_SOURCE[0]}")/../test-bed/at-rest.sh"
 
 k() { kubectl -n "$NAMESPACE" "$@"; }
 
@@ -101,7 +103,20 @@ spec:
 YAML
 }
 
+# zone_in_effect: asks the zone control plane in NAMESPACE what its proxies run.
+zone_in_effect() {
+  local address
+  address=$(k get service ursa-zone-cp -o 'jsonpath={.spec.clusterIP}') &&
+    curl -sS --fail-with-body --max-time 20 -k -H "authorization: Bearer $(secret admin-user-token value)" "https://$address:5682/_in-effect"
+}
+
+# check_at_rest COMMAND...: the last check of a mesh. The command prints the answer to `GET /_in-effect`.
+check_at_rest() { ending=checked; check "$AT_REST" is_at_rest "$@"; }
+# not_at_rest REASON: a script calls it in place of check_at_rest, if it has no proxies or ends in the middle of a fault on purpose.
+not_at_rest() { ending=$1; }
+
 result() {
+  [ "${ending:-}" ] || PATIENCE=0 check "the script has called check_at_rest or not_at_rest" false
   echo "$passed passed, $failed failed"
   [ "$failed" = 0 ]
 }

@@ -16,6 +16,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use tokio::process::{Child, Command};
+use ursa_test_kit::at_rest::{Ending, admin_socket};
 use ursa_test_kit::links::{Host, Link, Network};
 use ursa_test_kit::patience;
 
@@ -85,7 +86,8 @@ pub async fn until<T>(what: &str, mut check: impl AsyncFnMut() -> anyhow::Result
     Ok(Box::pin(waited).await?.0)
 }
 
-/// A global control plane, its zones, and the network between them. Dropping it kills all programs.
+/// A global control plane, its zones, and the network between them. Dropping it kills all programs. If proxies run, it
+/// first asserts that the mesh is [at rest](ursa_test_kit::at_rest), as far as its control planes run.
 pub struct Clouds {
     programs: BTreeMap<String, Child>,
     pub network: Network,
@@ -96,6 +98,7 @@ pub struct Clouds {
     /// The host of a third zone. Tests start this zone as the relay for a zone that is behind a NAT.
     pub hub: Host,
     pub paths: Paths,
+    pub ending: Ending,
     /// Environment variables to set for each proxy that is started later. A change does not affect running proxies.
     pub proxy_environment: Vec<(&'static str, String)>,
     /// Extra labels for each sidecar that is started later. A change does not affect running sidecars.
@@ -116,6 +119,7 @@ impl Clouds {
             hub: network.add_host(),
             network,
             paths,
+            ending: Ending::default(),
             proxy_environment: Vec::new(),
             sidecar_labels: Vec::new(),
         }
@@ -264,15 +268,24 @@ impl Clouds {
     /// If a signal cannot be sent.
     pub fn signal_all(&self, signal: Signal) -> anyhow::Result<()> {
         for id in self.programs.values().filter_map(Child::id) {
-            let threads = std::fs::read_dir(format!("/proc/{id}/task"))?.flatten();
-            let children: String = threads
-                .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok())
-                .collect();
-            for id in children.split_whitespace().flat_map(str::parse).chain([id.cast_signed()]) {
+            for id in children(id)?.into_iter().chain([id.cast_signed()]) {
                 kill(Pid::from_raw(id), signal)?;
             }
         }
         Ok(())
+    }
+
+    /// Sends a signal to the Envoy of a proxy, but not to the program that runs it.
+    ///
+    /// # Errors
+    /// If the proxy does not run, or the signal cannot be sent.
+    pub fn signal_envoy(&self, name: &str, signal: Signal) -> anyhow::Result<()> {
+        let id = self
+            .programs
+            .get(name)
+            .and_then(Child::id)
+            .with_context(|| format!("{name} does not run"))?;
+        Ok(children(id)?.into_iter().try_for_each(|id| kill(Pid::from_raw(id), signal))?)
     }
 
     /// Runs `ursactl` against the first node of the global control plane. Returns whether it succeeded, and its standard output.
@@ -280,12 +293,23 @@ impl Clouds {
     /// # Errors
     /// If `ursactl` cannot be started.
     pub async fn ursactl(&self, arguments: &[&str]) -> anyhow::Result<(bool, String)> {
+        let (succeeded, output, notes) = self.ursactl_with_notes(arguments).await?;
+        eprint!("{notes}");
+        Ok((succeeded, output))
+    }
+
+    /// Like [`Clouds::ursactl`], but also returns the standard error.
+    ///
+    /// # Errors
+    /// If it cannot be started.
+    pub async fn ursactl_with_notes(&self, arguments: &[&str]) -> anyhow::Result<(bool, String, String)> {
         let (host, mut command) = (&self.nodes[0], self.command("ursactl"));
         command.args(["--address", &host.socket(port::API).to_string(), "--ca-file", "ca/ca.crt"]);
         command.args(["--token-file", &format!("{}/admin-user-token", node_name(1))]);
-        command.args(arguments).stdout(Stdio::piped());
+        command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::piped());
         let output = host.start(command).await?.wait_with_output().await?;
-        Ok((output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned()))
+        let [out, notes] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
+        Ok((output.status.success(), out, notes))
     }
 
     /// Returns what a program has logged.
@@ -351,6 +375,17 @@ impl Drop for Clouds {
             let lines: Vec<&str> = log.lines().collect();
             eprintln!("--- {name}\n{}", lines[lines.len().saturating_sub(LOG_LINES)..].join("\n"));
         }
+        let sockets = self.programs.keys().map(|name| admin_socket(&self.paths.data.join(name)));
+        let sockets: Vec<PathBuf> = sockets.filter(|socket| socket.exists()).collect();
+        let zones = ["east", "west", "hub"].into_iter().filter(|zone| self.programs.contains_key(*zone));
+        let zones: anyhow::Result<Vec<HostApi>> = zones.map(|zone| self.zone(zone)).collect();
+        let nodes = (1..=self.nodes.len()).filter(|id| self.programs.contains_key(&node_name(*id)));
+        let nodes: anyhow::Result<Vec<HostApi>> = nodes.map(|id| self.node(id)).collect();
+        if !sockets.is_empty() {
+            let text = |error| format!("{error:#}");
+            self.ending
+                .assert(async || crate::at_rest::check(&zones.map_err(text)?, &nodes.map_err(text)?, &sockets).await);
+        }
     }
 }
 
@@ -358,4 +393,13 @@ impl Drop for Clouds {
 #[must_use]
 pub fn node_name(id: usize) -> String {
     format!("global-{id}")
+}
+
+/// Returns the process ids of the children of a process.
+fn children(id: u32) -> std::io::Result<Vec<i32>> {
+    let threads = std::fs::read_dir(format!("/proc/{id}/task"))?.flatten();
+    let ids: String = threads
+        .filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok())
+        .collect();
+    Ok(ids.split_whitespace().flat_map(str::parse).collect())
 }

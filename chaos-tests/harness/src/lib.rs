@@ -13,6 +13,7 @@
 //! - [`echo`]: the application behind the sidecars
 //! - [`faults`]: single faults of networks, processes, disks and clocks
 //! - [`oracles`]: checks of invariants on read/write histories, logs and resource usage
+//! - [`at_rest`]: the assertions at the end of a test, for real control planes
 //! - [`envoy_admin`]: statistics and configuration of an Envoy
 //! - [`rollout`]: waits for a rollout
 //! - [`zone_streams`]: the open KDS streams of zones
@@ -22,6 +23,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
+pub mod at_rest;
 pub mod browser;
 pub mod client;
 pub mod clouds;

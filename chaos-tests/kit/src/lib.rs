@@ -4,6 +4,7 @@
 //! - [`wait`]: waits for a condition, and reports the last state when it gives up.
 //! - [`patience`]: the deadlines, which the environment variable `SLACK` scales.
 //! - [`envoy`] and [`programs`]: find Envoy and Ursa's own programs, or [`skip`] the test.
+//! - [`at_rest`]: the two assertions with which every test with real Envoys ends.
 //! - [`links`]: network links with delay, loss and NAT.
 //! - [`redirected`]: redirects a workload's outgoing connections to its sidecar, so that it can call services by DNS name. The sidecar
 //!   needs no separate user ID for this.
@@ -17,6 +18,7 @@
 )]
 use std::io::Write;
 
+pub mod at_rest;
 pub mod envoy;
 pub mod links;
 pub mod network;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 use serde_json::{Value, json};
+use ursa_harness::at_rest;
 use ursa_test_kit::wait;
 
 /// The user id of the sidecars. It does not need an entry in `/etc/passwd`.
@@ -212,6 +213,16 @@ async fn applications_on_two_machines_call_each_other_by_name() {
     done(web.command(program("dataplane")).args(everything));
     done(web.command(program("dataplane")).args(["transparent-proxy", "dns", "on"]));
     what_gets_out(web, &zone, &at("zone")).await;
+    at_rest::check(&[ZoneApi(&zone, &at("zone"))], &[], &[]).await.unwrap();
+}
+
+/// The API of the zone on this machine, with this data folder.
+struct ZoneApi<'a>(&'a Machine, &'a Path);
+
+impl at_rest::Client for ZoneApi<'_> {
+    async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
+        Ok(serde_json::from_str(&ask(self.0, self.1, "GET", path, &Value::Null))?)
+    }
 }
 
 /// Checks which calls may leave the mesh. The control plane serves as the external server: it speaks HTTP on port 5680 and TLS on port 5682.

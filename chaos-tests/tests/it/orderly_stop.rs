@@ -381,5 +381,8 @@ async fn scenario(world: &World) -> anyhow::Result<()> {
     }
     all_right(traffic).await;
     anyhow::ensure!(world.fleet.unasked_exits().is_empty(), "{:?}", world.fleet.unasked_exits());
-    Ok(())
+    let global = [world.api("global", world.at(100, 1, API))?];
+    let zone = |zone| world.api(zone_name(zone), world.at(zone, 1, API));
+    let at_rest = ursa_harness::at_rest::check(&global, &[zone(EAST)?, zone(WEST)?], &world.fleet.admin_sockets()).await;
+    at_rest.map_err(anyhow::Error::msg)
 }

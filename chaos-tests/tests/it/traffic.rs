@@ -144,5 +144,7 @@ async fn scenario(dir: &Path, bin: &Path, envoy: &Path) -> anyhow::Result<()> {
         timeout,
     )
     .await?;
-    Ok(())
+    let (global, zones) = ([global.clone()], [zone_cp.api().clone()]);
+    let at_rest = ursa_harness::at_rest::check(&global, &zones, &zone_cp.fleet().admin_sockets()).await;
+    at_rest.map_err(anyhow::Error::msg)
 }

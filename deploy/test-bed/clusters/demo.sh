@@ -382,6 +382,7 @@ source "$HERE/demo/fail-over.sh"
 # The image of etcd is made for the test clusters.
 [ "${machine[0]}" != ip ] || source "$HERE/demo/etcd.sh"
 
+until_ok "$AT_REST" is_at_rest api global "https://$address:5682/_in-effect"
 report demo-kubernetes
 reported=1
 [ ! "$CHECK" ] || exit 0

@@ -46,4 +46,5 @@ while read -r state name; do
   [ "$state" = skipped ] || PATIENCE=0 check "$name" [ "$state" = passed ]
 done < <(jq -r '.[].SpecReports[] | select(.LeafNodeType == "It" or .State != "passed") | [.State, (.ContainerHierarchyTexts // [])[], .LeafNodeText] | join(" ")' "$out/suite.json")
 check "the suite has run" [ -s "$out/suite.json" ]
+check_at_rest api GET /_in-effect
 result

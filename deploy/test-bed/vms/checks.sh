@@ -88,9 +88,16 @@ beside_apt() {
   return "$1"
 }
 
+# check_at_rest [COMMAND...]: the last check of a mesh. The command prints the answer to `GET /_in-effect`; by default, the global control plane is asked.
+check_at_rest() {
+  [ $# -gt 0 ] || set -- global "$api/_in-effect"
+  check "$AT_REST" "exit 0" comes is_at_rest "$@"
+}
+
 # removed: uninstalls Ursa, and checks that nothing of it is left.
 removed() {
   local name
+  check_at_rest
   for name in "$zone" "$other"; do
     check "$name is as it was once Ursa is uninstalled" "Ursa is removed.*exit 0" on "$name" ursactl vm uninstall --yes
     on "$name" sh -c 'systemctl disable --now --quiet $(systemctl list-units --plain --no-legend "who@*" | cut -d" " -f1); rm /usr/local/bin/who /etc/systemd/system/who@.service'

@@ -274,6 +274,7 @@ done
 
 # --- 7 ------------------------------------------------------------------------------------------------------------------
 
+until_ok "$AT_REST" is_at_rest global "$api/_in-effect"
 report demo-vm
 reported=1
 [ ! "$CHECK" ] || exit 0

@@ -1,6 +1,8 @@
 # Sourced by test.sh and demo.sh, after lib.sh: a global control plane outside of the machines, and Ursa's installer on them.
 # Needs $programs and $envoy, $out for logs, and PATIENCE, in seconds. BUNDLES, a folder, lets several scripts make each bundle once.
 
+source "$HERE/../at-rest.sh"
+
 on() { "$HERE/in.sh" "$@"; }
 address() { cat "$TOP/state/$1/address"; }
 reboot() { on "$1" systemctl reboot; "$HERE/up.sh" "$1"; }

@@ -79,6 +79,7 @@ wait "$calls"
 check "no call has failed meanwhile" "^ *[0-9]+ 200\$?.*exit 0" sh -c "sort '$out/calls' | uniq -c; ! grep -qv '^200\$' '$out/calls'"
 check "the machine returns" "is running" "$HERE/up.sh" "$zone"
 check "and stands by" "stands by for zone east.*exit 0" comes on "$zone" ursactl vm doctor
+check_at_rest
 # The others know that the first machine is back a moment later.
 check "one that leaves is not waited for" "Ursa is removed.*exit 0" comes on "$third" ursactl vm uninstall --yes
 check "by the others" "exit 0" comes sh -c "! '$HERE/in.sh' $zone curl -sf http://127.0.0.1:5680/cluster | grep -q '\"id\":3'"

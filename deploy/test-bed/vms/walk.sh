@@ -40,6 +40,7 @@ for page in docs/start/install-global.md docs/start/install-vm-zone.md; do
     copy_tokens
   done < <(blocks "$page")
 done
+check_at_rest on "$global" sh -c 'curl -sS -m 20 -k -H "authorization: Bearer $(cat /var/lib/ursa/global-cp/admin-user-token)" https://127.0.0.1:5682/_in-effect'
 
 # --- The global control plane -------------------------------------------------------------------------------------------
 

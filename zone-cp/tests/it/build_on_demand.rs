@@ -274,7 +274,7 @@ async fn envoy_takes_the_waiting_chain_with_each_mode_of_passthrough() {
         zone.put_policy(Kind::MeshPassthrough, "out", json!({"default": conf}));
         let node = format!("default.{}", conf["passthroughMode"].as_str().unwrap());
         ads.serve(&node, build(&zone.world(), &["10.96.3.7", "241.0.1.1"]).0);
-        let envoy = Envoy::start(&binary, &node, ads.address);
+        let envoy = Envoy::start(&binary, &node, &ads);
         assert_eq!(ads.settled(&node).await, Vec::<String>::new());
         assert_eq!(envoy.complaints().await, Vec::<String>::new());
     }

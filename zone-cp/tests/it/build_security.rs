@@ -238,7 +238,7 @@ async fn a_real_envoy_believes_a_ca_below_others_by_their_root_alone() {
     zone.issue_from(&ca, "frontend-1", "frontend");
     zone.issue_from(&ca, "backend-1", "backend");
     let (ads, encoder) = (Ads::start().await, Encoder::default());
-    let envoys = ["default.frontend-1", "default.backend-1"].map(|node| Envoy::start(&binary, node, ads.address));
+    let envoys = ["default.frontend-1", "default.backend-1"].map(|node| Envoy::start(&binary, node, &ads));
     let outbound = format!("{}:{}", a.frontend, a.frontend_outbound);
     let root: String = ca.roots().iter().map(TrustedCa::to_pem).collect();
     let below_root = COMPANY.0.rsplit_once("subject=").unwrap().0;

@@ -119,10 +119,10 @@ async fn traffic_between_zones_follows_the_policies() {
         a: a.clone(),
     };
     demo.push();
-    let frontend = Envoy::start(&binary, "default.frontend-1", demo.ads_east.address);
-    let backend_east = Envoy::start(&binary, "default.backend-1", demo.ads_east.address);
-    let backend_west = Envoy::start(&binary, "default.backend-1", demo.ads_west.address);
-    let ingress = Envoy::start(&binary, "default.zone-ingress", demo.ads_west.address);
+    let frontend = Envoy::start(&binary, "default.frontend-1", &demo.ads_east);
+    let backend_east = Envoy::start(&binary, "default.backend-1", &demo.ads_east);
+    let backend_west = Envoy::start(&binary, "default.backend-1", &demo.ads_west);
+    let ingress = Envoy::start(&binary, "default.zone-ingress", &demo.ads_west);
     let outbound = format!("{}:{}", a.frontend, a.frontend_outbound);
 
     // Without a permission, the call is denied. The denial comes from the destination's Envoy, so the whole path works.
@@ -261,8 +261,8 @@ impl OneZone {
         );
         let ads = Ads::start().await;
         let (frontend, backend) = (
-            Envoy::start(binary, "default.frontend-1", ads.address),
-            Envoy::start(binary, "default.backend-1", ads.address),
+            Envoy::start(binary, "default.frontend-1", &ads),
+            Envoy::start(binary, "default.backend-1", &ads),
         );
         let (http, tcp) = (
             format!("{}:{}", a.frontend, a.frontend_outbound),
@@ -293,7 +293,7 @@ impl OneZone {
             .put_dataplane("backend-2", "backend", json!({"address": address, "inbound": inbound}));
         self.zone.issue("backend-2", "backend");
         self.proxies.push("backend-2");
-        let envoy = Envoy::start(binary, "default.backend-2", self.ads.address);
+        let envoy = Envoy::start(binary, "default.backend-2", &self.ads);
         self.push().await;
         envoy
     }

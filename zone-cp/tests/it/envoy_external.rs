@@ -189,7 +189,7 @@ async fn servers_outside_are_reached_through_the_egress_by_those_who_may() {
     zone.put_dataplane("frontend-1", "frontend", networking);
     zone.put_egress(&a.ingress, a.ingress_port);
     let ads = Ads::start().await;
-    let envoys = ["frontend-1", "zone-egress"].map(|proxy| Envoy::start(&binary, &format!("default.{proxy}"), ads.address));
+    let envoys = ["frontend-1", "zone-egress"].map(|proxy| Envoy::start(&binary, &format!("default.{proxy}"), &ads));
     let mut lab = Lab {
         zone,
         ads,
@@ -260,9 +260,9 @@ async fn a_server_pinned_to_another_zone_is_reached_through_the_egress_there() {
     };
     serve_west(&mut west);
     let envoys = [
-        Envoy::start(&binary, "default.frontend-1", ads_east.address),
-        Envoy::start(&binary, "default.zone-ingress", ads_west.address),
-        Envoy::start(&binary, "default.zone-egress", ads_west.address),
+        Envoy::start(&binary, "default.frontend-1", &ads_east),
+        Envoy::start(&binary, "default.zone-ingress", &ads_west),
+        Envoy::start(&binary, "default.zone-egress", &ads_west),
     ];
     let call = format!("{}:{}", a.frontend, a.frontend_outbound);
     let denied = wait_answer("denied by default", &call, "/", &[], |r| r.status == 403).await;

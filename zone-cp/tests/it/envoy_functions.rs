@@ -123,7 +123,7 @@ async fn the_egress_proves_who_calls_and_a_new_key_fails_no_call() {
     zone.put_egress(&a.ingress, a.ingress_port);
     zone.connect_bound("zone-egress", None, &ca.file());
     let (ads, encoder) = (Ads::start().await, Encoder::default());
-    let envoys = ["frontend-1", "zone-egress"].map(|proxy| Envoy::start(&binary, &format!("default.{proxy}"), ads.address));
+    let envoys = ["frontend-1", "zone-egress"].map(|proxy| Envoy::start(&binary, &format!("default.{proxy}"), &ads));
     let push = async |zone: &mut Zone| {
         for proxy in ["frontend-1", "zone-egress"] {
             ads.serve(&format!("default.{proxy}"), zone.snapshot(proxy, &encoder));

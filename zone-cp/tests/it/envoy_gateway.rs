@@ -305,7 +305,7 @@ async fn another_zone_answers_when_the_local_service_is_lost() {
     for proxy in ["backend-1", "zone-ingress"] {
         let node = format!("default.{proxy}");
         ads.serve(&node, west.snapshot(proxy, &Encoder::default()));
-        others.push(Envoy::start(&binary, &node, ads.address));
+        others.push(Envoy::start(&binary, &node, &ads));
     }
     for envoy in [("backend-1", &others[0]), ("zone-ingress", &others[1])] {
         assert_eq!(ads.settled(&format!("default.{}", envoy.0)).await, NO_WARNINGS);

@@ -81,7 +81,7 @@ impl Proxy {
         let encoder = Encoder::default();
         let ads = Ads::start().await;
         ads.serve(NODE, zone.snapshot("p0", &encoder));
-        let envoy = Envoy::start(binary, NODE, ads.address);
+        let envoy = Envoy::start(binary, NODE, &ads);
         assert_eq!(ads.settled(NODE).await, Vec::<String>::new());
         Self {
             zone,
@@ -317,7 +317,7 @@ async fn odd_worlds_are_accepted_too() {
     let ads = Ads::start().await;
     let node = "default.p0";
     ads.serve(node, ProxySnapshot::default());
-    let envoy = Envoy::start(&binary, node, ads.address);
+    let envoy = Envoy::start(&binary, node, &ads);
     let encoder = Encoder::default();
     let mut runner = TestRunner::deterministic();
     let a = free_addresses();

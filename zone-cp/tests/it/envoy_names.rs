@@ -38,7 +38,7 @@ async fn a_stock_program_is_told_the_names_by_its_envoy() {
     add_dynamic_config_listener(&encoder, &mut snapshot, dir.path().to_str().unwrap());
     let ads = Ads::start().await;
     ads.serve("default.frontend-1", snapshot.clone());
-    let envoy = Envoy::start(&binary, "default.frontend-1", ads.address);
+    let envoy = Envoy::start(&binary, "default.frontend-1", &ads);
     assert_eq!(ads.settled("default.frontend-1").await, Vec::<String>::new());
 
     let socket = dir.path().join("kuma-mesh-metric-config.sock");

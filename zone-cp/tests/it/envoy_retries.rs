@@ -178,7 +178,7 @@ impl TwoZones {
     }
 
     fn run(&mut self, binary: &Path, zone: usize, proxy: &'static str) {
-        let envoy = Envoy::start(binary, &format!("default.{proxy}"), self.zones[zone].1.address);
+        let envoy = Envoy::start(binary, &format!("default.{proxy}"), &self.zones[zone].1);
         self.envoys.insert((zone, proxy), envoy);
     }
 

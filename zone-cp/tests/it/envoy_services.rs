@@ -88,15 +88,15 @@ async fn a_service_of_several_zones_answers_from_its_own_and_then_from_another()
     serve(&ads_east, &mut east, ["frontend-1", "backend-1"]);
     serve(&ads_west, &mut west, ["backend-1", "zone-ingress"]);
     let mut envoys = vec![
-        Envoy::start(&binary, "default.backend-1", ads_east.address),
-        Envoy::start(&binary, "default.backend-1", ads_west.address),
-        Envoy::start(&binary, "default.zone-ingress", ads_west.address),
+        Envoy::start(&binary, "default.backend-1", &ads_east),
+        Envoy::start(&binary, "default.backend-1", &ads_west),
+        Envoy::start(&binary, "default.zone-ingress", &ads_west),
     ];
     // Start the caller's Envoy last. If a host does not answer its first request, Envoy ejects that host for ten seconds.
     for (ads, proxy) in [(&ads_east, "backend-1"), (&ads_west, "backend-1"), (&ads_west, "zone-ingress")] {
         assert_eq!(ads.settled(&format!("default.{proxy}")).await, Vec::<String>::new());
     }
-    envoys.push(Envoy::start(&binary, "default.frontend-1", ads_east.address));
+    envoys.push(Envoy::start(&binary, "default.frontend-1", &ads_east));
     let address = format!("{}:{}", a.frontend, a.frontend_outbound);
     wait_answer("an answer", &address, "/", &[], |r| r.status == 200).await;
     let mut kept = Connection::new(TcpStream::connect(&address).await.unwrap());
@@ -147,9 +147,9 @@ async fn a_new_connection_finds_the_other_zone_when_all_of_the_own_are_dead() {
         ads_west.serve(&format!("default.{proxy}"), west.snapshot(proxy, &encoder));
     }
     let envoys = [
-        Envoy::start(&binary, "default.backend-1", ads_west.address),
-        Envoy::start(&binary, "default.zone-ingress", ads_west.address),
-        Envoy::start(&binary, "default.frontend-1", ads_east.address),
+        Envoy::start(&binary, "default.backend-1", &ads_west),
+        Envoy::start(&binary, "default.zone-ingress", &ads_west),
+        Envoy::start(&binary, "default.frontend-1", &ads_east),
     ];
     for proxy in ["backend-1", "zone-ingress"] {
         assert_eq!(ads_west.settled(&format!("default.{proxy}")).await, Vec::<String>::new());

@@ -60,6 +60,15 @@ impl EnvoyAdmin {
         Ok(certificate_uris(&certs))
     }
 
+    /// Fetches the whole configuration, with endpoints.
+    ///
+    /// # Errors
+    /// If the socket does not answer, or the answer is not JSON.
+    pub async fn config_dump(&self) -> anyhow::Result<Value> {
+        let dump = self.api.get_json("/config_dump?include_eds").await;
+        dump.with_context(|| format!("config dump of {}", self.api.target()))
+    }
+
     /// The listeners that came over xDS and are active.
     ///
     /// # Errors

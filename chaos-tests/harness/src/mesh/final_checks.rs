@@ -63,6 +63,7 @@ pub async fn judge(demo: &mut Demo, complete: bool) -> Judged {
             counters(demo, &process, true).await;
         }
         insights(demo).await;
+        at_rest(demo).await;
     }
     let lengths = demo.fleet.log_lengths();
     if complete {
@@ -75,6 +76,23 @@ pub async fn judge(demo: &mut Demo, complete: bool) -> Judged {
         );
     }
     Judged { complete, lengths }
+}
+
+/// Checks that every proxy runs what was built for it, and that the revisions stand still.
+pub async fn at_rest(demo: &mut Demo) -> bool {
+    let check = async {
+        let zones = demo
+            .topology
+            .zones
+            .iter()
+            .map(|zone| demo.zone(zone))
+            .collect::<Result<Vec<_>, _>>()?;
+        let at_rest = crate::at_rest::check(&[demo.global()?], &zones, &demo.fleet.admin_sockets()).await;
+        at_rest.map_err(anyhow::Error::msg)
+    };
+    let problem = check.await.err().map(|error| format!("{error:#}"));
+    let name = "every proxy runs what was built for it, and the revisions stand still";
+    demo.report.check(name, problem.is_none(), problem.unwrap_or_default())
 }
 
 /// Stops all processes, and checks that they exit cleanly.

@@ -294,7 +294,10 @@ fn in_use(ports::NotFree(taken): ports::NotFree) -> anyhow::Error {
 const LONGEST_DATA_PATH: usize = 55;
 
 /// `<out>/data`, or a folder in /tmp if that path is too long for Envoy's admin socket.
-fn data_folder(out: &Path) -> anyhow::Result<PathBuf> {
+///
+/// # Errors
+/// If `out` cannot be created.
+pub fn data_folder(out: &Path) -> anyhow::Result<PathBuf> {
     std::fs::create_dir_all(out).with_context(|| format!("cannot make {}", out.display()))?;
     let data = out.canonicalize()?.join("data");
     if data.as_os_str().len() <= LONGEST_DATA_PATH {

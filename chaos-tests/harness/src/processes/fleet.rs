@@ -295,6 +295,17 @@ impl Fleet {
         self.0.members.lock().processes.iter().map(|p| p.spec.name.clone()).collect()
     }
 
+    /// Returns the path of Envoy's admin socket for each running proxy that has the flag `--work-dir`.
+    #[must_use]
+    pub fn admin_sockets(&self) -> Vec<PathBuf> {
+        let socket = |process: &mut Process| {
+            let work_dir = process.spec.args.iter().skip_while(|arg| *arg != "--work-dir").nth(1)?;
+            let socket = ursa_test_kit::at_rest::admin_socket(&self.0.dir.join(work_dir));
+            process.exit().is_none().then_some(socket)
+        };
+        self.0.members.lock().processes.iter_mut().filter_map(socket).collect()
+    }
+
     /// Process ids by name, for messages.
     #[must_use]
     pub fn pids(&self) -> Vec<(String, i32)> {

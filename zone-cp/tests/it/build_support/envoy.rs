@@ -3,7 +3,7 @@
 #![allow(dead_code, reason = "not every test needs all of it")]
 
 use std::{
-    net::SocketAddr,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
@@ -15,9 +15,12 @@ use tokio::{
     net::{TcpStream, UnixStream},
     time::timeout,
 };
-use ursa_test_kit::{network, patience, wait};
+use ursa_test_kit::{
+    at_rest::{self, Ending},
+    network, patience, wait,
+};
 
-use crate::support::Addresses;
+use crate::{ads::Ads, support::Addresses};
 
 /// Isolates the test in a network namespace, and returns the path of Envoy. If it returns `None`, skip the test.
 pub fn binary() -> Option<PathBuf> {
@@ -31,15 +34,18 @@ const EXPECTED: [&str; 2] = [
     "gRPC config stream to system_ads closed",
 ];
 
-/// A running Envoy. Dropping it kills the process and deletes its files, unless the test failed.
+/// A running Envoy. Dropping it kills the process and deletes its files, unless the test failed. It first asserts that the Envoy
+/// has accepted its snapshot, and that nothing in it is still warming.
 pub struct Envoy {
     child: Child,
     dir: Option<TempDir>,
     name: String,
+    ads: Ads,
+    pub ending: Ending,
 }
 
 impl Envoy {
-    pub fn start(binary: &Path, node: &str, ads: SocketAddr) -> Self {
+    pub fn start(binary: &Path, node: &str, ads: &Ads) -> Self {
         let dir = tempfile::Builder::new().prefix("ursa-envoy-").tempdir().unwrap();
         let socket = dir.path().join("a.sock");
         let ads_source = json!({"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"});
@@ -61,7 +67,7 @@ impl Envoy {
                     "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
                     "explicit_http_config": {"http2_protocol_options": {}}}},
                 "load_assignment": {"cluster_name": "system_ads", "endpoints": [{"lb_endpoints": [{"endpoint": {"address":
-                    {"socket_address": {"address": ads.ip().to_string(), "port_value": ads.port()}}}}]}]}
+                    {"socket_address": {"address": ads.address.ip().to_string(), "port_value": ads.address.port()}}}}]}]}
             }]}
         });
         let config = dir.path().join("bootstrap.json");
@@ -89,11 +95,21 @@ impl Envoy {
             child,
             dir: Some(dir),
             name: node.into(),
+            ads: ads.clone(),
+            ending: Ending::default(),
         }
     }
 
     fn path(&self) -> &Path {
         self.dir.as_ref().unwrap().path()
+    }
+
+    fn assert_at_rest(&self) {
+        let (ads, node, socket) = (&self.ads, &self.name, [self.path().join("a.sock")]);
+        self.ending.assert(async || match ads.settled(node).await {
+            refusals if refusals.is_empty() => at_rest::check(&[], &socket).await,
+            refusals => Err(format!("an Envoy has refused its configuration: {refusals:?}")),
+        });
     }
 
     /// The body of an admin page.
@@ -114,6 +130,8 @@ impl Envoy {
 
     /// Stops Envoy, so that its log is complete, and returns the warnings and errors in it.
     pub async fn complaints(mut self) -> Vec<String> {
+        self.assert_at_rest();
+        self.ending.not_at_rest("the Envoy has exited");
         let stream = UnixStream::connect(self.path().join("a.sock")).await.unwrap();
         Connection::new(stream).request("POST", "/quitquitquit", &[]).await.unwrap();
         wait::until(&format!("Envoy {} exits", self.name), async || self.child.try_wait().unwrap()).await;
@@ -128,13 +146,15 @@ impl Envoy {
 
 impl Drop for Envoy {
     fn drop(&mut self) {
+        let at_rest = catch_unwind(AssertUnwindSafe(|| self.assert_at_rest()));
         let _ = self.child.kill();
         let _ = self.child.wait();
-        if std::thread::panicking()
+        if (std::thread::panicking() || at_rest.is_err())
             && let Some(dir) = self.dir.take()
         {
             eprintln!("Envoy of {}: log and bootstrap are kept in {}", self.name, dir.keep().display());
         }
+        at_rest.unwrap_or_else(|panic| resume_unwind(panic));
     }
 }
 

@@ -126,7 +126,7 @@ impl Edge {
 
     pub fn run(&mut self, binary: &Path, proxy: &'static str) {
         self.envoys
-            .push((proxy, Envoy::start(binary, &format!("default.{proxy}"), self.ads.address)));
+            .push((proxy, Envoy::start(binary, &format!("default.{proxy}"), &self.ads)));
     }
 
     pub fn kill(&mut self, proxy: &str) {

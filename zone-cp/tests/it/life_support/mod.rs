@@ -59,9 +59,11 @@ use ursa_zone_xds::{hds::HealthDiscoveryServiceServer, rate_limits::RateLimitSer
 
 use crate::common::{MESH, MemoryStore, put};
 
+mod ending;
 pub mod http;
 mod traffic;
 
+use ending::{RunningPlane, ZoneEnding};
 use http::{Answer, Connection};
 pub use traffic::{Outcome, Traffic};
 use ursa_test_kit::{network, patience, wait};
@@ -83,6 +85,7 @@ pub struct Life {
     /// The mock global control plane that counts the zone's rate limits.
     quotas: Option<Arc<dyn Quotas>>,
     pub plane: Option<Plane>,
+    pub end: Arc<ZoneEnding>,
 }
 
 /// A running control plane.
@@ -143,6 +146,7 @@ impl Life {
             address,
             quotas,
             plane: None,
+            end: Arc::default(),
         };
         life.start_plane().await;
         life
@@ -248,6 +252,7 @@ impl Life {
         tasks.spawn("server", OnExit::Ignore, move |cancel| {
             serve::https(listener, config, app, serve::Limits::default(), owner, cancel)
         });
+        *self.end.plane.lock() = Some(RunningPlane(inspection.clone(), self.store.clone()));
         self.plane = Some(Plane {
             tasks,
             connections,
@@ -260,6 +265,7 @@ impl Life {
     /// Ends the control plane; the store stays.
     pub async fn stop_plane(&mut self) {
         let plane = self.plane.take().unwrap();
+        self.end.plane.lock().take();
         plane.tasks.shutdown(Duration::from_secs(10)).await;
         assert_eq!(plane.tasks.panics(), 0);
     }
@@ -344,7 +350,8 @@ impl Life {
         Stock {
             child,
             admin: Admin::new(AdminAddress::Unix(dir.path().join("kuma-envoy-admin.sock"))),
-            _dir: dir,
+            dir,
+            end: self.end.clone(),
         }
     }
 
@@ -453,6 +460,7 @@ impl Life {
             switch,
             tasks,
             dir: Some(work_dir),
+            end: self.end.clone(),
         };
         // The readiness flag is also true before the proxy has started, so check that its Envoy is live too.
         wait::until(&format!("{} is ready", sidecar.name), async || {
@@ -460,6 +468,12 @@ impl Life {
         })
         .await;
         sidecar
+    }
+}
+
+impl Drop for Life {
+    fn drop(&mut self) {
+        self.end.assert_before(None, |_| ());
     }
 }
 
@@ -477,6 +491,7 @@ pub struct Sidecar {
     switch: KillSwitch,
     tasks: Tasks,
     dir: Option<TempDir>,
+    end: Arc<ZoneEnding>,
 }
 
 impl Sidecar {
@@ -502,12 +517,17 @@ impl Sidecar {
 
 impl Drop for Sidecar {
     fn drop(&mut self) {
-        self.switch.kill();
-        if std::thread::panicking()
-            && let Some(dir) = self.dir.take()
-        {
-            eprintln!("{}: log and bootstrap are kept in {}", self.name, dir.keep().display());
-        }
+        // A sidecar that was stopped has no Envoy any more.
+        let Some(dir) = self.dir.take().filter(|_| self.running.is_some() || std::thread::panicking()) else {
+            return;
+        };
+        let work_dir = dir.path().to_owned();
+        self.end.assert_before(Some(&work_dir), |has_failed| {
+            self.switch.kill();
+            if has_failed {
+                eprintln!("{}: log and bootstrap are kept in {}", self.name, dir.keep().display());
+            }
+        });
     }
 }
 
@@ -515,13 +535,17 @@ impl Drop for Sidecar {
 pub struct Stock {
     child: std::process::Child,
     pub admin: Admin,
-    _dir: TempDir,
+    dir: TempDir,
+    end: Arc<ZoneEnding>,
 }
 
 impl Drop for Stock {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let is_running = self.child.try_wait().is_ok_and(|exit| exit.is_none());
+        self.end.assert_before(is_running.then(|| self.dir.path()), |_| {
+            let _ = self.child.kill();
+            let _ = self.child.wait();
+        });
     }
 }
 

@@ -1,0 +1,48 @@
+//! Test support: asserts that a test zone is [at rest](at_rest), whenever the zone or one of its running proxies is dropped.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    path::Path,
+};
+
+use futures::future::LocalBoxFuture;
+use parking_lot::Mutex;
+use ursa_state::{in_effect::ZoneProxies, question::Question, survey::Survey};
+use ursa_test_kit::at_rest::{self, ControlPlane, Ending};
+use ursa_zone_cp::inspection::Inspection;
+
+use crate::common::MemoryStore;
+
+/// What the zone and its proxies share for the assertions.
+#[derive(Default)]
+pub struct ZoneEnding {
+    pub ending: Ending,
+    /// The control plane, while it runs.
+    pub(super) plane: Mutex<Option<RunningPlane>>,
+}
+
+#[derive(Clone)]
+pub(super) struct RunningPlane(pub(super) Inspection, pub(super) MemoryStore);
+
+impl ZoneEnding {
+    /// Makes the assertions, with the Envoy in `work_dir` if there is one. Then it calls `clean_up`, and tells it whether the test has failed.
+    pub(super) fn assert_before(&self, work_dir: Option<&Path>, clean_up: impl FnOnce(bool)) {
+        let (plane, sockets) = (self.plane.lock().clone(), Vec::from_iter(work_dir.map(at_rest::admin_socket)));
+        let check = async || at_rest::check(plane.as_ref().map(|plane| plane as &dyn ControlPlane).as_slice(), &sockets).await;
+        let at_rest = catch_unwind(AssertUnwindSafe(|| self.ending.assert(check)));
+        clean_up(at_rest.is_err() || std::thread::panicking());
+        at_rest.unwrap_or_else(|panic| resume_unwind(panic));
+    }
+}
+
+impl ControlPlane for RunningPlane {
+    fn revision_in_effect(&self) -> LocalBoxFuture<'_, Result<u64, String>> {
+        Box::pin(async {
+            let Survey { zones, missing } = Survey::<ZoneProxies>::ask(&self.0, Question::InEffect { change: None, wait_ms: 0 }).await;
+            match &zones[..] {
+                [zone] if zone.lagging_count == 0 => Ok(self.1.view().revision()),
+                _ => Err(format!("{zones:?} {missing:?}")),
+            }
+        })
+    }
+}
