@@ -21,7 +21,7 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 # it dynamically.
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
-.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
 help:
@@ -101,8 +101,9 @@ check: lint-tools envoy ## first: format, lint and test the crates that have cha
 	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
 	@ENVOY_BIN="$(envoy_bin)" .ci/check
 
-nightly: ## test: the long runs, four hours: chaos, simulation, fuzzing, renewals, test-install, conformance, demo-kubernetes
+nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzing, renewals, test-install, conformance, demo-kubernetes
 	@$(MAKE) --no-print-directory chaos
+	@$(MAKE) --no-print-directory together DURATION=1h
 	@$(MAKE) --no-print-directory simulate SEEDS=$(or $(SEEDS),3000)
 	@$(MAKE) --no-print-directory simulate-quiet
 	@$(MAKE) --no-print-directory fuzz DURATION=1h SEED=$(or $(SEED),$(shell date +%s))
@@ -127,6 +128,10 @@ ifeq ($(PROFILE),soak)
 else
 	@exec $(chaos_run) $(SCENARIO) $(if $(ROUNDS),--rounds $(ROUNDS))
 endif
+
+together: prerequisites envoy build ## fault: take random steps that mix the features, and compare real calls with a model | SEED=n STEPS=100 DURATION=1h
+	@exec $(TARGET)/debug/chaos together --envoy "$(envoy_bin)" --out $(TARGET)/together $(if $(SEED),--seed $(SEED)) \
+	  $(if $(STEPS),--steps $(STEPS)) $(if $(DURATION),--duration $(DURATION))
 
 chaos-list: build ## fault: list the chaos scenarios
 	@$(TARGET)/debug/chaos list
@@ -175,7 +180,8 @@ bench-traffic: prerequisites envoy ## bench: the cost of counting calls, for a r
 	  $(if $(PROXIES),--proxies $(PROXIES)) $(if $(COUNTED),--counted $(COUNTED)) $(if $(SECONDS_EACH),--seconds $(SECONDS_EACH))
 
 bench-rollouts: prerequisites envoy ## bench: roll out 60 bad and 60 good policies to real Envoys in three zones; 11 minutes | BAD=n GOOD=n BAKE=seconds
-	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-chaos-tests --bin global-cp --bin zone-cp --bin dataplane --bin bench
+	$(CARGO) build --release --locked -p ursa-global-cp -p ursa-zone-cp -p ursa-dataplane -p ursa-zone-ingress -p ursa-chaos-tests \
+	  --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin bench
 	@exec $(TARGET)/release/bench scale rollouts --out $(TARGET)/bench --envoy "$(envoy_bin)" $(if $(BAD),--bad $(BAD)) $(if $(GOOD),--good $(GOOD)) \
 	  $(if $(BAKE),--bake $(BAKE))
 

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use ursa_chaos::check;
 use ursa_chaos::check::target::Address;
 use ursa_chaos::scenarios::{SCENARIOS, Scenario, Settings, chosen, run};
+use ursa_chaos::together;
 use ursa_harness::mesh::Options;
 use ursa_harness::report::page;
 
@@ -33,6 +34,59 @@ enum Command {
     /// Check a running installation through its REST API, with or without faults that you cause. Writes and reads in a temporary mesh. Exits with 1
     /// if a check fails
     Check(Check),
+    /// Test the features together: take random steps in one real mesh, and compare real calls with a model, `why`, plans and restarts.
+    /// Exits with 1 if a judge disagrees
+    Together(Together),
+}
+
+#[derive(Debug, Args)]
+struct Together {
+    /// Seed of the steps [default: random, printed at the start]
+    #[arg(long, value_name = "N")]
+    seed: Option<u64>,
+    /// Number of steps [default: 100, or no limit with --duration]
+    #[arg(long, value_name = "N")]
+    steps: Option<usize>,
+    /// Begin no step after this time, such as 15m or 1h
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    duration: Option<Duration>,
+    /// Do not wait at the end, for up to four minutes, until `ursactl check` has no warning
+    #[arg(long)]
+    skip_recovery: bool,
+    /// The Envoy binary
+    #[arg(long, env = "ENVOY_BIN", value_name = "PATH")]
+    envoy: PathBuf,
+    /// Folder for data and logs
+    #[arg(long, default_value = "target/together", value_name = "DIR")]
+    out: PathBuf,
+    /// Folder of the built programs [default: the folder of this program]
+    #[arg(long, value_name = "DIR")]
+    bin: Option<PathBuf>,
+}
+
+impl Together {
+    fn run(self) -> anyhow::Result<bool> {
+        together::run(&together::Options {
+            seed: self.seed.unwrap_or_else(random_seed),
+            steps: self.steps.unwrap_or(if self.duration.is_some() { usize::MAX } else { 100 }),
+            duration: self.duration,
+            recover: !self.skip_recovery,
+            bin: programs_folder(self.bin)?,
+            envoy: self.envoy,
+            out: self.out,
+        })
+    }
+}
+
+fn random_seed() -> u64 {
+    u64::from(uuid::Uuid::new_v4().as_fields().0)
+}
+
+/// Returns `given`, or else the folder of this program.
+fn programs_folder(given: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+    let here = std::env::current_exe().context("cannot find the path of this program")?;
+    let folder = given.or_else(|| Some(here.parent()?.to_owned()));
+    folder.context("cannot find the folder of the programs: use --bin")
 }
 
 #[derive(Debug, Args)]
@@ -141,6 +195,7 @@ async fn main() -> ExitCode {
         }
         Command::Run(arguments) => chaos(arguments).await,
         Command::Check(arguments) => check(arguments).await,
+        Command::Together(arguments) => arguments.run(),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,
@@ -174,13 +229,8 @@ fn minutes(time: Duration) -> String {
 
 async fn chaos(arguments: Run) -> anyhow::Result<bool> {
     let scenarios = chosen(&arguments.names)?;
-    let here = std::env::current_exe().context("cannot find the path of this program")?;
-    let bin = arguments
-        .bin
-        .clone()
-        .or_else(|| Some(here.parent()?.to_owned()))
-        .context("cannot find the folder of the programs: use --bin")?;
-    let seed = arguments.seed.unwrap_or_else(|| u64::from(uuid::Uuid::new_v4().as_fields().0));
+    let bin = programs_folder(arguments.bin.clone())?;
+    let seed = arguments.seed.unwrap_or_else(random_seed);
     // Ctrl-C stops the current scenario gracefully and skips the remaining ones.
     let (mut interrupted, mut terminated) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let (mut reports, mut passed) = (Vec::new(), true);

@@ -6,6 +6,7 @@ mod check;
 mod clouds;
 mod drain;
 mod gui;
+mod in_effect;
 mod machines;
 mod multi_zone;
 mod no_timer_on_the_path;
@@ -18,6 +19,7 @@ mod released;
 mod rollouts;
 mod scale;
 mod scenarios;
+mod together;
 mod traffic;
 mod zone_nodes;
 

@@ -74,6 +74,12 @@ impl Call {
         Self { path, ..self }
     }
 
+    /// Sets the HTTP method. A gRPC call is always a POST.
+    pub fn method(self, method: &str) -> Self {
+        let method = method.parse().expect("a valid method");
+        Self { method, ..self }
+    }
+
     /// Adds a header, or gRPC metadata. `host` sets the authority. A TCP caller refuses a call with headers.
     pub fn header(mut self, name: &str, value: &str) -> Self {
         let name: HeaderName = name.parse().expect("a valid header name");
@@ -109,6 +115,8 @@ pub enum Failure {
 pub struct Outcome {
     /// The name of the server that answered. `None` if there was no answer, or if a proxy generated the answer.
     pub instance: Option<String>,
+    /// The path that the server saw, after any rewrite. `None` in TCP, and if no server answered.
+    pub path: Option<String>,
     /// The HTTP status, which gRPC calls have too. `None` for a TCP call, or if no headers arrived.
     pub status: Option<u16>,
     /// The gRPC status, from the headers or the trailers.

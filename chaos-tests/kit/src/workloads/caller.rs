@@ -1,6 +1,7 @@
 //! A caller: single calls, steady calls in the background, and the record of their results.
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -22,6 +23,7 @@ pub struct Caller {
     pool: Option<Arc<Mutex<Vec<Connection>>>>,
     /// The results of the calls so far, or `None` if recording is off.
     outcomes: Option<Arc<Mutex<Vec<Outcome>>>>,
+    connections: Arc<AtomicUsize>,
 }
 
 impl Caller {
@@ -33,6 +35,7 @@ impl Caller {
             runtime: Handle::current(),
             pool: None,
             outcomes: Some(Arc::default()),
+            connections: Arc::default(),
         }
     }
 
@@ -86,6 +89,11 @@ impl Caller {
         self.outcomes.as_ref().map(|all| all.lock().clone()).unwrap_or_default()
     }
 
+    /// Returns how many connections the caller has tried to open.
+    pub fn connections(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
+    }
+
     fn check(&self, call: &Call) {
         let needs_http = call.path.is_some() || !call.headers.is_empty();
         assert!(!(needs_http && self.protocol.is_tcp()), "a TCP call has no path and no headers");
@@ -94,6 +102,7 @@ impl Caller {
     async fn call_and_record(self, call: Call) -> Outcome {
         let mut outcome = Outcome {
             instance: None,
+            path: None,
             status: None,
             grpc_status: None,
             failure: None,
@@ -124,6 +133,7 @@ impl Caller {
                 return Ok(connection);
             }
         }
+        self.connections.fetch_add(1, Ordering::Relaxed);
         let connection = Connection::open(self.protocol, self.address).await?;
         if let (Some(pool), Some(shared)) = (&self.pool, connection.share()) {
             *pool.lock() = vec![shared];

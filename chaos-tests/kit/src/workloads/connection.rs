@@ -160,8 +160,8 @@ fn build_request(protocol: Protocol, address: SocketAddr, call: &Call) -> http::
 async fn read_response(response: Response<Incoming>, is_grpc: bool, outcome: &mut Outcome) -> hyper::Result<()> {
     let grpc_status = |headers: &HeaderMap| headers.get(wire::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()));
     let (head, mut body) = response.into_parts();
-    let instance = head.headers.get(wire::INSTANCE);
-    outcome.instance = instance.map(|name| String::from_utf8_lossy(name.as_bytes()).into_owned());
+    let header = |name| Some(String::from_utf8_lossy(head.headers.get(name)?.as_bytes()).into_owned());
+    (outcome.instance, outcome.path) = (header(wire::INSTANCE), header(wire::PATH));
     outcome.status = Some(head.status.as_u16());
     outcome.grpc_status = grpc_status(&head.headers);
     let mut counter = PayloadCounter::new(is_grpc);

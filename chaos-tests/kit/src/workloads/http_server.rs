@@ -59,7 +59,7 @@ async fn answer(
         Some(value) => value.to_str().ok().and_then(wire::decode_body),
         None => Some(Body::bytes(0)),
     };
-    let fault = instance.fault();
+    let fault = instance.fault_at(head.uri.path());
     let progress = instance.record(Request {
         method: Some(head.method),
         path: head.uri.path_and_query().map(ToString::to_string),
@@ -74,6 +74,7 @@ async fn answer(
     }
 
     let response = Response::builder().header(wire::INSTANCE, instance.name.as_str());
+    let response = response.header(wire::PATH, head.uri.path());
     let empty = || Either::Left(Empty::new());
     let Some(download) = download else {
         return response.status(400).body(empty()).map_err(io::Error::other);

@@ -75,6 +75,8 @@ pub(super) struct Instance {
     pub(super) name: String,
     pub(super) protocol: Protocol,
     pub(super) fault: Mutex<Option<Fault>>,
+    /// The faults of single paths, each with its prefix. `fault` ranks above them.
+    pub(super) path_faults: Mutex<Vec<(String, Fault)>>,
     pub(super) dependency: Mutex<Option<(Caller, Call)>>,
     /// The requests received so far, or `None` if recording is off.
     pub(super) requests: Mutex<Option<Vec<Request>>>,
@@ -92,6 +94,12 @@ impl Instance {
 
     pub(super) fn fault(&self) -> Option<Fault> {
         *self.fault.lock()
+    }
+
+    /// Returns the fault for an HTTP or gRPC request.
+    pub(super) fn fault_at(&self, path: &str) -> Option<Fault> {
+        let of_path = |(prefix, fault): &(String, Fault)| path.starts_with(prefix).then_some(*fault);
+        self.fault().or_else(|| self.path_faults.lock().iter().find_map(of_path))
     }
 
     /// Simulates the processing of a request. Sleeps if `fault` is a delay, and calls the service that this server depends on, if any.

@@ -42,6 +42,7 @@ impl Server {
             name: name.into(),
             protocol,
             fault: Mutex::default(),
+            path_faults: Mutex::default(),
             dependency: Mutex::default(),
             requests: Mutex::new(Some(Vec::new())),
         };
@@ -84,6 +85,11 @@ impl Server {
         };
         assert!(fits, "a server of {protocol:?} cannot fail with {fault:?}");
         *self.instance.fault.lock() = Some(fault);
+    }
+
+    /// Makes all HTTP and gRPC requests whose path begins with `prefix` fail in this way. [`Server::recover`] does not end that.
+    pub fn fail_below(&self, prefix: &str, fault: Fault) {
+        self.instance.path_faults.lock().push((prefix.to_owned(), fault));
     }
 
     /// Makes the server answer new requests correctly again. Requests that hang keep hanging.

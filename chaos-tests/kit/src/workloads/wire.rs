@@ -1,7 +1,9 @@
 //! The formats that callers and servers share.
 //!
 //! In HTTP and gRPC, the request header `x-download` describes the wanted response body, and the response header `x-instance` names the
-//! server. In TCP, a request is one line followed by a body. The line has the size of the request body and the description of the wanted
+//! server. The response header `x-received-path` has the path that the server saw.
+//!
+//! In TCP, a request is one line followed by a body. The line has the size of the request body and the description of the wanted
 //! response body. A TCP response is a line with the server's name, followed by a body. Source of gRPC's framing:
 //! <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>.
 use std::convert::Infallible;
@@ -20,6 +22,7 @@ use super::Body;
 
 pub(super) const DOWNLOAD: &str = "x-download";
 pub(super) const INSTANCE: &str = "x-instance";
+pub(super) const PATH: &str = "x-received-path";
 pub(super) const GRPC_STATUS: &str = "grpc-status";
 pub(super) const GRPC_CONTENT_TYPE: &str = "application/grpc";
 pub(super) const GREETING: &str = "hello";

@@ -1,0 +1,352 @@
+//! The comparisons that follow a step. [`Judge`] says what each one compares.
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::{StreamExt as _, stream};
+use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
+use serde_json::Value;
+use ursa_harness::processes::{Poll, wait_through};
+use ursa_test_kit::patience;
+
+use super::Tester;
+use super::calls::{self, Connection, Load, Observation};
+use super::dump::{Dump, ENDPOINTS};
+use super::model::{Model, Outcomes, list, text};
+use super::policies::pick;
+use super::tally::{Judge, Patience, Problem};
+use super::topology::{self, Call, EDGE, GLOBAL, Outcome, Port, Proxy, REQUESTS, ROAM, SERVERS, ZONES};
+
+/// Maximum number of calls, after one step, whose outcomes the step has changed.
+const CHANGED_CALLS: usize = 24;
+const RANDOM_CALLS: usize = 24;
+const OPEN_CONNECTIONS: usize = 8;
+const WHY_CALLS: usize = 8;
+const CALLS_AT_ONCE: usize = 8;
+/// After a wrong result, this many calls in a row must be right. So a fault that hits a quarter of the calls does not pass by chance.
+const CONFIRMATIONS: usize = 20;
+const POLL: Duration = Duration::from_millis(50);
+
+/// What a step may do to the calls that run during it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Promise {
+    /// No call fails that works before and after the step, and no connection closes.
+    KeepsConnections,
+    /// No call fails that works before and after the step.
+    KeepsCalls,
+    /// Calls may fail during the step.
+    Nothing,
+}
+
+/// The state before a step, with the calls that go on during it.
+pub struct Watch {
+    before: Model,
+    load: Load,
+    /// The open connections, each with the instance that has answered on it.
+    connections: Vec<(Connection, Option<Proxy>)>,
+}
+
+impl Tester {
+    /// Opens connections and starts the load, with the calls that work now and that `include` accepts.
+    pub async fn watch(&mut self, include: impl Fn(Call) -> bool) -> Watch {
+        // On a busy machine, a short timeout also ends requests that the application answers at once.
+        let is_steady = |call: &Call| include(*call) && self.model.works(*call) && !self.model.has_short_timeout(*call);
+        let working: Vec<Call> = Call::quick().filter(is_steady).collect();
+        let (tcp, http): (Vec<Call>, Vec<Call>) = working.iter().partition(|call| call.request.port == Port::Tcp);
+        let calls = [tcp, http].map(|calls| calls.sample(&mut self.samples, OPEN_CONNECTIONS / 2).copied().collect::<Vec<_>>());
+        let open = async |call| {
+            let connection = Connection::to(call).await;
+            let outcome = connection.call().await.outcome;
+            let answered = |server: &Proxy| matches!(&outcome, Outcome::Answer(instance, _) if instance == server.name);
+            (connection, SERVERS.into_iter().find(answered))
+        };
+        Watch {
+            before: self.model.clone(),
+            connections: futures::future::join_all(calls.concat().into_iter().map(open)).await,
+            load: Load::start(working, self.samples.random()),
+        }
+    }
+
+    /// Waits until the step is in effect, and asks the judges that follow every step.
+    pub async fn judge(&mut self, watch: Watch, promise: Promise) -> anyhow::Result<()> {
+        let Watch { before, load, connections } = watch;
+        self.settle().await?;
+        self.follow().await?;
+        let calls = self.judge_calls(&before).await?;
+        let results = load.stop().await;
+        self.judge_connections(connections, promise).await?;
+        for (call, seen) in results.into_iter().filter(|_| promise != Promise::Nothing) {
+            let must_work = || self.model.works(call) && !self.model.has_short_timeout(call);
+            let problem = (!seen.outcome.is_answer() && must_work()).then_some(seen.description);
+            self.tally.record(Judge::Load, call, problem);
+        }
+        self.judge_why(&calls).await?;
+        self.judge_refusals().await?;
+        if self.model.stopped.is_empty() && self.model.outdated.is_empty() && self.model.unreachable.is_none() {
+            let failures = async |tester: &mut Self| {
+                let mut findings = tester.findings(&["failed"]).await?;
+                // The random policies make calls fail, so alarms are right.
+                findings.retain(|finding| !finding.starts_with("calls"));
+                Ok((!findings.is_empty()).then(|| findings.join("; ")))
+            };
+            self.insist(Judge::Check, "`ursactl check`", &Patience::new(), failures).await?;
+        }
+        Ok(())
+    }
+
+    /// Counts one comparison. If `problem` finds one, it is asked again while `patience` remains.
+    pub async fn insist(
+        &mut self,
+        judge: Judge,
+        subject: impl Display,
+        patience: &Patience,
+        mut problem: impl AsyncFnMut(&mut Self) -> anyhow::Result<Problem>,
+    ) -> anyhow::Result<()> {
+        let first = problem(self).await?;
+        let mut last = first.clone();
+        while last.is_some() && patience.remains().await {
+            // The control plane moves a rollout by itself too.
+            self.follow().await?;
+            last = problem(self).await?;
+        }
+        match (first, last) {
+            (Some(first), None) => self.tally.record_late(judge, subject, &first, patience.began.elapsed()),
+            (_, last) => self.tally.record(judge, subject, last),
+        }
+        Ok(())
+    }
+
+    /// Waits until every running proxy is connected and runs its configuration, and no control plane has written meanwhile.
+    pub async fn settle(&mut self) -> anyhow::Result<()> {
+        let revisions =
+            async || futures::future::try_join_all([GLOBAL].into_iter().chain(ZONES).map(|name| self.mesh.revision(name))).await;
+        let is_settled = async || {
+            let before = revisions().await?;
+            let answer = self.mesh.get("/_in-effect?wait=2s").await?;
+            for zone in ZONES {
+                let report = match self.cut_off {
+                    Some(cut_off) if cut_off == zone => self.mesh.api(zone)?.get_json("/_in-effect?wait=2s").await?,
+                    _ => answer.clone(),
+                };
+                let proxies = list(&report["zones"]).iter().find(|proxies| proxies["zone"] == zone);
+                let proxies = proxies.with_context(|| format!("zone {zone} is missing from {report}"))?;
+                let running = self.running().filter(|proxy| proxy.zone == zone).count();
+                ensure!(
+                    proxies["connected"] == running && proxies["laggingCount"] == 0,
+                    "{running} proxies run: {proxies}"
+                );
+            }
+            ensure!(answer["inEffect"] == true || self.cut_off.is_some(), "{answer}");
+            let after = revisions().await?;
+            Ok(Poll::when(before == after, (), || {
+                format!("the revisions went from {before:?} to {after:?}")
+            }))
+        };
+        let settled = Box::pin(wait_through("the change is in effect", patience::deadline(), POLL, is_settled)).await;
+        let problem = settled.err().map(|error| format!("{error:#}"));
+        self.tally.record(Judge::InEffect, "`GET /_in-effect`", problem);
+        Ok(())
+    }
+
+    /// Returns the proxies that are not stopped.
+    pub fn running(&self) -> impl Iterator<Item = Proxy> {
+        topology::proxies().filter(|proxy| !self.model.stopped.contains(proxy))
+    }
+
+    /// Returns the findings of `ursactl check` at the global control plane that have one of `verdicts`.
+    pub async fn findings(&self, verdicts: &[&str]) -> anyhow::Result<Vec<String>> {
+        let output = self.mesh.ursactl(GLOBAL, "check -o json", &[]).await?;
+        let report: Value = serde_json::from_str(&output.stdout).with_context(|| format!("`ursactl check` failed: {}", output.stderr))?;
+        ensure!(!list(&report["checks"]).is_empty(), "`ursactl check` has no checks: {report}");
+        let found = list(&report["checks"])
+            .iter()
+            .filter(|check| verdicts.contains(&text(&check["verdict"])));
+        Ok(found
+            .map(|check| format!("{}: {}", text(&check["check"]), text(&check["message"])))
+            .collect())
+    }
+
+    /// Compares real calls with the model, first those whose outcomes have changed. Returns the calls.
+    async fn judge_calls(&mut self, before: &Model) -> anyhow::Result<Vec<Call>> {
+        let has_changed = |call: &Call| {
+            let outcomes = self.model.outcomes(*call);
+            outcomes != before.outcomes(*call) && (!call.is_slow() || outcomes == [Outcome::Timeout].into())
+        };
+        let changed: Vec<Call> = Call::all().filter(has_changed).collect();
+        let mut calls: Vec<Call> = changed.sample(&mut self.samples, CHANGED_CALLS).copied().collect();
+        calls.extend(Call::quick().collect::<Vec<_>>().sample(&mut self.samples, RANDOM_CALLS));
+        let results: Vec<Observation> = stream::iter(calls.clone()).map(calls::make).buffered(CALLS_AT_ONCE).collect().await;
+        let patience = Patience::new();
+        for (&call, seen) in calls.iter().zip(results) {
+            let kind = format!("{:?}", seen.outcome);
+            self.tally.count(format!("calls: {}", kind.split('(').next().unwrap_or_default()));
+            let again = async || calls::make(call).await;
+            let expected = |model: &Model| model.outcomes(call);
+            self.compare(Judge::Model, call, &patience, seen, again, expected).await?;
+        }
+        let (server, request) = (pick(&mut self.samples, &SERVERS), pick(&mut self.samples, &REQUESTS[..5]));
+        let again = async || calls::make_in_plain_text(server, request).await;
+        let subject = format!("plain text -> {} ({} {})", server.name, request.method, request.path);
+        let expected = |model: &Model| model.plain_text_outcomes(server, request);
+        self.compare(Judge::Model, subject, &patience, again().await, again, expected)
+            .await?;
+        Ok(calls)
+    }
+
+    /// Compares the result `first` of a call with the `expected` outcomes. If it is wrong, [`CONFIRMATIONS`] calls must be right.
+    async fn compare(
+        &mut self,
+        judge: Judge,
+        subject: impl Display,
+        patience: &Patience,
+        first: Observation,
+        again: impl AsyncFn() -> Observation,
+        expected: impl Fn(&Model) -> Outcomes,
+    ) -> anyhow::Result<()> {
+        let unexpected = |seen: Observation, expected: &Outcomes| {
+            (!expected.contains(&seen.outcome)).then(|| format!("real: {}; model: {expected:?}", seen.description))
+        };
+        let Some(first) = unexpected(first, &expected(&self.model)) else {
+            self.tally.record(judge, subject, None);
+            return Ok(());
+        };
+        loop {
+            self.follow().await?;
+            let expected = expected(&self.model);
+            let results = stream::iter(0..CONFIRMATIONS).map(|_| again());
+            // Calls at the same time would open further connections.
+            let results = results.buffered(if judge == Judge::Connections { 1 } else { CALLS_AT_ONCE });
+            let results: Vec<Observation> = results.collect().await;
+            match results.into_iter().find_map(|seen| unexpected(seen, &expected)) {
+                None => self.tally.record_late(judge, subject, &first, patience.began.elapsed()),
+                Some(_) if patience.remains().await => continue,
+                problem => self.tally.record(judge, subject, problem),
+            }
+            return Ok(());
+        }
+    }
+
+    async fn judge_connections(&mut self, connections: Vec<(Connection, Option<Proxy>)>, promise: Promise) -> anyhow::Result<()> {
+        let patience = Patience::new();
+        for (connection, server) in connections {
+            let (call, first) = (connection.call, connection.call().await);
+            let subject = format!("an open connection of {call}");
+            if promise == Promise::KeepsConnections && server.is_some() {
+                let problem = (!connection.is_first()).then(|| "the step has closed it".to_owned());
+                self.tally.record(Judge::Connections, &subject, problem);
+            }
+            let expected = |model: &Model| {
+                // A TCP connection stays with its instance, even if new ones go elsewhere.
+                let kept = server.filter(|server| call.request.port == Port::Tcp && model.keeps_connection(call.caller, *server));
+                let mut outcomes = model.outcomes(call);
+                outcomes.extend(kept.map(|server| Outcome::Answer(server.name.to_owned(), String::new())));
+                outcomes
+            };
+            let again = async || connection.call().await;
+            self.compare(Judge::Connections, subject, &patience, first, again, expected).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks `why` about the first and the last of `calls` that either always work or never work.
+    async fn judge_why(&mut self, calls: &[Call]) -> anyhow::Result<()> {
+        let is_clear = |call: &Call| {
+            let outcomes = self.model.outcomes(*call);
+            // `why` does not follow the listeners and routes of a gateway.
+            call.caller != EDGE && (outcomes.iter().all(Outcome::is_answer) || !outcomes.iter().any(Outcome::is_answer))
+        };
+        let mut clear: Vec<Call> = calls.iter().copied().filter(is_clear).collect();
+        if clear.len() > WHY_CALLS {
+            clear.drain(WHY_CALLS / 2..clear.len() - WHY_CALLS / 2);
+        }
+        let patience = Patience::new();
+        for call in clear {
+            self.insist(Judge::Why, call, &patience, async |tester| tester.why_problem(call).await)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Compares `why` with three real calls. The outcomes `mayFail` and `unknown` promise nothing.
+    async fn why_problem(&mut self, call: Call) -> anyhow::Result<Problem> {
+        let ((host, port), scheme) = (call.authority(), if call.request.port == Port::Tcp { "tcp" } else { "http" });
+        let address = format!("{scheme}://{host}:{port}{}", call.request.path).replace('/', "%2F");
+        let results = futures::future::join_all([call; 3].map(calls::make)).await;
+        let answered = results.iter().filter(|seen| seen.outcome.is_answer()).count();
+        // Only failed calls can show a cut link to `why`. Otherwise it must be right without the statistics of earlier calls.
+        let statistics = self.model.unreachable.is_some() && answered == 0;
+        let path = format!("/meshes/default/_why/{}/{address}?statistics={statistics}", call.caller.name);
+        let answer = self.mesh.get(&path).await?;
+        let outcome = text(&answer["outcome"]);
+        self.tally.count(format!("answers of why: {outcome}"));
+        let is_wrong = match outcome {
+            "works" => answered == 0,
+            "fails" => answered == results.len(),
+            "mayFail" | "unknown" => false,
+            _ => anyhow::bail!("GET {path} has no outcome: {answer}"),
+        };
+        Ok(is_wrong.then(|| format!("why: {}; real: {}", answer["headline"], results[0].description)))
+    }
+
+    async fn judge_refusals(&mut self) -> anyhow::Result<()> {
+        let events = self
+            .mesh
+            .ursactl(GLOBAL, "events --reason ConfigRefused --json -n 1000", &[])
+            .await?
+            .success()?;
+        let new: Vec<&str> = events.lines().filter(|event| self.refusals.insert((*event).to_owned())).collect();
+        self.tally
+            .record(Judge::InEffect, "refused configurations", (!new.is_empty()).then(|| new.join("; ")));
+        Ok(())
+    }
+
+    /// Reads the configurations of `proxies`.
+    pub async fn dumps(&self, proxies: impl IntoIterator<Item = Proxy>) -> anyhow::Result<Vec<(Proxy, Dump)>> {
+        let dump = async |proxy| anyhow::Ok((proxy, Dump::of(&self.mesh.admin(proxy)).await?));
+        futures::future::try_join_all(proxies.into_iter().map(dump)).await
+    }
+
+    /// Compares the plan of a change with what has changed in the Envoys since the dumps `before`.
+    pub async fn judge_plan(&mut self, plan: &Value, before: Vec<(Proxy, Dump)>) -> anyhow::Result<()> {
+        let patience = Patience::new();
+        for (proxy, before) in before {
+            let group = planned_for(plan, proxy).unwrap_or(&Value::Null);
+            let name = |resource: &Value| (text(&resource["type"]).to_owned(), text(&resource["name"]).to_owned());
+            let planned: BTreeSet<_> = list(&group["resources"]).iter().map(name).collect();
+            let is_complete = group["resourceCount"].as_u64().unwrap_or(0) == planned.len() as u64;
+            let problem = async |tester: &mut Self| {
+                let after = Dump::of(&tester.mesh.admin(proxy)).await?;
+                let mut changed = before.changed(&after);
+                changed.retain(|(kind, _)| kind != ENDPOINTS);
+                let unplanned = changed.difference(&planned).next().filter(|_| is_complete);
+                // The plan of a sidecar with destinations on demand also has the services that it has not loaded.
+                let unchanged = planned.difference(&changed).next().filter(|_| proxy != ROAM);
+                let unplanned = unplanned.map(|name| format!("not in the plan: {}", before.difference(&after, name)));
+                Ok(unplanned.or(unchanged.map(|name| format!("in the plan, but unchanged: {name:?}"))))
+            };
+            self.insist(Judge::Plan, proxy.name, &patience, problem).await?;
+        }
+        Ok(())
+    }
+
+    /// Compares the Envoys with their dumps from before a restart.
+    pub async fn judge_restart(&mut self, before: Vec<(Proxy, Dump)>) -> anyhow::Result<()> {
+        let patience = Patience::new();
+        for (proxy, before) in before {
+            let problem = async |tester: &mut Self| {
+                let after = Dump::of(&tester.mesh.admin(proxy)).await?;
+                Ok(before.changed(&after).first().map(|name| before.difference(&after, name)))
+            };
+            self.insist(Judge::Restart, proxy.name, &patience, problem).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the group of a plan that has the changes of `proxy`.
+pub fn planned_for(plan: &Value, proxy: Proxy) -> Option<&Value> {
+    let mut groups = list(&plan["zones"]).iter().flat_map(|zone| list(&zone["groups"]));
+    groups.find(|group| list(&group["proxies"]).iter().any(|name| name == proxy.name))
+}

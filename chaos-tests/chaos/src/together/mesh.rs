@@ -1,0 +1,311 @@
+//! The real mesh: one global node, three zones and their proxies on loopback, with links that a step can cut.
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::future::try_join_all;
+use serde_json::{Value, json};
+use tokio::process::Command;
+use ursa_harness::client::{Api, Mode, Target, Trust};
+use ursa_harness::clouds::proxies::identity;
+use ursa_harness::clouds::until;
+use ursa_harness::envoy_admin::EnvoyAdmin;
+use ursa_harness::faults::proxy::Link;
+use ursa_harness::mesh::topology::port;
+use ursa_harness::processes::{Fleet, Spec};
+use ursa_test_kit::workloads::Server;
+use ursa_test_kit::{patience, redirected};
+
+use super::calls::{self, DNS_PORT};
+use super::policies;
+use super::topology::{
+    self, Call, EDGE, FRONT, GLOBAL, INGRESSES, JOINED, Port, Proxy, ROAM, SERVERS, SERVICES, SHOP, TILL, WEST, WORKLOAD, ZONES,
+    control_plane_address,
+};
+
+/// The name of the set that has all global policies, for `apply --prune`.
+pub const SET: &str = "all";
+const REDIRECT_PORT: u16 = 15_001;
+/// The port of the link in front of a zone ingress, which the ingress advertises.
+const ADVERTISED_PORT: u16 = 10_011;
+/// How long a proxy keeps connections open after it has replaced a listener, or when it stops.
+const DRAIN_TIME: Duration = Duration::from_secs(3);
+
+/// The result of a command.
+pub struct Output {
+    pub succeeded: bool,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+impl Output {
+    /// Returns the standard output, or the standard error as an error if the command has failed.
+    pub fn success(self) -> anyhow::Result<String> {
+        ensure!(self.succeeded, "the command failed: {}{}", self.stdout, self.stderr);
+        Ok(self.stdout)
+    }
+}
+
+/// The running programs. Dropping the mesh kills them.
+pub struct Mesh {
+    pub fleet: Fleet,
+    bin: PathBuf,
+    envoy: PathBuf,
+    /// The link from each zone's control plane to the global one.
+    pub sync_links: BTreeMap<&'static str, Link>,
+    /// The link from other zones to the ingress of each zone that is not hidden.
+    pub ingress_links: BTreeMap<&'static str, Link>,
+    /// The public key for which backups are encrypted.
+    recipient: String,
+    _applications: Vec<Server>,
+}
+
+impl Mesh {
+    /// Starts all programs of `bin` in the folder of `fleet`, and waits until every call works.
+    pub async fn start(fleet: Fleet, bin: PathBuf, envoy: PathBuf) -> anyhow::Result<Self> {
+        redirected::redirect_virtual_ips(REDIRECT_PORT);
+        let mut mesh = Self {
+            fleet,
+            bin,
+            envoy,
+            sync_links: BTreeMap::new(),
+            ingress_links: BTreeMap::new(),
+            recipient: String::new(),
+            _applications: calls::start_applications().await,
+        };
+        let sync = SocketAddr::from((control_plane_address(GLOBAL), port::KDS));
+        for ingress in INGRESSES {
+            let link = Link::new((sync.ip(), 0).into(), sync).await?;
+            mesh.sync_links.insert(ingress.zone, link);
+            if ingress.zone != SHOP {
+                let link = Link::new(
+                    (ingress.address(), ADVERTISED_PORT).into(),
+                    (ingress.address(), port::INGRESS).into(),
+                )
+                .await?;
+                mesh.ingress_links.insert(ingress.zone, link);
+            }
+        }
+        mesh.start_control_plane(GLOBAL, "global-cp", json!({"kds": {"address": sync}}))
+            .await?;
+        let first = [json!({"type": "Mesh", "name": "default"}), identity(), policies::gateway()];
+        mesh.ursactl(GLOBAL, "apply", &first).await?.success()?;
+        let base: Vec<Value> = policies::base().into_values().collect();
+        mesh.ursactl(GLOBAL, &format!("apply --set {SET}"), &base).await?.success()?;
+        mesh.recipient = mesh.global_cp("backup keys --out backup.key").await?.trim().to_owned();
+        try_join_all(ZONES.map(|zone| mesh.start_zone(zone))).await?;
+        try_join_all(topology::proxies().map(|proxy| mesh.start_proxy(proxy))).await?;
+        for call in Call::all().filter(|call| ["", "/"].contains(&call.request.path)) {
+            until(&format!("the first call {call} works"), async || {
+                let seen = calls::make(call).await;
+                ensure!(seen.outcome.is_answer(), "{}", seen.description);
+                Ok(())
+            })
+            .await?;
+        }
+        Ok(mesh)
+    }
+
+    /// Returns a client of a control plane's API.
+    pub fn api(&self, control_plane: &str) -> anyhow::Result<Api> {
+        let (folder, address) = (self.path(control_plane), (control_plane_address(control_plane), port::API).into());
+        let api = Api::new(Target::Tls(address, Trust::from_ca_file(&folder.join("tls/ca.crt"))?));
+        let api = api.with_mode(Mode::NewConnection).with_deadline(patience::deadline());
+        Ok(api.with_token_file(&folder.join("admin-user-token"))?)
+    }
+
+    /// Sends a GET request to the global control plane.
+    pub async fn get(&self, path: &str) -> anyhow::Result<Value> {
+        self.api(GLOBAL)?.get_json(path).await.with_context(|| format!("GET {path}"))
+    }
+
+    /// Returns the revision of a control plane's store.
+    pub async fn revision(&self, control_plane: &str) -> anyhow::Result<u64> {
+        let answer = self.api(control_plane)?.get("/meshes").await?.success()?;
+        answer.revision().context("the answer has no revision")
+    }
+
+    pub fn admin(&self, proxy: Proxy) -> EnvoyAdmin {
+        EnvoyAdmin::in_work_dir(&self.path(proxy.name))
+    }
+
+    /// Runs `ursactl` against a control plane. Spaces separate the `arguments`. It passes `files` with `-f`, if there are any.
+    pub async fn ursactl(&self, control_plane: &str, arguments: &str, files: &[Value]) -> anyhow::Result<Output> {
+        let mut command = self.command("ursactl", arguments);
+        command.env("URSACTL_ADDRESS", format!("{}:{}", control_plane_address(control_plane), port::API));
+        command.env("URSACTL_CA_FILE", format!("{control_plane}/tls/ca.crt"));
+        command.env("URSACTL_TOKEN_FILE", format!("{control_plane}/admin-user-token"));
+        if !files.is_empty() {
+            let documents: Vec<String> = files.iter().map(Value::to_string).collect();
+            command.args(["-f", &self.write("apply.yaml", &documents.join("\n---\n"))?]);
+        }
+        run(command).await
+    }
+
+    /// Stops a program gracefully.
+    pub async fn stop(&self, name: &str) -> anyhow::Result<()> {
+        let ending = self.fleet.terminate(name, patience::deadline()).await?;
+        ensure!(ending.clean, "{name} did not stop cleanly: {}", ending.how);
+        Ok(())
+    }
+
+    /// Starts a stopped program, and waits until it is ready.
+    pub async fn start_again(&self, name: &str) -> anyhow::Result<()> {
+        self.fleet.restart(name)?;
+        self.fleet.wait_ready(name, patience::deadline()).await.map(drop)
+    }
+
+    /// Writes a backup of the global control plane, in place of the previous one.
+    pub async fn back_up(&self) -> anyhow::Result<()> {
+        self.global_cp(&format!("backup --config global.yaml --recipient {} --out new.age", self.recipient))
+            .await?;
+        Ok(std::fs::rename(self.path("new.age"), self.path("backup.age"))?)
+    }
+
+    /// Replaces the global control plane with its backup, as `docs/operate/backup.md` describes.
+    pub async fn restore(&self) -> anyhow::Result<()> {
+        self.stop(GLOBAL).await?;
+        let (folder, lost) = (self.path(GLOBAL), self.path("global.lost"));
+        std::fs::rename(&folder, &lost)?;
+        std::fs::create_dir(&folder)?;
+        std::fs::rename(lost.join("tls"), folder.join("tls"))?;
+        self.global_cp("restore --from backup.age --identity backup.key --config global.yaml")
+            .await?;
+        std::fs::rename(lost.join("admin-user-token"), folder.join("admin-user-token"))?;
+        std::fs::remove_dir_all(lost)?;
+        self.start_again(GLOBAL).await
+    }
+
+    /// Returns the path of a file or folder in the mesh's data folder.
+    pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
+        self.fleet.dir().join(name)
+    }
+
+    async fn global_cp(&self, arguments: &str) -> anyhow::Result<String> {
+        run(self.command("global-cp", arguments)).await?.success()
+    }
+
+    fn command(&self, program: &str, arguments: &str) -> Command {
+        let mut command = Command::new(self.bin.join(program));
+        command.args(arguments.split(' ').filter(|word| !word.is_empty()));
+        command
+            .current_dir(self.fleet.dir())
+            .env_clear()
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command
+    }
+
+    /// Writes a file into the data folder, and returns its path.
+    fn write(&self, name: &str, content: &str) -> anyhow::Result<String> {
+        std::fs::write(self.path(name), content).with_context(|| format!("cannot write {name}"))?;
+        Ok(self.path(name).display().to_string())
+    }
+
+    async fn start_control_plane(&self, name: &str, program: &str, mut config: Value) -> anyhow::Result<()> {
+        let at = |port| SocketAddr::from((control_plane_address(name), port));
+        config["data_dir"] = json!(self.path(name));
+        config["api"] = json!({"address": at(port::API)});
+        config["diagnostics"] = json!({"address": at(port::DIAGNOSTICS)});
+        config["tls"] = json!({"extra_sans": [control_plane_address(name)]});
+        let file = self.write(&format!("{name}.yaml"), &config.to_string())?;
+        let spec = Spec::new(name, self.bin.join(program)).arg("run").opt("--config", file);
+        self.fleet.start(spec.ready_at(at(port::DIAGNOSTICS), "/ready"))?;
+        self.fleet.wait_ready(name, patience::deadline()).await?;
+        until(&format!("{name} answers"), async || self.revision(name).await.map(drop)).await
+    }
+
+    async fn start_zone(&self, zone: &'static str) -> anyhow::Result<()> {
+        let token = self.token(zone, "zone", json!({"zone": zone, "scope": ["cp"]})).await?;
+        let addresses = [self.sync_links[zone].address()];
+        let global = json!({"addresses": addresses, "ca_file": self.path("global/tls/ca.crt"), "token_file": token});
+        let dp_server = json!({"address": SocketAddr::from((control_plane_address(zone), port::DP_SERVER))});
+        let config = json!({"zone": zone, "dp_server": dp_server, "global": global});
+        self.start_control_plane(zone, "zone-cp", config).await
+    }
+
+    /// Issues a token for the program `name`, and returns the path of its file.
+    async fn token(&self, name: &str, kind: &str, mut claims: Value) -> anyhow::Result<String> {
+        claims["validFor"] = json!("720h");
+        let (api, path) = (self.api(GLOBAL)?, format!("/tokens/{kind}"));
+        let token = until("a token", async || Ok(api.post(&path, &claims).await?.success()?.text())).await?;
+        self.write(&format!("{name}.token"), &token)
+    }
+
+    async fn start_proxy(&self, proxy: Proxy) -> anyhow::Result<()> {
+        let Proxy { name, zone, workload, .. } = proxy;
+        let mut claims = json!({"mesh": "default", "name": name, "workload": workload});
+        let spec = if INGRESSES.contains(&proxy) {
+            claims["tags"] = json!({"kuma.io/listener-zoneingress": ["enabled"]});
+            let spec = Spec::new(name, self.bin.join("zone-ingress")).arg("run");
+            let spec = spec.opt("--name", name).opt("--address", proxy.address());
+            match zone {
+                SHOP => spec.opt("--relay", WEST),
+                _ => spec
+                    .opt("--advertised-address", proxy.address())
+                    .opt("--advertised-port", ADVERTISED_PORT),
+            }
+        } else {
+            Spec::new(name, self.bin.join("dataplane"))
+                .arg("run")
+                .opt(
+                    "--dataplane-file",
+                    self.write(&format!("{name}.yaml"), &dataplane(proxy).to_string())?,
+                )
+                .env("KUMA_DNS_ENABLED", (proxy == ROAM).to_string())
+                .env("KUMA_DNS_PROXY_PORT", DNS_PORT.to_string())
+        };
+        let spec = spec
+            .opt(
+                "--cp-address",
+                format!("https://{}:{}", control_plane_address(zone), port::DP_SERVER),
+            )
+            .opt("--ca-cert-file", self.path(zone).join("tls/ca.crt").display())
+            .opt("--dataplane-token-file", self.token(name, "dataplane", claims).await?)
+            .opt("--envoy", self.envoy.display())
+            .opt("--concurrency", 1)
+            .opt("--work-dir", self.path(name).display())
+            .opt("--readiness-address", proxy.address())
+            .opt("--drain-time", format!("{}ms", patience::scaled(DRAIN_TIME).as_millis()));
+        self.fleet
+            .start(spec.ready_at((proxy.address(), port::READINESS).into(), "/ready"))?;
+        self.fleet.wait_ready(name, 2 * patience::deadline()).await.map(drop)
+    }
+}
+
+async fn run(mut command: Command) -> anyhow::Result<Output> {
+    let output = tokio::time::timeout(5 * patience::deadline(), command.output()).await;
+    let output = output.with_context(|| format!("{:?} does not end", command.as_std()))??;
+    Ok(Output {
+        succeeded: output.status.success(),
+        stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+        stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+    })
+}
+
+fn dataplane(proxy: Proxy) -> Value {
+    let address = proxy.address();
+    let (mut networking, mut labels) = (json!({"address": address}), json!({WORKLOAD: proxy.workload}));
+    if SERVERS.contains(&proxy) {
+        networking["inbound"] = json!(Port::ALL.map(|port| {
+            let (name, application) = (port.name(), port.of_application());
+            json!({"port": port.number(), "servicePort": application, "serviceAddress": address, "name": name, "protocol": name})
+        }));
+    }
+    match proxy {
+        FRONT | TILL => {
+            let outbounds = SERVICES.iter().flat_map(|service| {
+                Port::ALL.map(|port| json!({"address": address, "port": service.outbound(port), "backendRef": service.backend(port)}))
+            });
+            networking["outbound"] = outbounds.collect();
+        }
+        ROAM => networking["transparentProxying"] = json!({"redirectPortOutbound": REDIRECT_PORT, "ipFamilyMode": "IPv4"}),
+        EDGE => networking["gateway"] = json!({"type": "DELEGATED"}),
+        _ if proxy.workload == JOINED.name => labels["ursa.io/multi-zone"] = json!("true"),
+        _ => {}
+    }
+    json!({"type": "Dataplane", "mesh": "default", "name": proxy.name, "labels": labels, "networking": networking})
+}

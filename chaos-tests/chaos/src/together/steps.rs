@@ -1,0 +1,524 @@
+//! The steps. Each one changes the real mesh and the model in the same way, and then asks the judges.
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+use ursa_harness::clouds::until;
+use ursa_harness::faults::proxy::LinkFaults;
+use ursa_harness::processes::wait::pause_until;
+use ursa_harness::processes::{Poll, wait_through};
+use ursa_harness::rollout::{self, ROLLOUTS};
+use ursa_test_kit::patience;
+
+use super::Tester;
+use super::judges::{Promise, planned_for};
+use super::mesh::SET;
+use super::model::{Changes, Key, Model, Policies, list, text};
+use super::policies::{self, pick, pick_weighted, random_change};
+use super::tally::{Judge, Patience};
+use super::topology::{Call, EAST, EDGE, FRONT, GLOBAL, Outcome, Proxy, ROAM, SERVERS, SHOP, TILL, WEST, ZONES};
+
+/// A kind of step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Writes or deletes one policy, at the global control plane or in a zone.
+    Write,
+    /// Applies the whole set with `--prune`, with several changes.
+    Prune,
+    /// Rolls back to an earlier revision.
+    Rollback,
+    /// Starts, promotes or aborts a rollout without gates, which stays open during other steps.
+    Rollout,
+    /// Runs a whole rollout of a harmful or a harmless change, with its gates.
+    Gates,
+    /// Drains or undrains a zone.
+    Drain,
+    /// Stops or starts an instance.
+    Instance,
+    /// Restarts a control plane or a caller.
+    Restart,
+    /// Rotates the CA.
+    Rotate,
+    /// Cuts a zone off from the global control plane, writes a policy, and mends the link.
+    CutSync,
+    /// Cuts the link from other zones to a zone's ingress, and mends it.
+    CutIngress,
+    /// Restores the global control plane from the last backup, confirms the deletions in the zones, and takes the next backup.
+    Restore,
+}
+
+const WEIGHTS: [(Step, u32); 12] = [
+    (Step::Write, 76),
+    (Step::Prune, 10),
+    (Step::Rollback, 8),
+    (Step::Rollout, 26),
+    (Step::Gates, 4),
+    (Step::Drain, 22),
+    (Step::Instance, 22),
+    (Step::Restart, 18),
+    (Step::Rotate, 3),
+    (Step::CutSync, 4),
+    (Step::CutIngress, 4),
+    (Step::Restore, 3),
+];
+/// A rollback goes back by at most this many steps.
+const ROLLBACK_STEPS: usize = 12;
+/// A plan is compared with this many of the proxies that it names, and with as many others. Reading all configurations takes seconds.
+const PLAN_PROXIES: usize = 2;
+/// The bake time of a rollout that only commands move.
+const LONG_BAKE_SECONDS: u64 = 43_200;
+/// How long the load runs before a rollout with gates, to give the gates a baseline.
+const BASELINE: Duration = Duration::from_secs(5);
+/// `ursactl check` must have no warning this long after the last disturbance. Alarms look at the calls of the last minutes.
+const RECOVERY: Duration = Duration::from_secs(240);
+const POLL: Duration = Duration::from_millis(100);
+
+/// A rollout that stays open during other steps.
+pub struct OpenRollout {
+    name: String,
+    /// The zones of the waves before the last one.
+    waves: Vec<&'static str>,
+}
+
+impl Tester {
+    /// Chooses the next step. While a rollout is open, it takes the place of the steps that would conflict with it.
+    pub fn next_step(&mut self) -> Step {
+        match pick_weighted(&mut self.rng, &WEIGHTS).0 {
+            Step::Prune | Step::Rollback | Step::Gates if self.rollout.is_some() => Step::Rollout,
+            step => step,
+        }
+    }
+
+    /// Takes a step, and asks the judges.
+    pub async fn take(&mut self, step: Step) -> anyhow::Result<()> {
+        match step {
+            Step::Write => Box::pin(self.write()).await?,
+            Step::Prune => Box::pin(self.prune()).await?,
+            Step::Rollback => Box::pin(self.rollback()).await?,
+            Step::Rollout => Box::pin(self.move_rollout()).await?,
+            Step::Gates => Box::pin(self.gates()).await?,
+            Step::Drain => Box::pin(self.drain()).await?,
+            Step::Instance => Box::pin(self.instance()).await?,
+            Step::Restart => Box::pin(self.restart()).await?,
+            Step::Rotate => Box::pin(self.rotate()).await?,
+            Step::CutSync => Box::pin(self.cut_sync()).await?,
+            Step::CutIngress => Box::pin(self.cut_ingress()).await?,
+            Step::Restore => Box::pin(self.restore()).await?,
+        }
+        self.history.push((self.mesh.revision(GLOBAL).await?, self.model.global_policies()));
+        self.history.drain(..self.history.len().saturating_sub(ROLLBACK_STEPS));
+        Ok(())
+    }
+
+    /// Reads how far the rollout and the drains have come, and updates the model.
+    pub async fn follow(&mut self) -> anyhow::Result<()> {
+        let drains = self.mesh.get("/zones/_drains").await?;
+        for zone in ZONES {
+            // After a restore, a zone keeps a drain of which the global control plane has no record.
+            match list(&drains["items"]).iter().find(|drain| drain["zone"] == zone) {
+                Some(drain) if drain["percent"] == 100 => self.model.drained.insert(zone),
+                None if !self.model.outdated.is_empty() => continue,
+                _ => self.model.drained.remove(zone),
+            };
+        }
+        let Some(OpenRollout { name, waves }) = &self.rollout else {
+            return Ok(());
+        };
+        let progress = self.mesh.get(&format!("{ROLLOUTS}/{name}/_progress")).await?;
+        let wave = usize::try_from(progress["wave"].as_u64().context("the rollout has no wave")?)?;
+        self.model.reached = waves.get(..wave).unwrap_or(&ZONES).to_vec();
+        if !["Running", "Paused"].contains(&text(&progress["phase"])) {
+            let changes = std::mem::take(&mut self.model.rolling);
+            if progress["phase"] == "Succeeded" {
+                self.model.store(&changes);
+            }
+            (self.rollout, self.model.reached) = (None, Vec::new());
+        }
+        Ok(())
+    }
+
+    /// Ends every disturbance, and deletes the random policies. With `recover`, `ursactl check` must then lose all warnings by itself.
+    pub async fn calm_down(&mut self, recover: bool) -> anyhow::Result<()> {
+        let watch = self.watch(|_| true).await;
+        if let Some(OpenRollout { name, .. }) = &self.rollout {
+            self.run(GLOBAL, &format!("rollout abort {name}"), &[]).await?;
+        }
+        self.follow().await?;
+        for zone in self.model.drained.clone() {
+            self.run(GLOBAL, &format!("zone undrain {zone} --now"), &[]).await?;
+        }
+        for server in std::mem::take(&mut self.model.stopped) {
+            self.mesh.start_again(server.name).await?;
+        }
+        for key in std::mem::take(&mut self.model.policies)
+            .into_keys()
+            .filter(|key| key.owner != GLOBAL)
+        {
+            self.send(&key, None, "").await?;
+        }
+        self.model.policies = policies::base();
+        self.apply_set(self.model.global_policies()).await?;
+        self.judge(watch, Promise::Nothing).await?;
+        if recover {
+            let watch = self.watch(|_| true).await;
+            let is_green = async || {
+                let findings = self.findings(&["failed", "warning"]).await?;
+                Ok(Poll::when(findings.is_empty(), (), || findings.join("; ")))
+            };
+            let waited = wait_through("no warning", patience::scaled(RECOVERY), 20 * POLL, is_green).await;
+            self.tally
+                .record(Judge::Check, "the recovery", waited.err().map(|error| error.to_string()));
+            self.judge(watch, Promise::KeepsConnections).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the backup that the next restore goes back to.
+    pub async fn back_up(&mut self) -> anyhow::Result<()> {
+        self.backup = self.model.global_policies();
+        self.mesh.back_up().await
+    }
+
+    /// Prints and runs a command of `ursactl`. Returns the error message if the command fails.
+    async fn attempt(&self, control_plane: &str, arguments: &str, files: &[Value]) -> anyhow::Result<Option<String>> {
+        println!("  {control_plane}: ursactl {arguments}");
+        Ok(self
+            .mesh
+            .ursactl(control_plane, arguments, files)
+            .await?
+            .success()
+            .err()
+            .map(|error| error.to_string()))
+    }
+
+    /// Runs a command that must succeed. Returns whether it has.
+    async fn run(&mut self, control_plane: &str, arguments: &str, files: &[Value]) -> anyhow::Result<bool> {
+        let problem = self.attempt(control_plane, arguments, files).await?;
+        let succeeded = problem.is_none();
+        self.tally.record(Judge::Programs, format!("`ursactl {arguments}`"), problem);
+        Ok(succeeded)
+    }
+
+    /// Writes or deletes one policy with these further flags. Returns whether the command has succeeded.
+    async fn send(&mut self, key: &Key, policy: Option<Value>, flags: &str) -> anyhow::Result<bool> {
+        let set = if key.owner == GLOBAL {
+            format!("--set {SET} ")
+        } else {
+            String::new()
+        };
+        let arguments = match &policy {
+            Some(policy) => {
+                println!("    {policy}");
+                format!("apply {set}{flags}")
+            }
+            None => format!("delete {} {} {flags}", key.kind, key.name),
+        };
+        self.run(key.owner, &arguments, policy.as_slice()).await
+    }
+
+    async fn apply_set(&mut self, policies: Policies) -> anyhow::Result<bool> {
+        let files: Vec<Value> = policies.into_values().collect();
+        self.run(GLOBAL, &format!("apply --prune --set {SET} -q --wait"), &files).await
+    }
+
+    /// Makes `changes` with `write`, and compares their plan with what happens.
+    async fn planned(
+        &mut self,
+        changes: &Changes,
+        promise: Promise,
+        write: impl AsyncFnOnce(&mut Self) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<()> {
+        let watch = self.watch(|_| true).await;
+        let owner = changes.keys().next().map_or(GLOBAL, |key| key.owner);
+        let deleted = changes.iter().filter(|(_, policy)| policy.is_none());
+        let delete: Vec<Value> = deleted
+            .map(|(key, _)| json!({"type": key.kind, "mesh": "default", "name": key.name}))
+            .collect();
+        let body = json!({"put": changes.values().flatten().collect::<Vec<_>>(), "delete": delete});
+        let answer = self.mesh.api(owner)?.post("/changesets?plan=true", &body).await?.success();
+        let plan = answer.with_context(|| format!("no plan for {body}"))?.json::<Value>()?["plan"].take();
+        let (named, others): (Vec<Proxy>, Vec<Proxy>) = self.running().partition(|proxy| planned_for(&plan, *proxy).is_some());
+        let sample = [named, others].map(|all| all.sample(&mut self.samples, PLAN_PROXIES).copied().collect::<Vec<_>>());
+        let before = self.dumps(sample.concat()).await?;
+        ensure!(write(self).await?, "the model cannot follow a write that has failed");
+        self.model.store(changes);
+        self.judge(watch, promise).await?;
+        self.judge_plan(&plan, before).await
+    }
+
+    async fn write(&mut self) -> anyhow::Result<()> {
+        let (key, policy) = random_change(
+            &mut self.rng,
+            &self.model,
+            &[GLOBAL, GLOBAL, GLOBAL, GLOBAL, GLOBAL, EAST, WEST, SHOP],
+        );
+        let changes = [(key.clone(), policy.clone())].into();
+        let flags = if key.owner == GLOBAL { "--wait" } else { "" };
+        self.planned(&changes, Promise::KeepsCalls, async |tester| tester.send(&key, policy, flags).await)
+            .await
+    }
+
+    async fn prune(&mut self) -> anyhow::Result<()> {
+        // Policies meet only if there are many.
+        let count = if self.model.policies.len() > policies::base().len() {
+            3
+        } else {
+            14
+        };
+        let changes: Changes = (0..count).map(|_| random_change(&mut self.rng, &self.model, &[GLOBAL])).collect();
+        for (key, policy) in &changes {
+            println!(
+                "    {}",
+                policy
+                    .as_ref()
+                    .map_or_else(|| format!("without {} {}", key.kind, key.name), Value::to_string)
+            );
+        }
+        let mut after = self.model.clone();
+        after.store(&changes);
+        // Callers and servers get their parts of several policies at different moments.
+        self.planned(&changes, Promise::Nothing, async |tester| {
+            tester.apply_set(after.global_policies()).await
+        })
+        .await
+    }
+
+    async fn rollback(&mut self) -> anyhow::Result<()> {
+        let (watch, (revision, policies)) = (self.watch(|_| true).await, pick(&mut self.rng, &self.history));
+        if self.run(GLOBAL, &format!("rollback {revision} --yes --wait"), &[]).await? {
+            self.replace_global_policies(policies);
+        }
+        self.judge(watch, Promise::Nothing).await
+    }
+
+    fn replace_global_policies(&mut self, policies: Policies) {
+        self.model.policies.retain(|key, _| key.owner != GLOBAL);
+        self.model.policies.extend(policies);
+    }
+
+    async fn move_rollout(&mut self) -> anyhow::Result<()> {
+        let watch = self.watch(|_| true).await;
+        if let Some(OpenRollout { name, .. }) = &self.rollout {
+            let command = format!(
+                "rollout {} {name}",
+                pick(&mut self.rng, &["promote", "promote", "promote --all", "abort"])
+            );
+            self.run(GLOBAL, &command, &[]).await?;
+        } else {
+            let changes = [random_change(&mut self.rng, &self.model, &[GLOBAL])].into();
+            let waves = ZONES.sample(&mut self.rng, 2).copied().collect();
+            let flags = format!("--bake {LONG_BAKE_SECONDS}s --ignore failed,refused,slow,volume,proxies");
+            self.start_rollout(changes, waves, &flags).await?;
+        }
+        if let Some(OpenRollout { name, .. }) = &self.rollout {
+            // A wave that changes no proxy passes by itself, once its zone has reported that.
+            let rests = async || {
+                let progress = self.mesh.get(&format!("{ROLLOUTS}/{name}/_progress")).await?;
+                let bakes = progress["secondsLeft"].as_u64().is_some_and(|left| left < LONG_BAKE_SECONDS - 1);
+                Ok(Poll::when(bakes || progress["phase"] != "Running", (), || progress.to_string()))
+            };
+            wait_through("the rollout rests in a wave", patience::deadline(), POLL, rests).await?;
+        }
+        self.judge(watch, Promise::KeepsCalls).await
+    }
+
+    /// Starts the rollout of one change. A policy that is stored already starts none.
+    async fn start_rollout(&mut self, changes: Changes, waves: Vec<&'static str>, flags: &str) -> anyhow::Result<()> {
+        let (name, (key, policy)) = (format!("step-{}", self.number), changes.first_key_value().context("no change")?);
+        let flags = format!("--rollout {} --rollout-name {name} {flags}", waves.join(";"));
+        let is_new = self.model.policies.get(key) != policy.as_ref();
+        if is_new && self.send(key, policy.clone(), &flags).await? {
+            (self.rollout, self.model.rolling) = (Some(OpenRollout { name, waves }), changes);
+        }
+        Ok(())
+    }
+
+    async fn gates(&mut self) -> anyhow::Result<()> {
+        let running: Vec<Proxy> = self.running().filter(|proxy| SERVERS.contains(proxy)).collect();
+        let (server, is_harmful) = (pick(&mut self.rng, &running), self.rng.random());
+        let model = self.model.clone();
+        let is_served = |outcome: &Outcome| matches!(outcome, Outcome::Answer(instance, _) if instance == server.name);
+        let watch = self.watch(|call: Call| model.outcomes(call).iter().any(is_served)).await;
+        pause_until(Instant::now() + BASELINE).await;
+        let changes = policies::denial(server, is_harmful);
+        // The load is too small for the gate `volume`, and a busy machine would decide the gate `slow`.
+        let flags = "--bake 5s --min-calls 10 --ignore slow,volume";
+        self.start_rollout(changes.clone(), vec![server.zone], flags).await?;
+        let name = self.rollout.as_ref().context("the rollout has not started")?.name.clone();
+        let status = rollout::settled(&self.mesh.api(GLOBAL)?, &name, 2 * patience::deadline()).await?;
+        let (kind, phase) = (if is_harmful { "harmful" } else { "harmless" }, text(&status["phase"]));
+        println!(
+            "  the {kind} rollout is {phase}: {}",
+            status["steps"].as_array().and_then(|steps| steps.last()).unwrap_or(&status)
+        );
+        self.tally.count(format!("{kind} rollouts: {phase}"));
+        let is_wrong = phase == if is_harmful { "Succeeded" } else { "TakenBack" };
+        self.tally
+            .record(Judge::Gates, format!("a {kind} rollout"), is_wrong.then(|| status.to_string()));
+        if phase == "Paused" {
+            self.attempt(GLOBAL, &format!("rollout abort {name}"), &[]).await?;
+        }
+        self.follow().await?;
+        for key in changes.into_keys() {
+            if self.model.policies.remove(&key).is_some() {
+                self.send(&key, None, "--wait").await?;
+            }
+        }
+        self.judge(watch, if is_harmful { Promise::Nothing } else { Promise::KeepsCalls })
+            .await
+    }
+
+    async fn drain(&mut self) -> anyhow::Result<()> {
+        let zones: Vec<&str> = ZONES.into_iter().chain(self.model.drained.iter().copied()).collect();
+        let (watch, zone) = (self.watch(|_| true).await, pick(&mut self.rng, &zones));
+        let (verb, force) = if self.model.drained.contains(zone) {
+            ("undrain", "")
+        } else {
+            ("drain", " --force")
+        };
+        let in_steps = format!("zone {verb} {zone} --bake 2s --ignore failed,refused,slow");
+        // A drain in steps may be refused, or pause for lack of calls.
+        if self.rng.random_bool(0.9) || self.attempt(GLOBAL, &in_steps, &[]).await?.is_some() {
+            self.run(GLOBAL, &format!("zone {verb} {zone} --now{force}"), &[]).await?;
+        }
+        self.follow().await?;
+        let is_done = self.model.drained.contains(zone) == (verb == "drain");
+        let problem = (!is_done).then(|| "`GET /zones/_drains` does not show it".to_owned());
+        self.tally.record(Judge::Programs, format!("the {verb} of {zone}"), problem);
+        self.judge(watch, Promise::KeepsConnections).await
+    }
+
+    async fn instance(&mut self) -> anyhow::Result<()> {
+        // Prefer stopped instances, so that most are running.
+        let stopped = self.model.stopped.iter().flat_map(|server| [*server; 4]);
+        let servers: Vec<Proxy> = SERVERS.into_iter().filter(|server| *server != TILL).chain(stopped).collect();
+        let (watch, server) = (self.watch(|_| true).await, pick(&mut self.rng, &servers));
+        if self.model.stopped.remove(&server) {
+            println!("  start {}", server.name);
+            self.mesh.start_again(server.name).await?;
+        } else {
+            println!("  stop {}", server.name);
+            self.mesh.stop(server.name).await?;
+            self.model.stopped.insert(server);
+        }
+        self.judge(watch, Promise::KeepsCalls).await
+    }
+
+    async fn restart(&mut self) -> anyhow::Result<()> {
+        let name = pick(
+            &mut self.rng,
+            &[EAST, EAST, WEST, WEST, SHOP, SHOP, GLOBAL, FRONT.name, ROAM.name, EDGE.name],
+        );
+        let watch = self.watch(|call| call.caller.name != name).await;
+        let is_affected = |proxy: &Proxy| [proxy.name, proxy.zone, GLOBAL].contains(&name);
+        let before = self.dumps(self.running().filter(is_affected)).await?;
+        println!("  restart {name}");
+        self.mesh.stop(name).await?;
+        self.mesh.start_again(name).await?;
+        self.judge(watch, Promise::KeepsConnections).await?;
+        self.judge_restart(before).await
+    }
+
+    async fn rotate(&mut self) -> anyhow::Result<()> {
+        let watch = self.watch(|_| true).await;
+        self.run(GLOBAL, "ca rotate identity --follow --ignore-offline-proxies", &[])
+            .await?;
+        self.judge(watch, Promise::KeepsConnections).await
+    }
+
+    /// Returns the copies of global policies that a zone has.
+    fn copies(model: &Model, zone: &'static str) -> Policies {
+        let copies = model.in_zone(zone).filter(|(key, _)| key.owner == GLOBAL);
+        copies.map(|(key, policy)| (key.clone(), policy.clone())).collect()
+    }
+
+    async fn cut_sync(&mut self) -> anyhow::Result<()> {
+        let (watch, zone) = (self.watch(|_| true).await, pick(&mut self.rng, &ZONES));
+        println!("  cut the link from {zone} to the global control plane");
+        self.mesh.sync_links[zone].set(LinkFaults::CUT);
+        self.model.outdated.insert(zone, Self::copies(&self.model, zone));
+        self.cut_off = Some(zone);
+        let (key, policy) = random_change(&mut self.rng, &self.model, &[GLOBAL]);
+        ensure!(
+            self.send(&key, policy.clone(), "").await?,
+            "the model cannot follow a write that has failed"
+        );
+        self.model.store(&[(key, policy)].into());
+        let answer = self.mesh.get("/_in-effect").await?;
+        let is_unknown = list(&answer["unknown"]).iter().any(|unknown| unknown["zone"] == zone);
+        let problem = (!is_unknown).then(|| format!("it does not say that the zone is not known: {answer}"));
+        self.tally.record(Judge::InEffect, format!("the disconnected zone {zone}"), problem);
+        self.judge(watch, Promise::KeepsCalls).await?;
+
+        let watch = self.watch(|_| true).await;
+        println!("  mend the link");
+        self.mesh.sync_links[zone].set(LinkFaults::HEALTHY);
+        self.model.outdated.clear();
+        self.cut_off = None;
+        self.judge(watch, Promise::KeepsCalls).await
+    }
+
+    async fn cut_ingress(&mut self) -> anyhow::Result<()> {
+        let (watch, zone) = (self.watch(|_| true).await, pick(&mut self.rng, &[EAST, WEST]));
+        println!("  cut the link to the ingress of {zone}");
+        self.mesh.ingress_links[zone].set(LinkFaults::CUT);
+        self.model.unreachable = Some(zone);
+        self.judge(watch, Promise::Nothing).await?;
+
+        let watch = self.watch(|_| true).await;
+        println!("  mend the link");
+        self.mesh.ingress_links[zone].set(LinkFaults::HEALTHY);
+        self.model.unreachable = None;
+        self.judge(watch, Promise::Nothing).await
+    }
+
+    async fn restore(&mut self) -> anyhow::Result<()> {
+        let watch = self.watch(|_| true).await;
+        println!("  restore the global control plane");
+        let mut keeping = BTreeSet::new();
+        for zone in ZONES {
+            // A zone takes what the backup has, and keeps what the backup lacks.
+            let mut copies = Self::copies(&self.model, zone);
+            keeping.extend(copies.keys().any(|key| !self.backup.contains_key(key)).then_some(zone));
+            copies.extend(self.backup.clone());
+            self.model.outdated.insert(zone, copies);
+        }
+        (self.rollout, self.model.rolling, self.model.reached) = (None, Changes::new(), Vec::new());
+        self.replace_global_policies(self.backup.clone());
+        self.history.clear();
+        self.mesh.restore().await?;
+        until("the zones have connected", async || {
+            let answer = self.mesh.get("/_in-effect").await?;
+            ensure!(list(&answer["zones"]).len() == ZONES.len(), "{answer}");
+            Ok(())
+        })
+        .await?;
+        self.judge(watch, Promise::Nothing).await?;
+        let patience = Patience::new();
+        for zone in keeping {
+            let is_silent = async |tester: &mut Self| {
+                let findings = tester.findings(&["failed", "warning"]).await?;
+                let names_them = findings
+                    .iter()
+                    .any(|finding| finding.contains("deletion") && finding.contains(zone));
+                Ok((!names_them).then(|| format!("`ursactl check` does not name them: {findings:?}")))
+            };
+            self.insist(Judge::Check, format!("the pending deletions of {zone}"), &patience, is_silent)
+                .await?;
+        }
+
+        let watch = self.watch(|_| true).await;
+        for zone in ZONES {
+            self.run(zone, "zone deletions global --confirm", &[]).await?;
+        }
+        self.model.outdated.clear();
+        self.judge(watch, Promise::Nothing).await?;
+        // The next restore goes back to other policies than this one.
+        self.prune().await?;
+        self.back_up().await
+    }
+}
