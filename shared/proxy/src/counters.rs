@@ -14,8 +14,7 @@ use crate::admin::{Admin, Error};
 mod hosts;
 
 /// The two `/stats` queries, one for counters and one for histograms, each with its filter. Envoy iterates over all its metrics once per
-/// requested type, whatever the filter is. Gauges are not requested, which saves a quarter of the time. The number of open connections is
-/// computed from two counters instead.
+/// requested type, whatever the filter is.
 const QUESTIONS: [(&str, &str); 2] = [
     (
         "type=Counters",
@@ -30,6 +29,8 @@ const QUESTIONS: [(&str, &str); 2] = [
         r"^cluster\.kri_.+\.(upstream_rq_time|upstream_cx_connect_ms)$",
     ),
 ];
+/// The query for the number of open connections. It adds a third to the time, so it is made only if connections have opened or closed.
+const OPEN: (&str, &str) = ("type=Gauges", r"^cluster\.kri_.+\.upstream_cx_active$");
 /// Name parts that mark Envoy's breakdowns of a request counter, by origin or for retries. Such metrics repeat calls that the main counter
 /// already includes.
 const REPEATED: [&str; 4] = [".external", ".internal", ".canary", ".retry"];
@@ -45,6 +46,8 @@ fn path((kind, filter): (&str, &str)) -> String {
 pub struct Total {
     /// Connections that have ended, or that failed. Source: Envoy, `onConnectionEvent` in `source/common/conn_pool/conn_pool_base.cc`.
     pub closed: u64,
+    /// Envoy's gauge of open connections.
+    pub active: u64,
     pub counts: Counts,
     /// Counters per endpoint. `None` unless the cluster is known to span zones.
     pub hosts: Option<hosts::Hosts>,
@@ -61,13 +64,20 @@ pub struct Total {
 impl Total {
     /// Connections that are open now.
     pub fn open(&self) -> u64 {
+        self.active.min(self.unclosed())
+    }
+
+    /// Connection attempts without a counted end. This is more than [`Total::open`] if an endpoint has several addresses, as those behind
+    /// an ingress do: Envoy counts an attempt for each address, and one end. Source: Envoy,
+    /// `HappyEyeballsConnectionProvider::createNextConnection`.
+    fn unclosed(&self) -> u64 {
         self.counts.connections.saturating_sub(self.closed)
     }
 
     /// Returns the number of open TCP connections, without those that are still connecting. Envoy continues to connect even after the caller has disconnected.
     fn established(&self) -> u64 {
         let ended_attempts = self.counts.latency.calls().saturating_add(self.counts.connect_failures);
-        ended_attempts.saturating_sub(self.closed).min(self.open())
+        ended_attempts.saturating_sub(self.closed).min(self.unclosed())
     }
 
     /// Returns the counts since `before`, an earlier reading of the same Envoy cluster. Also updates `self`, which the caller passes as
@@ -100,8 +110,8 @@ impl Total {
             // No connection has closed with an outcome yet, so `counts` has one call per connect attempt. Remember the open connections in
             // `counted_ahead`, so that they are not counted again when they close. Add the failed connect attempts, because these may be
             // earlier attempts of the connections that are open now.
-            let failed_tries = if self.open() > 0 { counts.connect_failures } else { 0 };
-            self.counted_ahead = self.open().saturating_add(failed_tries);
+            let failed_tries = if self.unclosed() > 0 { counts.connect_failures } else { 0 };
+            self.counted_ahead = self.unclosed().saturating_add(failed_tries);
         } else {
             // Count each connection exactly once: the first time that a poll sees it open, or when it closes if no poll saw it open.
             self.counted_ahead = self.established().max(before.counted_ahead.saturating_sub(connections.opened));
@@ -116,14 +126,17 @@ impl Total {
 pub type Totals = BTreeMap<String, Total>;
 
 /// Reads Envoy's call counters. `joined` names the clusters of MeshServices that fail over to other zones. For these clusters, attempts are
-/// also counted per destination zone.
+/// also counted per destination zone. `before` is an earlier reading.
 ///
 /// # Errors
 /// Envoy does not answer, answers with an error, or writes a line in an unknown form.
-pub async fn read(admin: &Admin, joined: &BTreeSet<String>) -> Result<Totals, Error> {
+pub async fn read(admin: &Admin, joined: &BTreeSet<String>, before: &Totals) -> Result<Totals, Error> {
     let mut reading = Reading::default();
     for question in QUESTIONS {
         admin.lines(&path(question), |line| reading.line(line)).await?;
+    }
+    if !reading.keep_open_connections(before) {
+        admin.lines(&path(OPEN), |line| reading.line(line)).await?;
     }
     let mut totals = reading.finish()?;
     let spans_zones = |name: &String| name.starts_with(hosts::MULTI_ZONE) || joined.contains(name);
@@ -153,6 +166,22 @@ impl Reading {
         if self.take(line).is_none() && self.unknown.is_none() {
             self.unknown = Some(line.chars().take(QUOTED).collect());
         }
+    }
+
+    /// Takes the numbers of open connections from an earlier reading. Returns `false`, and takes none, if one may have changed.
+    fn keep_open_connections(&mut self, before: &Totals) -> bool {
+        let unchanged = |name: &String, now: &Total| {
+            let then = before.get(name);
+            then.filter(|then| (then.counts.connections, then.closed) == (now.counts.connections, now.closed))
+        };
+        let is_known = self
+            .totals
+            .iter()
+            .all(|(name, now)| now.unclosed() == 0 || unchanged(name, now).is_some());
+        for (name, now) in self.totals.iter_mut().filter(|_| is_known) {
+            now.active = unchanged(name, now).map_or(0, |then| then.active);
+        }
+        is_known
     }
 
     fn finish(self) -> Result<Totals, Error> {
@@ -189,6 +218,7 @@ impl Reading {
         let Some((
             Total {
                 closed,
+                active,
                 closed_locally,
                 counts,
                 ..
@@ -211,6 +241,7 @@ impl Reading {
             "upstream_cx_tx_bytes_total" => &mut counts.sent_bytes,
             "upstream_cx_rx_bytes_total" => &mut counts.received_bytes,
             "upstream_cx_destroy" => closed,
+            "upstream_cx_active" => active,
             "upstream_cx_destroy_local" => closed_locally,
             "connection_error" | "fail_verify_error" | "fail_verify_san" => &mut counts.tls_failures,
             _ => return,
@@ -272,6 +303,7 @@ cluster.kri_msvc_default_west__backend_http.upstream_rq_time:
 cluster.kri_msvc_default_west__db_5432.upstream_cx_connect_ms:
   totals=1,0.1:3
   intervals=
+cluster.kri_msvc_default_west__backend_http.upstream_cx_active: 1
 ";
 
     fn try_parse(text: &str) -> Result<Totals, Error> {
@@ -340,6 +372,22 @@ cluster.kri_msvc_default_west__db_5432.upstream_cx_connect_ms:
         let mut sum = first.since(&Total::default(), "kri_a");
         sum.add(&later.since(&first, "kri_a"));
         assert_eq!((sum.calls(), sum.failed()), (20, 20));
+    }
+
+    #[test]
+    fn an_attempt_at_a_second_address_is_no_open_connection() {
+        let reading = |total: u64, closed: u64| {
+            let mut reading = Reading::default();
+            reading.line(&format!("cluster.kri_a.upstream_cx_total: {total}"));
+            reading.line(&format!("cluster.kri_a.upstream_cx_destroy: {closed}"));
+            reading
+        };
+        let mut first = reading(85, 59);
+        assert!(!first.keep_open_connections(&Totals::new()));
+        first.line("cluster.kri_a.upstream_cx_active: 2");
+        let (first, mut same) = (first.finish().unwrap(), reading(85, 59));
+        assert!(same.keep_open_connections(&first) && !reading(85, 61).keep_open_connections(&first));
+        assert_eq!([first["kri_a"].open(), same.totals["kri_a"].open()], [2, 2]);
     }
 
     #[test]

@@ -304,6 +304,7 @@ impl Reading {
             flows: flows.collect(),
             steps: self.steps,
             findings: None,
+            is_exact: false,
         }
     }
 }

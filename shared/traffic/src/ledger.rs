@@ -15,6 +15,10 @@ use crate::findings::Findings;
 use crate::outcome::PASSTHROUGH;
 use crate::report::{OTHERS, Report};
 
+mod exact;
+
+pub use exact::Reported;
+
 /// Maximum number of edges. The calls of further edges are summed per mesh.
 pub const MAX_EDGES: usize = 10_000;
 /// Recent counts are summed over intervals of this many seconds.
@@ -63,6 +67,7 @@ struct Series {
     new: Counts,
     recent: VecDeque<Step>,
     unsaved: VecDeque<Step>,
+    timing: exact::Timing,
 }
 
 /// The state from a proxy's last report.
@@ -72,6 +77,9 @@ struct Reporter {
     number: u64,
     at: u64,
     open: Vec<(Arc<Edge>, u64)>,
+    caller: Caller,
+    /// The next report is expected until this time. It is zero if the proxy has reported that its calls have ended.
+    expected_until: u64,
 }
 
 /// Sums the reports of a zone's proxies per edge, in memory. Answers queries for the last two minutes, and keeps whole minutes until they are saved.
@@ -97,6 +105,10 @@ pub struct Window {
     /// The degraded edges and recent changes. Replaces `flows` if [`crate::Query::alarms`] is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub findings: Option<Findings>,
+    /// Whether the zone has applied [`crate::Query::exact`]. A zone of an older version has not. It counts each call at the time of its
+    /// report, and so does the history.
+    #[serde(default, rename = "exact", skip_serializing_if = "std::ops::Not::not")]
+    pub is_exact: bool,
 }
 
 /// The traffic of one edge in a [`Window`].
@@ -115,6 +127,9 @@ pub struct Flow {
     /// The number of seconds that the counts cover. Set only if the edge's first call came after the start of the window.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u64>,
+    /// The part of the window that the caller's proxies have reported. Set only in an exact window that ends now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reported: Option<Reported>,
 }
 
 /// The proxy that sends a report, as the control plane knows it.
@@ -214,7 +229,8 @@ impl Ledger {
                 classified: if from.has_outcomes { cluster.counts.calls() } else { 0 },
                 ..cluster.counts.clone()
             };
-            let edge = self.count(now, edge, from.identity.as_ref(), &counts);
+            let (edge, series) = self.count(now, edge, from.identity.as_ref(), &counts);
+            series.timing.note(now, report, cluster);
             if cluster.open > 0 {
                 open.push((edge, cluster.open));
             }
@@ -224,19 +240,21 @@ impl Ledger {
             number: report.number,
             at: now,
             open,
+            caller: from.caller.clone(),
+            expected_until: exact::expected_until(now, report),
         };
         self.reporters.insert(key, reporter);
         true
     }
 
-    fn count(&mut self, now: u64, edge: Edge, identity: Option<&String>, counts: &Counts) -> Arc<Edge> {
+    fn count(&mut self, now: u64, edge: Edge, identity: Option<&String>, counts: &Counts) -> (Arc<Edge>, &mut Series) {
         let (edge, identity) = match self.edges.len() < MAX_EDGES || self.edges.contains_key(&edge) {
             true => (edge, identity),
             false => (edge.into_others(), None),
         };
         let (edge, series) = self.series(now, Arc::new(edge));
         series.record(now, identity, counts);
-        edge
+        (edge, series)
     }
 
     /// Returns the edge's shared key and its series. Creates the series if the edge is new.
@@ -286,7 +304,8 @@ impl Ledger {
     /// Drops data that is too old for any window. Call it periodically.
     pub fn forget(&mut self, now: u64) {
         self.edges.retain(|_, series| series.last + KEPT > now);
-        self.reporters.retain(|_, reporter| reporter.at + SILENT > now);
+        self.reporters
+            .retain(|_, reporter| reporter.expected_until.max(reporter.at + SILENT) > now);
     }
 
     /// Returns and resets each edge's counts since the previous call. Supports only one consumer.
@@ -380,7 +399,7 @@ impl Ledger {
             open: open.get(edge.as_ref()).copied().unwrap_or(0),
             counts: series.sum(begins.clone()),
             identities: series.identities.clone(),
-            seconds: None,
+            ..Flow::default()
         });
         let mut flows: Vec<Flow> = flows.filter(|flow| flow.open > 0 || !flow.counts.is_empty()).collect();
         flows.sort_by(|a, b| a.edge.cmp(&b.edge));

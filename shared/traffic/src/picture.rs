@@ -42,6 +42,9 @@ pub struct Query {
     /// Asks for degraded edges and their causes, instead of counts.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub alarms: bool,
+    /// Asks only for calls that were made within the window, and for the time that the proxies have reported: see [`Window::is_exact`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub exact: bool,
 }
 
 impl Default for Query {
@@ -56,6 +59,7 @@ impl Default for Query {
             ago: None,
             step: None,
             alarms: false,
+            exact: false,
         }
     }
 }

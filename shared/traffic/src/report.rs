@@ -32,8 +32,11 @@ pub struct Report {
     pub instance: String,
     /// Sequence number. If the response is lost, the report is sent again with the same number and counted once.
     pub number: u64,
-    /// The period that the report covers.
+    /// How many seconds ago the period of this report began.
     pub seconds: u64,
+    /// Whether the proxy will send another report even if it has no more calls. Its silence then means that a report is late.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub continues: bool,
     pub clusters: Vec<Cluster>,
 }
 

@@ -39,7 +39,7 @@ use ursa_zone_xds::{
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
 
-use crate::connections::Connection;
+use crate::connections::{Connected, Connection};
 
 mod alarm_events;
 mod archive;
@@ -249,7 +249,7 @@ impl Traffic {
     ///
     /// # Errors
     /// The zone counts no calls, or its history cannot be read.
-    pub async fn answer(&self, world: &World, query: &Query) -> Result<Window, Missing> {
+    pub async fn answer(&self, world: &World, connected: &Connected, query: &Query) -> Result<Window, Missing> {
         let missing = |reason: String| Missing {
             zone: self.zone.to_string(),
             reason,
@@ -265,7 +265,7 @@ impl Traffic {
                 read.map_err(|_| missing("its history was not read in time: ask for one service, or for steps of hours".to_owned()))?;
             read.map_err(|error| missing(format!("its history cannot be read: {error}")))?
         } else {
-            self.recent(query)
+            self.recent(connected, query)
         };
         let zone = self.zone.to_string();
         Ok(Window { zone, ..window })
@@ -273,9 +273,15 @@ impl Traffic {
 
     /// Answers a query from memory. The time window is shortened so that it does not begin before this process started, because the earlier
     /// time would look like a period without calls.
-    fn recent(&self, query: &Query) -> Window {
+    fn recent(&self, connected: &Connected, query: &Query) -> Window {
         let (now, ledger, wanted) = (seconds(), self.ledger.lock(), |edge: &Edge| query.wants(edge));
+        let is_connected = |mesh: &str, name: &str| connected.get(&ProxyId::new(mesh, name)).is_some();
         let mut window = match query.ago {
+            Some(ago) if query.exact => ledger.exact_window_until(now.saturating_sub(ago), query.window, wanted),
+            None if query.exact => {
+                let seconds = query.window.min(now.saturating_sub(self.archive.started));
+                ledger.exact_window(now, seconds, wanted, is_connected)
+            }
             Some(ago) => ledger.window_until(now.saturating_sub(ago), query.window, wanted),
             None => ledger.window(now, query.window, wanted),
         };
@@ -350,7 +356,13 @@ impl Traffic {
     }
 
     /// Checks for alarms and records them as events, until cancelled.
-    pub async fn run(self, worlds: watch::Receiver<Arc<World>>, events: Recorder, cancel: CancellationToken) {
+    pub async fn run(
+        self,
+        worlds: watch::Receiver<Arc<World>>,
+        views: watch::Receiver<ursa_state::View>,
+        events: Recorder,
+        cancel: CancellationToken,
+    ) {
         cancel.run_until_cancelled(self.recall()).await;
         let mut ticker = heartbeat::every(Duration::from_secs(outage::STEP), &cancel);
         let mut told: BTreeMap<Key, Alarm> = BTreeMap::new();
@@ -375,6 +387,8 @@ impl Traffic {
             }
             let world = worlds.borrow().clone();
             let alarms = alarms::of(&[self.findings(&world, &Query::default())]);
+            let view = views.borrow().clone();
+            let alarms = alarm_events::examined(alarms, &told, &view, self.zone.as_str());
             for report in alarm_events::news(&mut told, alarms, self.zone.as_str(), |alarm| subject(&world, alarm)) {
                 events.record(report);
             }

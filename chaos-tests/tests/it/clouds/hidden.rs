@@ -150,6 +150,20 @@ async fn rolling_restarts_of_the_relay_and_of_the_hidden_ingress_lose_no_call() 
         let log = clouds.log(ingress);
         assert!(log.contains("drained: nobody is connected"), "{log}");
     }
+    // Envoy counts two attempts for each connection to a hidden zone, and one end.
+    let open = async || {
+        let traffic = clouds.zone("east").unwrap().get("/traffic").await.unwrap();
+        let tcp = traffic["edges"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|edge| edge["to"]["port"] == "tcp");
+        Vec::from_iter(tcp.map(|edge| edge["open"].clone()))
+    };
+    wait::for_state("no TCP connection counts as open", open, |open| {
+        *open == vec![json!(0); DESTINATIONS.len()]
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Reports Envoy's call counters to the zone control plane: `POST /traffic`, an extension of Ursa. The format is in [`ursa_traffic::report`].
 //!
 //! Only changes are sent. While the control plane is unreachable, nothing is lost or queued: the next report covers the longer period.
+//! A report with calls is always followed by another one, so that the control plane can tell a late report from a time without calls.
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -33,6 +34,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(30);
 /// mostly occupies Envoy's main thread, for 0.08 ms per cluster. A larger factor saves CPU time but delays reports: see "Counting calls" in
 /// `docs/reference/benchmarks.md`.
 const READ_TIME_FACTOR: u32 = 180;
+/// Number of failed or refused calls to one service, in one report, from which the service counts as failing.
+const FAILING: u64 = 5;
 /// Timeout of a report request.
 const DEADLINE: Duration = Duration::from_secs(10);
 /// Maximum response size.
@@ -65,7 +68,18 @@ struct State {
     /// The sum of all reports so far.
     known: Totals,
     since: Option<Instant>,
-    /// A report that may or may not have arrived. It is resent unchanged, so that nothing is counted twice.
+    /// When the counters were last read.
+    read: Option<Instant>,
+    /// The start of the period of the newest report.
+    began: Option<Instant>,
+    /// Whether the newest report has announced another one.
+    continues: bool,
+    /// The clusters that were failing in the newest report.
+    failing: BTreeSet<String>,
+    /// Whether a cluster has just begun to fail. The next report then follows after [`INTERVAL`], whatever it costs. A rollout does not
+    /// count the report during which its change arrived, so its rollback waits for the next one.
+    is_urgent: bool,
+    /// A report that may or may not have arrived. It is resent with the same counts and number, so that nothing is counted twice.
     unconfirmed: Option<Report>,
     number: u64,
     /// The new Envoy clusters that were left out of the last report, because Envoy had no latency data for their calls yet.
@@ -97,6 +111,7 @@ impl State {
         let seconds = self.since.map_or(0, |since| at.duration_since(since).as_secs());
         // Report open connections periodically, even without changes. Otherwise the control plane stops counting them as open.
         let mut is_due = seconds >= REPEAT_SECONDS;
+        let began = self.read.replace(at);
         let clusters = now.iter_mut().filter_map(|(name, total)| {
             let before = self.known.get(name);
             let counts = total.since(before.unwrap_or(&Total::default()), name);
@@ -108,13 +123,20 @@ impl State {
             })
         });
         let clusters = limit(clusters.collect());
-        if !is_due || clusters.is_empty() && self.known.values().all(|total| total.open() == 0) {
+        let is_idle = !is_due || clusters.is_empty() && self.known.values().all(|total| total.open() == 0);
+        if is_idle && !self.continues {
             return;
         }
         self.number += 1;
+        let failing = clusters
+            .iter()
+            .filter(|one| one.counts.failed().saturating_add(one.counts.refused()) >= FAILING);
+        let failing: BTreeSet<String> = failing.map(|cluster| cluster.name.clone()).collect();
+        (self.is_urgent, self.failing) = (!failing.is_subset(&self.failing), failing);
+        (self.began, self.continues) = (began, clusters.iter().any(|cluster| !cluster.counts.is_empty()));
         self.unconfirmed = Some(Report {
             number: self.number,
-            seconds,
+            continues: self.continues,
             clusters,
             ..Report::default()
         });
@@ -150,6 +172,7 @@ impl Traffic {
     /// Serializes the report that is not yet acknowledged, with the current dataplane token. Returns `None` if there is no such report.
     fn body(&mut self) -> Option<Bytes> {
         let report = self.state.unconfirmed.as_mut()?;
+        report.seconds = self.state.began.map_or(0, |began| began.elapsed().as_secs());
         report.mesh.clone_from(&self.report.mesh);
         report.name.clone_from(&self.report.name);
         report.instance.clone_from(&self.report.instance);
@@ -181,7 +204,7 @@ impl Exchange for Traffic {
         loop {
             let begun = Instant::now();
             if self.state.unconfirmed.is_none() {
-                match counters::read(admin, &self.state.joined).await {
+                match counters::read(admin, &self.state.joined, &self.state.known).await {
                     Ok(mut totals) => {
                         self.state.postpone_calls_without_latency(&mut totals);
                         self.state.next(totals, begun);
@@ -214,6 +237,11 @@ impl Exchange for Traffic {
             let next = next
                 .clamp(INTERVAL, MAX_INTERVAL)
                 .max(read.saturating_mul(READ_TIME_FACTOR).min(MAX_INTERVAL));
+            let next = if std::mem::take(&mut self.state.is_urgent) {
+                INTERVAL
+            } else {
+                next
+            };
             // Sleeps for `next`: the future never completes, so the timeout always fires.
             let _time_is_over = within(next, std::future::pending::<()>()).await.is_err();
         }
@@ -259,6 +287,18 @@ mod tests {
         assert!(is_read(&mut State::default(), |counts| counts.status_4xx = 1));
     }
 
+    #[test]
+    fn only_the_first_report_of_failures_is_followed_early() {
+        let mut state = State::default();
+        let is_urgent = |(requests, failed)| {
+            let mut now = totals(requests);
+            now.values_mut().for_each(|total| total.counts.status_5xx = failed);
+            state.next(now, Instant::now());
+            state.is_urgent
+        };
+        assert_eq!([(20, 1), (40, 21), (60, 41), (80, 41)].map(is_urgent), [false, true, false, false]);
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_report_has_what_no_report_had_before() {
         let mut state = State::default();
@@ -270,10 +310,20 @@ mod tests {
         };
         let first = next(5, begin).unwrap();
         assert_eq!((first.number, requests(&first)), (1, 5));
+        let last = next(5, begin).unwrap();
+        assert!(
+            first.continues && !last.continues && last.clusters.is_empty(),
+            "the calls have ended"
+        );
         assert!(next(5, begin).is_none(), "nothing is new");
         let second = next(8, begin + Duration::from_secs(60)).unwrap();
-        assert_eq!((second.number, requests(&second), second.seconds), (2, 3, 60));
+        assert_eq!((second.number, requests(&second)), (3, 3));
         // Envoy has restarted, so its counters begin at zero.
         assert_eq!(requests(&next(1, begin).unwrap()), 1);
+        assert_eq!(
+            state.began,
+            Some(begin + Duration::from_secs(60)),
+            "a period begins at the reading before"
+        );
     }
 }

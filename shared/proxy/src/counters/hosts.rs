@@ -44,7 +44,7 @@ pub(super) fn parse(text: &str) -> BTreeMap<&str, Hosts> {
             let (rest, value) = rest.rsplit_once("::")?;
             Some((cluster, rest.rsplit_once("::")?, value))
         });
-        let Some((cluster, (address, name @ ("zone" | "rq_success" | "rq_error" | "cx_total" | "cx_connect_fail")), value)) = parts else {
+        let Some((cluster, (address, name @ ("zone" | "rq_success" | "rq_error" | "rq_total" | "cx_connect_fail")), value)) = parts else {
             continue;
         };
         let host = clusters.entry(cluster).or_default().entry(address.to_owned()).or_default();
@@ -53,8 +53,9 @@ pub(super) fn parse(text: &str) -> BTreeMap<&str, Hosts> {
             "zone" => value.clone_into(&mut host.zone),
             "rq_success" => host.requests.calls = host.requests.calls.saturating_add(number),
             "rq_error" => (host.requests.calls, host.requests.failed) = (host.requests.calls.saturating_add(number), number),
-            "cx_total" => host.connections.calls = number,
-            _ => host.connections.failed = number,
+            // For TCP, `rq_total` counts the established connections. `cx_total` counts one for each address of the endpoint.
+            "rq_total" => host.connections.calls = host.connections.calls.saturating_add(number),
+            _ => (host.connections.calls, host.connections.failed) = (host.connections.calls.saturating_add(number), number),
         }
     }
     clusters
@@ -87,7 +88,7 @@ mod tests {
 
     fn hosts(all: &[(&str, &str, u64, u64)]) -> Hosts {
         let lines = |(address, zone, good, bad): &(&str, &str, u64, u64)| {
-            let values = format!("cx_total::1 rq_error::{bad} rq_success::{good} zone::{zone} sub_zone:: hostname::");
+            let values = format!("cx_total::2 rq_total::1 rq_error::{bad} rq_success::{good} zone::{zone} sub_zone:: hostname::");
             values
                 .split(' ')
                 .map(|value| format!("{CLUSTER}::{address}::{value}\n"))

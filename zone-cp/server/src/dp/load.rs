@@ -68,6 +68,7 @@ impl LoadServer {
             // rejected, Envoy would log an error every 5 s.
             if self.reports.traffic.is_enabled() {
                 report.number += 1;
+                report.seconds = asked.unwrap_or(0);
                 report.clusters = self.clusters(&proxy, &message);
                 let dataplane = self.reports.registrar.view().get(&key).cloned();
                 let pause = dataplane.and_then(|dataplane| self.reports.count(&proxy, &dataplane, &report));
