@@ -1,5 +1,5 @@
 //! `ursactl zone drain` with real control planes and Envoys. `shop` in zone east calls `web`, which runs in both zones, and `ledger`, which runs only
-//! in east.
+//! in east. Also tests which calls the gates of a rollout judge while a zone is drained.
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -11,8 +11,9 @@ use ursa_harness::client::{Api, Target};
 use ursa_harness::clouds::proxies::{PORTS, identity, resource};
 use ursa_harness::clouds::{Clouds, node_name, until};
 use ursa_harness::mesh::topology::port;
+use ursa_harness::rollout::ROLLOUTS;
 use ursa_test_kit::wait::{self, Wait};
-use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Server, SteadyCalls};
+use ursa_test_kit::workloads::{Body, Call, Caller, Fault, Outcome, Server, SteadyCalls};
 
 /// Options that make each step of a zone drain as short as possible. `--ignore slow` turns off the latency check, so that a busy machine
 /// cannot affect the result.
@@ -24,6 +25,8 @@ struct Mesh {
     /// The callers of `web`, one for each protocol.
     web: Vec<Caller>,
     ledger: Caller,
+    /// The caller of the TCP port of `ledger`, which keeps its connections.
+    pool: Caller,
     /// The applications of `web` in zone west.
     in_west: Vec<Server>,
     _in_east: [Vec<Server>; 2],
@@ -43,6 +46,12 @@ async fn start_instance(clouds: &mut Clouds, zone: &str, service: &str, number: 
     let names = (&*format!("{service}-{zone}"), service);
     clouds.start_sidecar(zone, names, ip, json!({"inbound": inbound})).await.unwrap();
     servers
+}
+
+async fn was_denied_and_is_back(caller: &Caller) {
+    assert!(!caller.outcomes().iter().all(Outcome::is_ok));
+    let is_back = async || caller.outcomes().iter().rev().take(10).all(Outcome::is_ok);
+    wait::until("the calls work again", is_back).await;
 }
 
 impl Mesh {
@@ -74,7 +83,8 @@ impl Mesh {
 
         let called = PORTS.map(|(port, protocol, _)| ("web", port, protocol));
         let (mut outbound, mut callers) = (Vec::new(), Vec::new());
-        for (own, (service, port, protocol)) in (20_000..).zip(called.into_iter().chain([("ledger", PORTS[0].0, PORTS[0].1)])) {
+        let of_east = [PORTS[0], PORTS[2]].map(|(port, protocol, _)| ("ledger", port, protocol));
+        for (own, (service, port, protocol)) in (20_000..).zip(called.into_iter().chain(of_east)) {
             let labels = json!({"kuma.io/display-name": service, "kuma.io/zone": "east"});
             outbound.push(json!({"port": own, "backendRef": {"kind": "MeshService", "labels": labels, "port": port}}));
             callers.push((protocol, SocketAddr::from((Ipv4Addr::LOCALHOST, own))));
@@ -87,17 +97,19 @@ impl Mesh {
             wait::until("a first call succeeds", async || first.call(Call::default()).await.is_ok()).await;
             web.push(clouds.east.run(Caller::start(protocol, address)).await);
         }
+        let pool = web.pop().unwrap().reuse_connections();
         // A POST is not retried once it was delivered, so the caller sees its failure.
         let call = |index| {
             if index == 0 { Call::post(Body::bytes(10)) } else { Call::default() }
         };
         let calls = (0..)
-            .zip(&web)
+            .zip(web.iter().chain([&pool]))
             .map(|(index, caller)| caller.call_steadily(call(index), Duration::from_millis(50)));
         let mesh = Self {
             _calls: calls.collect(),
             ledger: web.pop().unwrap(),
             web,
+            pool,
             in_west,
             _in_east: [in_east, of_ledger],
             clouds,
@@ -117,7 +129,7 @@ impl Mesh {
     }
 
     fn assert_no_call_failed(&self) {
-        for caller in self.web.iter().chain([&self.ledger]) {
+        for caller in self.web.iter().chain([&self.ledger, &self.pool]) {
             let failed = Vec::from_iter(caller.outcomes().into_iter().filter(|call| !call.is_ok()));
             assert!(failed.is_empty(), "{failed:?}");
         }
@@ -128,6 +140,50 @@ impl Mesh {
         let result = self.clouds.ursactl(&[&["zone"], arguments, &QUICKLY].concat()).await.unwrap();
         println!("$ ursactl zone {}\n{}", arguments.join(" "), result.1);
         result
+    }
+
+    /// Rolls out a permission that denies everybody at one port of a workload, in a first wave of one zone. Returns the phase and the
+    /// message with which it stops.
+    async fn deny(&self, (workload, section): (&str, &str), zone: &str, bake: &str) -> (Value, String) {
+        let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": workload}, "sectionName": section});
+        let deny = json!([{"spiffeID": {"type": "Prefix", "value": "spiffe://default"}}]);
+        let name = format!("{workload}-{zone}");
+        let permission = resource(
+            "MeshTrafficPermission",
+            &name,
+            json!({"targetRef": target, "rules": [{"default": {"deny": deny}}]}),
+        );
+        let request = json!({"waves": zone, "bake": bake, "minCalls": 5, "ignore": ["slow", "volume"], "put": [permission]});
+        let global = self.clouds.node(1).unwrap();
+        global.call(Method::POST, ROLLOUTS, Some(request)).await.unwrap();
+        let status = async || global.get(&format!("{ROLLOUTS}/{name}")).await.unwrap()["status"].take();
+        let stopped = async || Some(status().await).filter(|status| status["phase"] != "Running");
+        let mut status = Wait::new("the rollout stops")
+            .deadline(Duration::from_secs(90))
+            .until(stopped)
+            .await;
+        (status["phase"].take(), status["message"].to_string())
+    }
+
+    /// While east is drained, only a wave for west has calls to `web`.
+    async fn a_call_counts_for_the_zone_that_served_it(&self) {
+        assert!(self.zone(&["drain", "east", "--now"]).await.0);
+        self.is_served_by(&["west"]).await;
+        let (phase, why) = self.deny(("web", "grpc"), "east", "5s").await;
+        assert!(phase == "Paused" && why.contains("only 0 calls"), "{why}");
+        assert!(self.web[1].outcomes().iter().all(Outcome::is_ok), "no call has met the permission");
+        let abort = format!("{ROLLOUTS}/web-east/_abort");
+        self.clouds.node(1).unwrap().call(Method::POST, &abort, None).await.unwrap();
+        let (phase, why) = self.deny(("web", "grpc"), "west", "59s").await;
+        assert!(phase == "TakenBack" && why.contains("to web:grpc in east were refused"), "{why}");
+        was_denied_and_is_back(&self.web[1]).await;
+    }
+
+    /// The sidecar of `ledger` closes the pool's connections after its drain time. The pool is back long before the end of the bake time.
+    async fn a_change_that_cuts_off_a_pool_is_rolled_back(&self) {
+        let (phase, why) = self.deny(("ledger", "tcp"), "east", "2m").await;
+        assert!(phase == "TakenBack" && why.contains("to ledger:tcp in east failed"), "{why}");
+        was_denied_and_is_back(&self.pool).await;
     }
 
     /// The HTTP status with which a zone's gateway answers its load balancer.
@@ -182,9 +238,8 @@ async fn a_zone_is_drained_and_undrained_without_a_failed_call_and_a_bad_drain_i
         assert!(text.contains(part), "{part}: {text}");
     }
     let report = global.get("/zones/east/_drain").await.unwrap();
-    // A step does not wait for late reports of proxies, so on a busy machine a single step may have counted no calls.
-    let is_split = |step: &Value| step["zones"]["east"].as_u64() > Some(0) && step["zones"]["west"].as_u64() > Some(0);
-    assert!(report["report"].as_array().unwrap().iter().any(is_split), "{report}");
+    let half = &report["report"][2]["zones"];
+    assert!(half["east"].as_u64() > Some(0) && half["west"].as_u64() > Some(0), "{report}");
     mesh.is_served_by(&["west"]).await;
     assert!(mesh.ledger.call(Call::default()).await.is_ok());
     assert_eq!(mesh.readiness("east", "/ready").await, 503);
@@ -200,10 +255,15 @@ async fn a_zone_is_drained_and_undrained_without_a_failed_call_and_a_bad_drain_i
     assert_eq!(mesh.readiness("east", "/ready").await, 200);
     mesh.assert_no_call_failed();
 
-    mesh.in_west[0].fail(Fault::Status(500));
-    let (is_drained, text) = mesh.zone(&["drain", "east"]).await;
-    assert!(!is_drained && text.contains("east: rolled back"), "{text}");
-    mesh.is_served_by(&["east"]).await;
+    let of_web = async {
+        mesh.in_west[0].fail(Fault::Status(500));
+        let (is_drained, text) = mesh.zone(&["drain", "east"]).await;
+        assert!(!is_drained && text.contains("east: rolled back"), "{text}");
+        mesh.is_served_by(&["east"]).await;
+        mesh.in_west[0].recover();
+        mesh.a_call_counts_for_the_zone_that_served_it().await;
+    };
+    tokio::join!(of_web, mesh.a_change_that_cuts_off_a_pool_is_rolled_back());
     let events = global.get("/events?subject=Zone/east").await.unwrap().to_string();
     for reason in ["DrainProgressed", "ZoneDrained", "ZoneUndrained", "DrainRolledBack"] {
         assert!(events.contains(reason), "{reason}: {events}");

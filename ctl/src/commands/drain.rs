@@ -51,8 +51,8 @@ pub struct Steps {
     /// Move all calls at once, without steps and gates
     #[arg(long)]
     now: bool,
-    /// Continue even if a zone is offline, a zone does not support drains (Kuma or an older Ursa), or no other zone can take a service's
-    /// calls
+    /// Continue even if a zone is offline, a zone does not support drains (Kuma or an older Ursa), no other zone can take a service's
+    /// calls, a proxy stays behind, or a step has no calls
     #[arg(long)]
     force: bool,
     /// Return when the first step has begun; the control plane runs the remaining steps

@@ -12,6 +12,7 @@ use ursa_model::{Resource, ResourceKey, Timestamp, kind::ca_rotation::CaRotation
 use ursa_rollout::{
     Active, Step, Supervisor, ca,
     drain::{self, Drain},
+    relays,
 };
 use ursa_runtime::{CancellationToken, heartbeat};
 use ursa_state::{Catalog, Changeset, Op, RequestId, View, question::Question, survey::Survey};
@@ -120,7 +121,7 @@ async fn rotate(plane: &Plane, (catalog, term): &Lead, stored: &Resource, rotati
     let Some(zones) = plane.respondent() else { return };
     let mesh = stored.mesh().to_owned();
     let survey = Survey::ask(zones.as_ref(), Question::Authorities { mesh }).await;
-    match ca::next(stored.name(), &rotation, &survey) {
+    match ca::next(stored.name(), &rotation, &survey, &relays::of_mesh(&catalog.durable, stored.mesh())) {
         Ok(next) => {
             commit(
                 plane,

@@ -16,6 +16,8 @@ use ursa_state::{
     survey::{Authority, IdentityAuthority, Survey, ZoneAuthorities},
 };
 
+use crate::relays::Relays;
+
 /// Returns the CA rotations that have not ended.
 pub fn active(view: &View) -> impl Iterator<Item = (&Arc<Resource>, CaRotation)> {
     let all = view
@@ -37,8 +39,8 @@ pub fn put(key: &ResourceKey, rotation: &CaRotation, view: &View) -> Op {
 }
 
 /// Returns one message for each zone that blocks the CA rotation, because the zone does not respond or has proxies that are offline or
-/// reject their configuration. Each message names the flag that lets the rotation continue anyway.
-pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Vec<String> {
+/// reject their configuration, or because it is a hidden zone whose relay is left out. Each message names the flag that lets the rotation continue anyway.
+pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>, relays: &Relays) -> Vec<String> {
     let missing = survey.missing.iter().filter(|missing| !rotation.without.contains(&missing.zone));
     let zones = missing.map(|missing| {
         format!(
@@ -51,7 +53,14 @@ pub fn obstacles(rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Vec
         let (name, offline) = (&zone.zone, &zone.offline);
         format!("in zone {name}, {offline} is offline or refuses its configuration; `--ignore-offline-proxies` goes on without it")
     });
-    zones.chain(proxies).collect()
+    // A relay that lacks the new root refuses the next tunnel of a hidden zone that uses its new CA.
+    let keeps_ca = |zone: &String| rotation.without.contains(zone);
+    let is_at_risk = |(zone, relay): &(&String, &String)| keeps_ca(relay) && !keeps_ca(zone) && !rotation.issuing.contains_key(*zone);
+    let hidden = relays.iter().filter(is_at_risk).filter(|_| rotation.step != Step::Retire);
+    let hidden = hidden.map(|(zone, relay)| {
+        format!("with a new CA, hidden zone {zone} could open no tunnel to its relay {relay}, which is left out; `--without {zone}` lets it keep its CA")
+    });
+    zones.chain(proxies).chain(hidden).collect()
 }
 
 fn taking_part<'a>(rotation: &CaRotation, survey: &'a Survey<ZoneAuthorities>) -> impl Iterator<Item = &'a ZoneAuthorities> {
@@ -62,8 +71,8 @@ fn taking_part<'a>(rotation: &CaRotation, survey: &'a Survey<ZoneAuthorities>) -
 ///
 /// # Errors
 /// The rotation must wait. The message says what it waits for.
-pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Result<CaRotation, String> {
-    if let Some(obstacle) = obstacles(rotation, survey).into_iter().next() {
+pub fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthorities>, relays: &Relays) -> Result<CaRotation, String> {
+    if let Some(obstacle) = obstacles(rotation, survey, relays).into_iter().next() {
         return Err(obstacle);
     }
     let mut next = rotation.clone();

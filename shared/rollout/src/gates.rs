@@ -13,7 +13,7 @@ use std::{
 use ursa_model::kind::rollout::Gate;
 use ursa_traffic::{Caller, Counts, Edge};
 
-use crate::{Baseline, Sample, Scope};
+use crate::{Baseline, Sample, Scope, float, sample::LEAST_BASELINE};
 
 /// Evidence threshold of a single statistical test, as the natural logarithm of the likelihood ratio. If calls are independent, fewer than
 /// 1 in 100,000 tests reach the threshold by chance.
@@ -26,10 +26,11 @@ const SUSPICION: (f64, f64) = (0.10, 3.0);
 const LEAST_BAD: f64 = 5.0;
 /// Minimum number of fast calls needed to conclude that earlier slow calls were only a brief stall.
 const LEAST_QUICK: f64 = 20.0;
-/// Minimum number of calls in a baseline.
-const LEAST_BASELINE: u64 = 10;
-/// If there are no statistics from before the rollout, the checks assume that this many calls were made then, and that all succeeded.
-const ASSUMED_CALLS: f64 = 100.0;
+/// If there are no statistics from before the rollout, the checks assume that this many calls were made then, and that all succeeded. A pool
+/// of connections that worked counts as that many calls too.
+const ASSUMED_CALLS: u64 = 100;
+/// Milliseconds that calls may take longer if a drain or a failover has moved them to another zone: a round trip between two continents.
+const FURTHER_AWAY: f64 = 200.0;
 /// A call is slow if it takes much longer than nearly all earlier calls.
 const SLOW_TAIL: Slow = Slow {
     quantile: 0.95,
@@ -45,8 +46,10 @@ const SLOW_TYPICAL: Slow = Slow {
 };
 /// If the share of slow calls rises by this much, the gate fails even if calls through unchanged proxies are slow too.
 const MOSTLY_SLOW: f64 = 0.5;
-/// Reporting delay in seconds. Calls made this close to the end of a sample may still be missing from the statistics.
+/// The assumed reporting delay, in seconds, of a zone that does not say how far its proxies have reported.
 const UNREPORTED: u64 = 4;
+/// The time that proxies have reported may be too long by this many seconds, because zones sum reports in steps.
+const IMPRECISION: u64 = 2;
 
 /// The definition of a slow call. Let `q` be the latency of earlier calls at `quantile`. A call is slow if its latency is at least `q *
 /// factor` and at least `q + milliseconds`.
@@ -145,13 +148,10 @@ struct Tally {
     baseline: f64,
     /// The number of bad calls on edges (pairs of caller and callee) that have no statistics from before the rollout.
     unexplained: f64,
+    /// The number of failed calls that may have failed in a zone without the changes.
+    elsewhere: f64,
     /// Latency in milliseconds from which a call is slow. Set only for a single edge.
     limit: Option<f64>,
-}
-
-#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
-pub(crate) fn float(count: u64) -> f64 {
-    count as f64
 }
 
 /// Kullback-Leibler divergence of two shares.
@@ -193,7 +193,7 @@ impl Tally {
                 (float(counts.calls()), float(bad.min(counts.calls())))
             }
         };
-        let ((calls, bad), (earlier, earlier_bad)) = (count(now), baseline.map_or((ASSUMED_CALLS, 0.0), count));
+        let ((calls, bad), (earlier, earlier_bad)) = (count(now), baseline.map_or((float(ASSUMED_CALLS), 0.0), count));
         (calls > 0.0).then(|| Self {
             calls,
             with_changes: calls * share,
@@ -201,6 +201,7 @@ impl Tally {
             expected: calls * earlier_bad / earlier,
             baseline: earlier,
             unexplained: if baseline.is_none() { bad } else { 0.0 },
+            elsewhere: 0.0,
             limit,
         })
     }
@@ -212,6 +213,7 @@ impl Tally {
         self.expected += other.expected;
         self.baseline += other.baseline;
         self.unexplained += other.unexplained;
+        self.elsewhere += other.elsewhere;
     }
 
     /// The share of bad calls now, and before.
@@ -265,6 +267,10 @@ impl Tally {
 
     fn lacks_baseline(&self) -> bool {
         self.unexplained * 2.0 > self.bad
+    }
+
+    fn is_mostly_elsewhere(&self) -> bool {
+        self.elsewhere * 2.0 > self.bad
     }
 }
 
@@ -337,15 +343,30 @@ impl Comparison<'_> {
     /// Counts the bad calls of each group. Returns two maps: one for calls through changed proxies, and one for the other calls.
     fn tallies(&self, measure: Measure, by_caller: &BTreeMap<&Caller, Counts>) -> (BTreeMap<Group, Tally>, BTreeMap<Group, Tally>) {
         let (mut with, mut without) = (BTreeMap::<Group, Tally>::new(), BTreeMap::<Group, Tally>::new());
+        let pool = Counts {
+            connections: ASSUMED_CALLS,
+            ..Counts::default()
+        };
         for (edge, counts) in &self.now.edges {
             let has_changes = self.scope.of_edge(edge).has_changes();
             let is_comparable = measure != Measure::Inconclusive && self.scope.of_caller(edge).has_changes();
             let of_caller = by_caller.get(&edge.from).filter(|_| is_comparable);
-            let mut baselines = self.before.of(edge).into_iter().chain(of_caller);
+            let has_pool = measure == Measure::Failed && counts.requests == 0 && self.before.had_pool(edge);
+            let mut baselines = has_pool.then_some(&pool).into_iter().chain(self.before.of(edge)).chain(of_caller);
             let baseline = baselines.find(|counts| counts.calls() >= LEAST_BASELINE);
-            let Some(tally) = Tally::of(measure, counts, baseline, self.scope.share(edge)) else {
+            let measure = match (measure, baseline) {
+                (Measure::Slow(slow), Some(before)) if self.scope.has_moved(edge, before, counts) => Measure::Slow(Slow {
+                    milliseconds: slow.milliseconds + FURTHER_AWAY,
+                    ..slow
+                }),
+                _ => measure,
+            };
+            let Some(mut tally) = Tally::of(measure, counts, baseline, self.scope.share(edge)) else {
                 continue;
             };
+            if measure == Measure::Failed && has_changes {
+                tally.elsewhere = self.scope.failed_elsewhere(edge, counts).min(tally.bad);
+            }
             let tallies = if has_changes { &mut with } else { &mut without };
             for group in [Group::To(edge.to.name.clone()), Group::All] {
                 tallies.entry(group).or_default().add(&tally);
@@ -396,14 +417,18 @@ impl Comparison<'_> {
             if let Some(others) = others {
                 text += &format!("; without the changes {:.1} % too", others.shares().0 * 100.0);
             }
+            if tally.is_mostly_elsewhere() {
+                text += "; most may have failed in zones without the changes";
+            }
             if !is_certain {
                 text += "; these are too few calls to be sure";
             }
+            let has_other_cause = others.is_some() || tally.is_mostly_elsewhere();
             findings.push(Finding {
                 gate: measure.gate(),
                 group: group.clone(),
                 text,
-                blames_rollout: is_certain && others.is_none() && !tally.lacks_baseline() && measure != Measure::Inconclusive,
+                blames_rollout: is_certain && !has_other_cause && !tally.lacks_baseline() && measure != Measure::Inconclusive,
                 evidence: tally.evidence(measure),
             });
         }
@@ -432,10 +457,17 @@ impl Comparison<'_> {
                     continue;
                 }
             }
+            // A pool needs no new connections while its open ones work.
+            let is_pool = |now: &Counts| now.requests == 0 && now.calls() < LEAST_BASELINE && now.received_bytes > 0;
+            if counts.requests == 0 && self.now.open.contains(edge) && self.now.edges.get(edge).is_some_and(is_pool) {
+                continue;
+            }
             let seconds = self.now.seconds.get(&edge.from.zone).zip(wave.seconds.get(&edge.from.zone));
             if let (Some(exposure), Some((now, before))) = (touched(edge), seconds) {
                 let [_, expected, baseline] = callers.entry((&edge.from, exposure.has_changes())).or_default();
-                *expected += float(counts.calls()) * float(now.saturating_sub(UNREPORTED)) / float((*before).max(1));
+                let reported = self.now.reported.get(edge);
+                let now = reported.map_or(now.saturating_sub(UNREPORTED), |one| one.seconds.saturating_sub(IMPRECISION));
+                *expected += float(counts.calls()) * float(now) / float((*before).max(1));
                 *baseline += float(counts.calls());
             }
         }

@@ -15,9 +15,11 @@
 mod blind_spots;
 pub mod ca;
 pub mod drain;
+mod effect;
 pub mod gates;
 mod progress;
 mod proxies;
+pub mod relays;
 mod sample;
 mod scope;
 pub mod start;
@@ -30,6 +32,11 @@ pub use sample::{Baseline, Sample};
 pub use scope::Scope;
 pub use steps::{Active, Step};
 pub use supervisor::Supervisor;
+
+#[expect(clippy::cast_precision_loss, reason = "counts are far below 2^52")]
+fn float(count: u64) -> f64 {
+    count as f64
+}
 
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,7 @@ use ursa_traffic::picture::{Figures, Missing};
 
 use crate::{
     Active, Baseline, Sample, Scope,
+    effect::{self, Effect},
     gates::Comparison,
     sample::seconds,
     scope::Exposure,
@@ -45,6 +46,9 @@ pub struct Progress {
     /// Zones of the wave that do not have the changes yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub waiting_for: Vec<String>,
+    /// Names the proxies of the wave that do not run the changes yet, although their zones have them.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub waiting_for_proxies: String,
     /// Call statistics. Present only while the rollout is active.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub calls: Option<Calls>,
@@ -54,7 +58,7 @@ pub struct Progress {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Calls {
-    /// Calls through proxies that have the changes, since the wave began but at most in the last two minutes.
+    /// Calls through proxies that have the changes, since they run them but at most in the last two minutes.
     pub with: Figures,
     /// Calls between the same callers and callees as in `with`, but from before the wave began.
     pub before: Figures,
@@ -92,6 +96,12 @@ impl Progress {
         if progress.phase == Phase::Running {
             if progress.seconds_left.is_none() {
                 progress.waiting_for = rollout.waiting_for(catalog);
+                if let Some(zones) = zones.filter(|_| progress.waiting_for.is_empty()) {
+                    let effect = Box::pin(Effect::ask(None, catalog, zones)).await;
+                    let scope = Scope::of(&rollout, catalog);
+                    let lagging = effect.lagging(0).filter(|(zone, lag)| scope.of_proxy(zone, lag).has_changes());
+                    progress.waiting_for_proxies = effect::names(&Vec::from_iter(lagging));
+                }
             }
             progress.summary = progress.running();
         }
@@ -121,6 +131,7 @@ impl Progress {
         match self.seconds_left {
             Some(left @ ..120) => parts.push(format!("next step in {left} s")),
             Some(left) => parts.push(format!("next step in {} min", left.div_ceil(60))),
+            None if !self.waiting_for_proxies.is_empty() => parts.push(format!("waiting for {}", self.waiting_for_proxies)),
             None if self.waiting_for.is_empty() => {}
             None => parts.push(format!("waiting for {}", some_of(self.waiting_for.iter().map(String::as_str)))),
         }
@@ -130,10 +141,18 @@ impl Progress {
 
 impl Calls {
     async fn of(rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Self {
-        let scope = &Scope::of(rollout, catalog);
+        let mut scope = Scope::of(rollout, catalog);
         let mut baseline = Baseline::default();
         baseline.complete(rollout, catalog, zones, now).await;
-        let sample = Sample::of_wave(rollout, zones, now).await;
+        // A paused rollout does not store since when its proxies run the changes.
+        let since = match rollout.status.phase {
+            Phase::Running => rollout.status.watched_since().unwrap_or(now),
+            _ => rollout.status.wave_started(),
+        };
+        let sample = Sample::since(since, Some(rollout.resource.mesh()), zones, now).await;
+        scope.follow(&baseline.wave);
+        scope.follow(&sample);
+        let scope = &scope;
         let figures = |sample: &Sample, is_wanted: fn(Exposure) -> bool| {
             let seconds = sample.seconds.values().copied().max().unwrap_or(0);
             Figures::of(&sample.sum(|edge| is_wanted(scope.of_edge(edge))), 0, seconds)
@@ -143,7 +162,7 @@ impl Calls {
             before: &baseline,
             now: &sample,
         };
-        let findings = comparison.findings(&gates(rollout, &sample, now));
+        let findings = comparison.findings(&gates(rollout, &sample, seconds(since, now)));
         // Normal failure rates differ between pairs of caller and callee. So take the baseline only from the pairs that have calls now.
         let earlier = sample
             .edges

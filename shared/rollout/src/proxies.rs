@@ -1,15 +1,21 @@
 //! Reads what the zones report about the proxies that a rollout affects. Also implements the gate `config`, which checks whether a proxy
-//! has newly rejected its configuration.
+//! rejects its configuration because of the rollout.
 
 use std::sync::Arc;
 
 use ursa_model::{
     Resource,
+    kind::dataplane_insight::LagCause,
     kind::rollout::{Phase, Refusals, RolloutStatus},
 };
 use ursa_state::{Catalog, observed::subscriptions};
 
-use crate::{Scope, Step, scope::insight, waves::some_of};
+use crate::{
+    Scope, Step,
+    effect::{self, Effect, Lag},
+    scope::{Exposure, insight},
+    waves::some_of,
+};
 
 /// Maximum number of proxies in [`RolloutStatus::refusing`].
 pub(crate) const MAX_REFUSING: usize = 200;
@@ -28,11 +34,6 @@ pub(crate) struct Refusing {
     pub(crate) proxy: Arc<Resource>,
     pub(crate) refusals: Refusals,
     has_changes: bool,
-}
-
-fn names(proxies: &[&Refusing]) -> String {
-    let name = |one: &&Refusing| format!("{} in {}", one.proxy.display_name(), one.proxy.zone().unwrap_or_default());
-    some_of(proxies.iter().map(name).collect::<Vec<_>>().iter().map(String::as_str))
 }
 
 impl Proxies {
@@ -63,20 +64,33 @@ impl Proxies {
         own.fold(0, |sum, one| sum.saturating_add(one.refusals.count))
     }
 
-    /// Returns the rollout's next step if changed proxies have rejected their configuration since the wave began. If unchanged proxies
-    /// reject theirs too, another change may be the cause, so the rollout is paused and not rolled back.
-    pub(crate) fn step_for_refusals(&self, status: &RolloutStatus) -> Option<Step> {
+    /// The proxies that have rejected a configuration since the wave began, for any reason.
+    pub(crate) fn newly_refusing(&self, status: &RolloutStatus) -> impl Iterator<Item = &Refusing> {
         // If the stored list of rejecting proxies is incomplete, compare only the totals. The list is incomplete if it is full, or if an
         // earlier release of Ursa began the wave.
         let is_incomplete = status.refusing.len() >= MAX_REFUSING || (status.refusing.is_empty() && status.rejections > 0);
-        if is_incomplete && self.rejections() <= status.rejections {
-            return None;
-        }
-        let is_new = |one: &&Refusing| {
+        let may_have_new = !is_incomplete || self.rejections() > status.rejections;
+        self.refusing.iter().filter(move |one| {
             let before = status.refusing.get(one.proxy.name());
-            before.is_none_or(|before| before.connected != one.refusals.connected || before.count < one.refusals.count)
-        };
-        let (with, without): (Vec<_>, Vec<_>) = self.refusing.iter().filter(is_new).partition(|one| one.has_changes);
+            may_have_new && before.is_none_or(|before| before.connected != one.refusals.connected || before.count < one.refusals.count)
+        })
+    }
+
+    /// Returns the rollout's next step if changed proxies reject the wave. A zone says whether a refusal began with the wave. In a zone
+    /// that cannot, every new refusal counts. If unchanged proxies reject their configuration too, another change may be the cause, so the
+    /// rollout is paused and not rolled back.
+    pub(crate) fn step_for_refusals(&self, status: &RolloutStatus, scope: &Scope, effect: &Effect) -> Option<Step> {
+        let is_caused = |(_, lag): &Lag<'_>| lag.cause == LagCause::Refused && lag.began_with_change;
+        let known = effect.lagging(0).filter(is_caused).filter_map(|(zone, lag)| {
+            let exposure = Some(scope.of_proxy(zone, lag)).filter(|exposure| *exposure > Exposure::Never)?;
+            Some((effect::names(&[(zone, lag)]), exposure.has_changes()))
+        });
+        let assumed = self.newly_refusing(status).filter_map(|one| {
+            let zone = Some(one.proxy.zone().unwrap_or_default()).filter(|zone| !effect.can_answer(zone))?;
+            Some((format!("{} in {zone}", one.proxy.display_name()), one.has_changes))
+        });
+        let (with, without): (Vec<_>, Vec<_>) = known.chain(assumed).partition(|(_, has_changes)| *has_changes);
+        let names = |proxies: &[(String, bool)]| some_of(proxies.iter().map(|(name, _)| name.as_str()));
         let refused = format!("Envoy refused the configuration of {}", names(&with));
         let see = "see `ursactl events --reason ConfigRefused`";
         match (with.is_empty(), without.is_empty()) {

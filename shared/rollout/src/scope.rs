@@ -3,6 +3,8 @@
 //! The input is the old and new form of each changed resource, and the mesh's Dataplanes and services. A policy's `to` affects the outbound calls of
 //! its proxies, and its `rules` affect their inbound calls. If a target names no service, all calls of the proxy count. The running time is linear in
 //! the number of Dataplanes and services.
+//!
+//! A call counts for the zone that served it. After a drain or a failover, that is not the zone in the name that the caller used.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -21,14 +23,17 @@ use ursa_model::{
         mesh_service::{MeshService, is_behind},
         rollout::percent_in,
     },
-    labels,
+    labels, service_labels,
     share::Share,
 };
 use ursa_policy::{name_of_outbound, select::has_labels};
-use ursa_state::Catalog;
-use ursa_traffic::{Callee, Caller, Edge};
+use ursa_state::{Catalog, in_effect::Lagging};
+use ursa_traffic::{Callee, Caller, Counts, Edge};
 
-use crate::Active;
+use crate::{Active, Sample, float};
+
+/// Calls have moved to other zones if the share of those zones has risen by this much.
+const MOVED: f64 = 0.05;
 
 /// Whether a proxy has the rollout's changes, and since which wave. Also used for a pair of caller and callee, where it describes the
 /// proxies that the calls go through.
@@ -60,13 +65,18 @@ pub struct Scope {
     called: Option<BTreeSet<String>>,
     /// The services whose inbound configuration the rollout changes. The `Callee` keys name no port.
     services: BTreeMap<Callee, Group>,
+    /// The changed services of several zones, under each name that callers use, with their proxies by zone.
+    members: BTreeMap<Callee, Arc<BTreeMap<String, Group>>>,
+    /// For edges to a service of several zones: the share of the attempts that each zone has served.
+    served: BTreeMap<Edge, Vec<(String, f64)>>,
     /// The zone ingresses and egresses that the rollout changes. The key is the zone's name and the label that marks an ingress or an
     /// egress listener.
     zone_proxies: BTreeMap<(String, &'static str), Group>,
     /// The proxies that the changes apply to, now or later.
     pub(crate) proxies: Vec<(Arc<Resource>, Exposure)>,
-    /// The distinct `Exposure` values (in which wave a proxy gets the changes) of all proxies whose configuration the rollout changes.
-    changed: BTreeSet<Exposure>,
+    /// The proxies whose configuration the rollout changes, by zone and by their name in that zone.
+    changed: BTreeMap<String, BTreeMap<String, Exposure>>,
+    mesh: String,
 }
 
 /// The proxies of one workload or service.
@@ -85,8 +95,34 @@ impl Group {
         self.all += 1;
     }
 
+    fn merge(&mut self, other: Self) {
+        self.exposure = self.exposure.max(other.exposure);
+        self.with_changes += other.with_changes;
+        self.all += other.all;
+    }
+
     fn share(self) -> f64 {
         f64::from(self.with_changes) / f64::from(self.all.max(1))
+    }
+}
+
+/// The calls of an edge that go to one zone.
+struct Leg<'a> {
+    zone: &'a str,
+    /// Their share of the edge's calls.
+    weight: f64,
+    /// The caller's proxies, the service's proxies, and the ingress or egress between them, as far as the rollout changes them.
+    groups: [Group; 3],
+}
+
+impl Leg<'_> {
+    fn exposure(&self) -> Exposure {
+        self.groups.iter().map(|group| group.exposure).max().unwrap_or_default()
+    }
+
+    /// The fraction of the edge's calls that go this way and through a changed proxy.
+    fn share(&self) -> f64 {
+        self.weight * self.groups.iter().map(|group| group.share()).fold(0.0, f64::max)
     }
 }
 
@@ -204,6 +240,7 @@ impl Scope {
             .for_each(|new| targets.add(&new));
         let mut scope = Self {
             called: (!targets.calls_all).then_some(targets.called),
+            mesh: mesh.to_owned(),
             ..Self::default()
         };
         let mut serving = Vec::new();
@@ -225,14 +262,17 @@ impl Scope {
                 workload: dataplane.workload().to_owned(),
             };
             let [outbound, inbound] = [calls, serves].map(|is_touched| if is_touched { exposure } else { Exposure::Never });
+            let name = match caller.namespace.as_str() {
+                "" => dataplane.display_name().to_owned(),
+                namespace => format!("{}.{namespace}", dataplane.display_name()),
+            };
             scope.callers.entry(caller).or_default().add(outbound);
             let listeners = [labels::LISTENER_ZONE_INGRESS, labels::LISTENER_ZONE_EGRESS];
             for listener in listeners.into_iter().filter(|label| dataplane.label(label).is_some()) {
                 scope.zone_proxies.entry((zone.to_owned(), listener)).or_default().add(inbound);
             }
-            let is_new = !scope.changed.contains(&exposure);
-            if is_new && (serves || (calls && can_call(&dataplane, scope.called.as_ref(), has_routes, catalog))) {
-                scope.changed.insert(exposure);
+            if serves || (calls && can_call(&dataplane, scope.called.as_ref(), has_routes, catalog)) {
+                scope.changed.entry(zone.to_owned()).or_default().insert(name, exposure);
             }
             if calls || serves {
                 scope.proxies.push((dataplane.clone(), exposure));
@@ -246,7 +286,32 @@ impl Scope {
     /// Whether the current wave can be skipped, because it changes no proxy while another wave does. If the whole rollout changes no proxy,
     /// returns `false`, so that untested changes do not skip all waves.
     pub(crate) fn is_empty_wave(&self) -> bool {
-        !self.changed.is_empty() && !self.changed.contains(&Exposure::Now)
+        let mut all = self.changed.values().flat_map(BTreeMap::values);
+        !self.changed.is_empty() && all.all(|exposure| *exposure != Exposure::Now)
+    }
+
+    /// Whether the rollout changes the configuration of a proxy, and in which wave.
+    pub(crate) fn of_proxy(&self, zone: &str, proxy: &Lagging) -> Exposure {
+        let proxies = self.changed.get(zone).filter(|_| proxy.mesh == self.mesh);
+        proxies.and_then(|all| all.get(&proxy.name).copied()).unwrap_or_default()
+    }
+
+    /// Whether a proxy of the zone has the changes.
+    pub(crate) fn has_reached(&self, zone: &str) -> bool {
+        let mut proxies = self.changed.get(zone).into_iter().flat_map(BTreeMap::values);
+        proxies.any(|exposure| exposure.has_changes())
+    }
+
+    /// Notes which zones served the calls of a sample. An edge without attempts in the sample keeps what an earlier sample said.
+    pub(crate) fn follow(&mut self, sample: &Sample) {
+        for (edge, counts) in &sample.edges {
+            let zones = || counts.zones.iter().filter(|(_, tries)| tries.calls > 0);
+            let all: f64 = zones().map(|(_, tries)| float(tries.calls)).sum();
+            if all > 0.0 {
+                let shares = zones().map(|(zone, tries)| (zone.clone(), float(tries.calls) / all));
+                self.served.insert(edge.clone(), shares.collect());
+            }
+        }
     }
 
     /// Adds the services that select these proxies.
@@ -260,21 +325,25 @@ impl Scope {
                 by_label.entry((label, value)).or_default().push(proxy);
             }
         }
-        let mut touched = Vec::new();
-        for service in catalog.list_in(Kind::MeshService, mesh) {
+        let (mut touched, services) = (Vec::new(), catalog.list_in(Kind::MeshService, mesh));
+        let mut joined: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for service in &services {
+            if let Some(group) = service_labels::Group::of_service(service) {
+                joined.entry(group).or_default().push(service);
+            }
             let Ok(MeshService { selector, .. }) = service.spec() else {
                 continue;
             };
             let near = selector
-                .first_label(&service)
+                .first_label(service)
                 .and_then(|label| by_label.get(&label))
                 .into_iter()
                 .flatten();
-            let behind = near.filter(|(dataplane, _)| is_behind(&service, &selector, dataplane));
+            let behind = near.filter(|(dataplane, _)| is_behind(service, &selector, dataplane));
             let mut group = Group::default();
             behind.for_each(|(_, exposure)| group.add(*exposure));
             if group.exposure > Exposure::Never {
-                self.services.insert(callee(&service), group);
+                self.services.insert(callee(service), group);
                 touched.push((service, group));
             }
         }
@@ -285,8 +354,23 @@ impl Scope {
             let members = touched
                 .iter()
                 .filter(|(member, _)| member.matches_labels(&selector.mesh_service.match_labels));
-            let most_exposed = members.map(|(_, group)| *group).max_by_key(|group| group.exposure);
-            self.services.extend(most_exposed.map(|group| (callee(&service), group)));
+            let mut by_zone: BTreeMap<String, Group> = BTreeMap::new();
+            for (member, group) in members {
+                by_zone
+                    .entry(member.zone().unwrap_or_default().to_owned())
+                    .or_default()
+                    .merge(*group);
+            }
+            let Some(most_exposed) = by_zone.values().max_by_key(|group| group.exposure) else {
+                continue;
+            };
+            self.services.insert(callee(&service), *most_exposed);
+            // A multi-zone service that was generated from a label is also called under the name of each member.
+            let members = service_labels::Group::of_generated(&service).and_then(|group| joined.get(&group));
+            let names = members.into_iter().flatten().map(|member| callee(member));
+            let by_zone = Arc::new(by_zone);
+            self.members
+                .extend(names.chain([callee(&service)]).map(|name| (name, by_zone.clone())));
         }
     }
 
@@ -295,17 +379,22 @@ impl Scope {
         self.callers.get(&edge.from).filter(|_| is_called)
     }
 
-    /// The groups of proxies that the calls of an edge go through.
-    fn groups(&self, edge: &Edge) -> impl Iterator<Item = &Group> {
+    /// Splits the calls of an edge by the zone that served them. If no attempts were reported, that is the zone in the called name.
+    fn legs<'a>(&'a self, edge: &'a Edge) -> impl Iterator<Item = Leg<'a>> {
         let Edge { from, to, .. } = edge;
-        let between = match to.kind == Kind::MeshExternalService.name() {
-            true => Some((from.zone.clone(), labels::LISTENER_ZONE_EGRESS)),
-            false => (from.zone != to.zone).then(|| (to.zone.clone(), labels::LISTENER_ZONE_INGRESS)),
-        };
-        let between = between.and_then(|proxy| self.zone_proxies.get(&proxy));
-        [self.caller_of(edge), self.services.get(&to.without_port()), between]
-            .into_iter()
-            .flatten()
+        let (name, served) = (to.without_port(), self.served.get(edge));
+        let (named, members) = (self.services.get(&name), served.and(self.members.get(&name)));
+        let zones = served.into_iter().flatten().map(|(zone, weight)| (zone, *weight));
+        zones.chain(served.is_none().then_some((&to.zone, 1.0))).map(move |(zone, weight)| {
+            let between = match to.kind == Kind::MeshExternalService.name() {
+                true => Some((from.zone.clone(), labels::LISTENER_ZONE_EGRESS)),
+                false => (from.zone != *zone).then(|| (zone.clone(), labels::LISTENER_ZONE_INGRESS)),
+            };
+            let between = between.and_then(|proxy| self.zone_proxies.get(&proxy));
+            let service = members.map_or(named, |members| members.get(zone));
+            let groups = [self.caller_of(edge), service, between].map(|group| group.copied().unwrap_or_default());
+            Leg { zone, weight, groups }
+        })
     }
 
     /// Whether the calling workload of `edge` has the rollout's changes, and since which wave. The other proxies that the calls go through
@@ -317,7 +406,7 @@ impl Scope {
     /// Whether any proxy that the calls of `edge` go through has the rollout's changes, and since which wave. Returns the highest
     /// `Exposure` among those proxies.
     pub(crate) fn of_edge(&self, edge: &Edge) -> Exposure {
-        self.groups(edge).map(|group| group.exposure).max().unwrap_or_default()
+        self.legs(edge).map(|leg| leg.exposure()).max().unwrap_or_default()
     }
 
     /// Whether the calls of an edge pass a proxy that has the changes.
@@ -328,7 +417,34 @@ impl Scope {
     /// The estimated fraction of the calls of `edge` that go through a changed proxy. The estimate assumes that all proxies of a workload
     /// have the same load.
     pub(crate) fn share(&self, edge: &Edge) -> f64 {
-        self.groups(edge).map(|group| group.share()).fold(0.0, f64::max)
+        self.legs(edge).map(|leg| leg.share()).sum()
+    }
+
+    /// Like [`Self::share`], but only for the proxies that got the changes in this wave.
+    pub(crate) fn share_of_wave(&self, edge: &Edge) -> f64 {
+        self.legs(edge)
+            .filter(|leg| leg.exposure() == Exposure::Now)
+            .map(|leg| leg.share())
+            .sum()
+    }
+
+    /// The number of attempts of `edge` that failed on their way to a zone, although no proxy on that way has the changes.
+    pub(crate) fn failed_elsewhere(&self, edge: &Edge, counts: &Counts) -> f64 {
+        let unchanged = self.legs(edge).filter(|leg| !leg.exposure().has_changes());
+        unchanged
+            .filter_map(|leg| counts.zones.get(leg.zone))
+            .map(|tries| float(tries.failed))
+            .sum()
+    }
+
+    /// Whether more calls of `edge` leave the caller's zone `now` than `before`, although the caller does not have the changes.
+    pub(crate) fn has_moved(&self, edge: &Edge, before: &Counts, now: &Counts) -> bool {
+        let far = |counts: &Counts| {
+            let all: f64 = counts.zones.values().map(|tries| float(tries.calls)).sum();
+            let near = counts.zones.get(&edge.from.zone).map_or(0, |tries| tries.calls);
+            (all - float(near)) / all.max(1.0)
+        };
+        self.members.contains_key(&edge.to.without_port()) && !self.of_caller(edge).has_changes() && far(now) >= far(before) + MOVED
     }
 }
 

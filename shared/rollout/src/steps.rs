@@ -31,7 +31,7 @@ pub struct Active {
 /// The next step of a rollout. The string in a variant is the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The zones of the current wave have received the changes, so the bake time (the monitoring period) begins.
+    /// The proxies of the current wave run the changes, so the bake time (the monitoring period) begins.
     Watch,
     Pause(String),
     /// The bake time of the wave begins again.

@@ -1,7 +1,8 @@
 //! Decides the next step of one rollout. Only the leader has a supervisor.
 //!
 //! It reads the stored rollout, the catalog, the zones' traffic and the time, and returns a [`Step`] if one is due. Invariants: a wave
-//! passes only after one supervisor has watched it for the whole bake time, with enough calls. A rollout pauses if traffic statistics are
+//! passes only after its proxies have run it for the whole bake time, one supervisor has watched that time, and the callers have reported
+//! it, with enough calls. A rollout pauses if traffic statistics are
 //! missing, or if they cannot show the effect of the changes. A wave that changes no proxy is skipped.
 
 use std::collections::BTreeSet;
@@ -15,15 +16,19 @@ use ursa_traffic::ledger::RECENT;
 
 use crate::{
     Active, Baseline, Sample, Scope, Step, blind_spots,
-    gates::{Comparison, Finding, float},
+    effect::{self, Effect, Lag, STAYS_BEHIND},
+    float,
+    gates::{Comparison, Finding},
     proxies::Proxies,
-    sample::seconds,
-    scope::Exposure,
+    sample::{REPORTS_WITHIN, seconds},
     waves::some_of,
 };
 
 /// How long a rollout waits for the zones of a wave to receive the changes, in seconds.
 const DELIVERY: u64 = 60;
+/// If the proxies of a wave do not all run the changes after this many seconds, the gates begin to watch the calls anyway. Otherwise one
+/// stuck proxy would leave the others unguarded.
+const GUARDED_AFTER: u64 = 10;
 /// Seconds to wait before a wave without proxies is skipped. The proxies of a zone that has just connected may still be unknown.
 const PROXIES_KNOWN: u64 = 2;
 /// Retry interval in seconds for fetching the baseline (the traffic statistics from before the wave) from zones that have not sent it.
@@ -33,8 +38,8 @@ const BASELINE_AGAIN: u64 = 30;
 const LONGEST_PAUSE: u64 = 5;
 /// When a proxy freezes briefly, all the resulting slow calls are assumed to be reported within this many seconds of the first one.
 const STALL: u64 = 2;
-/// Maximum seconds by which a short bake time is extended, to see whether slow calls become quick again.
-const AFTER_STALL: u64 = 8;
+/// Seconds of later calls that decide a finding: whether they confirm it, or slow calls become quick again. The bake time is extended for them.
+const DECIDED_AFTER: u64 = 8;
 /// Seconds after the start of a wave before the volume gate (the check for a drop in the number of calls) applies. A sidecar with many
 /// services may report only every 30 s.
 const VOLUME_AFTER: u64 = 45;
@@ -50,9 +55,8 @@ fn pause(rollout: &Active) -> u64 {
     (rollout.spec.bake.0.as_secs() / 60).min(LONGEST_PAUSE)
 }
 
-/// Returns the health checks (gates) that apply to the rollout's calls at time `now`.
-pub(crate) fn gates(rollout: &Active, sample: &Sample, now: Timestamp) -> BTreeSet<Gate> {
-    let age = seconds(rollout.status.wave_started(), now);
+/// Returns the health checks (gates) that apply to the calls of the last `age` seconds.
+pub(crate) fn gates(rollout: &Active, sample: &Sample, age: u64) -> BTreeSet<Gate> {
     let least = VOLUME_AFTER.min(rollout.spec.bake.0.as_secs());
     // Check for a drop in call volume only if every zone has reported a long enough period. A zone control plane that has just started sees
     // few calls, because its proxies are still connecting.
@@ -68,7 +72,15 @@ pub(crate) fn gates(rollout: &Active, sample: &Sample, now: Timestamp) -> BTreeS
 pub struct Supervisor {
     /// The watched wave: the revision that created the rollout, and the wave's number.
     wave: (u64, usize),
+    /// The version of the stored rollout at the last look.
+    version: u64,
+    /// The revision that began the wave. A new leader knows it only for the first wave.
+    revision: Option<u64>,
     first_look: Timestamp,
+    /// When the zones of the wave were first seen to have stored the changes.
+    stored_since: Option<Timestamp>,
+    /// When the proxies of the wave were first seen to run the changes. Earlier calls do not count.
+    in_effect_since: Option<Timestamp>,
     last_look: Timestamp,
     baseline: Baseline,
     baseline_asked: Option<Timestamp>,
@@ -82,60 +94,132 @@ pub struct Supervisor {
     stall_end: Option<Timestamp>,
 }
 
+/// The inputs of one check.
+struct Check<'a> {
+    rollout: &'a Active,
+    catalog: &'a Catalog,
+    zones: &'a dyn Respondent,
+    now: Timestamp,
+    proxies: Proxies,
+    /// Empty unless this check needs it.
+    effect: Effect,
+}
+
+impl Check<'_> {
+    fn applies(&self, gate: Gate) -> bool {
+        !self.rollout.spec.ignore.contains(&gate)
+    }
+
+    /// The changed proxies that hold up the wave, if their zones have had it for `waited` seconds.
+    fn lagging(&self, scope: &Scope, waited: u64) -> Vec<Lag<'_>> {
+        let lagging = self.effect.lagging(effect::least_lag(waited));
+        let counts = self.applies(Gate::Config) || waited < GUARDED_AFTER;
+        lagging
+            .filter(|(zone, lag)| counts && scope.of_proxy(zone, lag).has_changes())
+            .collect()
+    }
+
+    /// Returns the pause that is due if one of these proxies stays behind.
+    fn pause_for(&self, mut lagging: Vec<Lag<'_>>) -> Option<Step> {
+        lagging.retain(|(_, lag)| lag.seconds >= STAYS_BEHIND && self.applies(Gate::Config));
+        effect::describe(&lagging, "the changes").map(Step::Pause)
+    }
+}
+
 impl Supervisor {
     /// Checks a rollout, and returns the step that is due. Call it about once a second.
     pub async fn next_step(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp) -> Option<Step> {
         let wave = (rollout.resource.create_revision, rollout.status.wave);
         if self.wave != wave {
             let baseline = Some(std::mem::take(&mut self.baseline)).filter(|_| self.wave.0 == wave.0);
+            let has_just_begun = baseline.is_some() && rollout.resource.version == self.version + 1;
+            let revision = match rollout.status.wave {
+                ..=1 => Some(rollout.resource.create_revision),
+                _ => has_just_begun.then_some(rollout.resource.mod_revision),
+            };
             *self = Self {
                 wave,
                 baseline: baseline.map(Baseline::next_wave).unwrap_or_default(),
+                revision,
                 first_look: now,
                 ..Self::default()
             };
         }
+        self.version = rollout.resource.version;
         if let Some(why) = rollout.overtaken(&catalog.durable) {
             return Some(Step::RollBack(why));
         }
         let is_running = rollout.status.phase == Phase::Running;
         let watched_since = rollout.status.watched_since().filter(|since| Some(*since) == self.watched_since);
-        if is_running
-            && watched_since.is_none()
-            && let Some(step) = self.deliver(rollout, catalog, now)
-        {
-            return Some(step);
-        }
-        let is_baked = is_running && watched_since.is_some_and(|since| seconds(since, now) >= rollout.spec.bake.0.as_secs());
-        if !is_baked && seconds(self.last_look, now) < pause(rollout) {
+        let is_delivering = is_running && watched_since.is_none();
+        // Seconds since the end of the bake time.
+        let overdue = watched_since.and_then(|since| seconds(since, now).checked_sub(rollout.spec.bake.0.as_secs()));
+        let overdue = overdue.filter(|_| is_running);
+        if !is_delivering && overdue.is_none() && seconds(self.last_look, now) < pause(rollout) {
             return None;
         }
         self.last_look = now;
-        self.judge(rollout, catalog, zones, now, is_baked).await
-    }
-
-    /// Begins the bake time once the zones of the wave have the changes. A new leader restarts the bake time.
-    fn deliver(&mut self, rollout: &Active, catalog: &Catalog, now: Timestamp) -> Option<Step> {
-        let waiting = rollout.waiting_for(catalog);
-        if waiting.is_empty() {
-            self.watched_since = Some(now);
-            return Some(Step::Watch);
-        }
-        (seconds(rollout.resource.modified.max(self.first_look), now) >= DELIVERY).then(|| {
-            let zones = some_of(waiting.iter().map(String::as_str));
-            Step::Pause(format!(
-                "the changes have not reached {zones} within {DELIVERY} s; see `ursactl zones`"
-            ))
-        })
-    }
-
-    async fn judge(&mut self, rollout: &Active, catalog: &Catalog, zones: &dyn Respondent, now: Timestamp, is_baked: bool) -> Option<Step> {
-        let scope = Scope::of(rollout, catalog);
+        let mut scope = Scope::of(rollout, catalog);
         let proxies = Proxies::of(&scope, catalog);
-        let applies = |gate| !rollout.spec.ignore.contains(&gate);
-        if let Some(step) = proxies.step_for_refusals(&rollout.status).filter(|_| applies(Gate::Config)) {
+        let waiting = if is_delivering { rollout.waiting_for(catalog) } else { Vec::new() };
+        let has_refusals = proxies.newly_refusing(&rollout.status).next().is_some();
+        let mut effect = match (is_delivering && waiting.is_empty()) || overdue.is_some() || has_refusals {
+            true => Box::pin(Effect::ask(self.revision, catalog, zones)).await,
+            false => Effect::default(),
+        };
+        // Once the proxies have run the wave, a refusal has another cause.
+        if self.revision.is_none() || self.in_effect_since.is_some() {
+            effect.doubt_causes();
+        }
+        let check = Check {
+            rollout,
+            catalog,
+            zones,
+            now,
+            proxies,
+            effect,
+        };
+        let refused = check.proxies.step_for_refusals(&rollout.status, &scope, &check.effect);
+        if let Some(step) = refused.filter(|_| check.applies(Gate::Config)) {
             return Some(step);
         }
+        if is_delivering && let Some(step) = self.deliver(&check, &scope, &waiting) {
+            return Some(step);
+        }
+        self.judge(&check, &mut scope, overdue).await
+    }
+
+    /// Begins the bake time once the proxies of the wave run the changes. `waiting` names the zones that have not stored them yet. A new
+    /// leader restarts the bake time.
+    fn deliver(&mut self, check: &Check<'_>, scope: &Scope, waiting: &[String]) -> Option<Step> {
+        let Check { rollout, now, .. } = *check;
+        let is_late = seconds(rollout.resource.modified.max(self.first_look), now) >= DELIVERY;
+        if !waiting.is_empty() {
+            let zones = some_of(waiting.iter().map(String::as_str));
+            let why = format!("the changes have not reached {zones} within {DELIVERY} s; see `ursactl zones`");
+            return is_late.then_some(Step::Pause(why));
+        }
+        let lagging = check.lagging(scope, seconds(*self.stored_since.get_or_insert(now), now));
+        if !lagging.is_empty() {
+            return check.pause_for(lagging);
+        }
+        if let Some(why) = check.effect.gap(|zone| scope.has_reached(zone) && check.applies(Gate::Config)) {
+            return is_late.then_some(Step::Pause(why));
+        }
+        self.in_effect_since.get_or_insert(now);
+        self.watched_since = Some(now);
+        Some(Step::Watch)
+    }
+
+    /// Checks the calls. `overdue` is set once the bake time is over.
+    async fn judge(&mut self, check: &Check<'_>, scope: &mut Scope, overdue: Option<u64>) -> Option<Step> {
+        let Check {
+            rollout,
+            catalog,
+            zones,
+            now,
+            ..
+        } = *check;
         if self
             .baseline_asked
             .is_none_or(|asked| !self.baseline.wave.missing.is_empty() && seconds(asked, now) >= BASELINE_AGAIN)
@@ -143,46 +227,57 @@ impl Supervisor {
             self.baseline_asked = Some(now);
             self.baseline.complete(rollout, catalog, zones, now).await;
         }
-        let mut sample = Sample::of_wave(rollout, zones, now).await;
-        let mut findings = self.findings(&scope, &sample, &gates(rollout, &sample, now));
-        let is_undecided = pause(rollout) == 0 && Box::pin(self.excuse_stall(rollout, &scope, &mut findings, zones, now)).await;
-        if let Some(finding) = self.confirm(rollout, &scope, &findings, zones, now).await {
+        let since = self.in_effect_since.unwrap_or(Timestamp(self.first_look.0 + GUARDED_AFTER * 1000));
+        let (mut sample, age) = (
+            Sample::since(since, Some(rollout.resource.mesh()), zones, now).await,
+            seconds(since, now),
+        );
+        scope.follow(&self.baseline.wave);
+        scope.follow(&sample);
+        let mut findings = self.findings(scope, &sample, &gates(rollout, &sample, age));
+        if pause(rollout) == 0 {
+            Box::pin(self.excuse_stall(rollout, scope, &mut findings, zones, now)).await;
+        }
+        if let Some(finding) = self.confirm(rollout, scope, &findings, zones, now).await {
             return Some(Step::RollBack(finding.text.clone()));
         }
         let watched_since = rollout.status.watched_since().filter(|_| rollout.status.phase == Phase::Running);
         if scope.is_empty_wave() && findings.is_empty() && watched_since.is_some_and(|since| seconds(since, now) >= PROXIES_KNOWN) {
             return Some(Step::Advance(format!("wave {} changes no proxy", rollout.status.wave)));
         }
-        if !is_baked || is_undecided {
+        let (overdue, bake) = (overdue?, rollout.spec.bake.0.as_secs());
+        // Later calls must confirm a finding, or show that it was a stall. Wait until enough of them are reported.
+        let is_slow = findings.iter().any(|finding| finding.gate == Gate::Slow);
+        let undecided_from = self.stall_end.filter(|_| is_slow).or(self.confirm_from);
+        let late = sample.late(|edge| scope.has_changes(edge));
+        if overdue < REPORTS_WITHIN && undecided_from.is_some_and(|from| seconds(from, now) < DECIDED_AFTER + late) {
             return None;
         }
+        let lagging = check.lagging(scope, u64::MAX);
+        if !lagging.is_empty() {
+            return check.pause_for(lagging);
+        }
+        // Half of the bake time is enough if it shows enough calls, and nothing is in doubt.
+        let is_clear = findings.is_empty() && lacks_numbers(rollout, scope, &sample).is_none();
+        let least = if is_clear || overdue >= REPORTS_WITHIN {
+            bake.div_ceil(2)
+        } else {
+            bake
+        };
+        if let Some(why) = sample.unreported(overdue, least, |edge| scope.has_changes(edge)) {
+            return (overdue >= REPORTS_WITHIN).then_some(Step::Pause(why));
+        }
         // Older traffic statistics have a resolution of one minute. Shorten the window by one minute to exclude calls from before the wave.
-        let whole = rollout.spec.bake.0.as_secs().saturating_sub(60).min(LONGEST_SAMPLE);
+        let whole = bake.saturating_sub(60).min(LONGEST_SAMPLE);
         if whole > RECENT && findings.is_empty() {
             sample = Sample::last(whole, rollout, zones).await;
-            findings = self.findings(&scope, &sample, &gates(rollout, &sample, now));
+            scope.follow(&sample);
+            findings = self.findings(scope, &sample, &gates(rollout, &sample, age));
         }
-        if let Some(why) = findings
-            .first()
-            .map(|finding| finding.text.clone())
-            .or_else(|| lacks_numbers(rollout, &scope, &sample))
-            .or_else(|| blind_spots::find(rollout, &scope, &sample, catalog).filter(|_| rollout.spec.min_calls > 0))
-        {
-            return Some(Step::Pause(why));
-        }
-        let (before, connected) = (rollout.status.proxies, proxies.connected);
-        if applies(Gate::Proxies) && connected * 2 < before {
-            return Some(Step::Pause(format!(
-                "only {connected} of {before} proxies with the changes are still connected"
-            )));
-        }
-        let calls = sample.sum(|edge| scope.of_edge(edge).has_changes());
-        let wave = rollout.status.wave;
-        Some(Step::Advance(format!(
-            "wave {wave} passed with {} calls, of which {} failed",
-            calls.calls(),
-            calls.failed()
-        )))
+        Some(match findings.first() {
+            Some(finding) => Step::Pause(finding.text.clone()),
+            None => last_step(check, scope, &sample),
+        })
     }
 
     fn findings(&self, scope: &Scope, now: &Sample, gates: &BTreeSet<Gate>) -> Vec<Finding> {
@@ -193,20 +288,12 @@ impl Supervisor {
     /// Removes findings of slow calls if a brief stall caused them. A busy machine may stop a proxy for a second, which is a large part of
     /// a short bake time.
     ///
-    /// If later calls are fast, the finding is removed. The finding is attributed to the rollout only if later calls are slow too. Returns
-    /// `true` if more calls are needed to decide.
-    async fn excuse_stall(
-        &mut self,
-        rollout: &Active,
-        scope: &Scope,
-        findings: &mut Vec<Finding>,
-        zones: &dyn Respondent,
-        now: Timestamp,
-    ) -> bool {
+    /// If later calls are fast, the finding is removed. The finding is attributed to the rollout only if later calls are slow too.
+    async fn excuse_stall(&mut self, rollout: &Active, scope: &Scope, findings: &mut Vec<Finding>, zones: &dyn Respondent, now: Timestamp) {
         let is_slow = |finding: &Finding| finding.gate == Gate::Slow;
         if !findings.iter().any(is_slow) {
             self.stall_end = None;
-            return false;
+            return;
         }
         let since = seconds(*self.stall_end.get_or_insert(Timestamp(now.0 + STALL * 1000)), now);
         let later = match since {
@@ -220,7 +307,6 @@ impl Supervisor {
         for finding in findings.iter_mut().filter(|finding| is_slow(finding)) {
             finding.blames_rollout &= again.iter().any(|again| again.group == finding.group);
         }
-        since < AFTER_STALL && findings.iter().any(is_slow)
     }
 
     /// Returns the finding that causes a rollback. A restart of one instance fails calls briefly, so later calls must confirm the finding. With a
@@ -262,6 +348,27 @@ impl Supervisor {
     }
 }
 
+/// Ends a wave in which no call got worse. The wave passes only if the calls could have shown harm.
+fn last_step(check: &Check<'_>, scope: &Scope, sample: &Sample) -> Step {
+    let Check { rollout, catalog, .. } = *check;
+    let blind_spot = || blind_spots::find(rollout, scope, sample, catalog).filter(|_| rollout.spec.min_calls > 0);
+    if let Some(why) = lacks_numbers(rollout, scope, sample).or_else(blind_spot) {
+        return Step::Pause(why);
+    }
+    let (before, connected) = (rollout.status.proxies, check.proxies.connected);
+    if check.applies(Gate::Proxies) && connected * 2 < before {
+        return Step::Pause(format!("only {connected} of {before} proxies with the changes are still connected"));
+    }
+    let calls = sample.sum(|edge| scope.has_changes(edge));
+    Step::Advance(format!(
+        "wave {} passed with {} calls, of which {} failed{}",
+        rollout.status.wave,
+        calls.calls(),
+        calls.failed(),
+        check.effect.caveat(|zone| scope.has_reached(zone))
+    ))
+}
+
 /// Returns the reason if a wave has too little traffic data to pass.
 fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<String> {
     let needed = rollout.spec.min_calls;
@@ -269,8 +376,8 @@ fn lacks_numbers(rollout: &Active, scope: &Scope, sample: &Sample) -> Option<Str
     if let Some(missing) = sample.missing.iter().find(|missing| needed > 0 && is_named(&missing.zone)) {
         return Some(format!("zone {} reported no traffic statistics: {}", missing.zone, missing.reason));
     }
-    let edges = sample.edges.iter().filter(|(edge, _)| scope.of_edge(edge) == Exposure::Now);
-    let calls: f64 = edges.map(|(edge, counts)| float(counts.calls()) * scope.share(edge)).sum();
+    let edges = sample.edges.iter();
+    let calls: f64 = edges.map(|(edge, counts)| float(counts.calls()) * scope.share_of_wave(edge)).sum();
     let calls = calls.floor().abs();
     (calls < float(needed))
         .then(|| format!("only {calls} calls went through the proxies that got the changes in this wave; {needed} are needed"))

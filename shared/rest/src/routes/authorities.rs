@@ -20,7 +20,7 @@ use ursa_model::{
         mesh_identity::MeshIdentity,
     },
 };
-use ursa_rollout::ca;
+use ursa_rollout::{ca, relays};
 use ursa_state::{
     Applied, Catalog,
     question::Question,
@@ -47,11 +47,14 @@ async fn survey(call: &Call) -> Result<Survey<ZoneAuthorities>, Error> {
 
 pub(super) async fn get(call: Call) -> Answer {
     let mut survey = survey(&call).await?;
+    let relays = relays::of_mesh(&call.catalog.durable, call.mesh()?);
     let shown = call.catalog.durable.list_in(Kind::CaRotation, call.mesh()?).filter_map(|stored| {
         let rotation: CaRotation = stored.spec().ok()?;
         // Only the global control plane can say what a rotation waits for, because a zone has no data about the other zones.
         let is_decided_here = rotation.step.is_active() && call.api().site.is_global();
-        let waits_for = ca::next(stored.name(), &rotation, &survey).err().filter(|_| is_decided_here);
+        let waits_for = ca::next(stored.name(), &rotation, &survey, &relays)
+            .err()
+            .filter(|_| is_decided_here);
         Some(Rotation {
             identity: stored.name().to_owned(),
             step: rotation.step,
@@ -159,7 +162,8 @@ pub(super) async fn rotate(call: Call, body: Body) -> Answer {
     rotation.without.extend(request.without);
     rotation.ignore_offline_proxies |= request.ignore_offline_proxies;
     if request.dry_run {
-        let waits_for = ca::obstacles(&rotation, &survey(&call).await?);
+        let relays = relays::of_mesh(&call.catalog.durable, key.mesh());
+        let waits_for = ca::obstacles(&rotation, &survey(&call).await?, &relays);
         return Ok(json(
             StatusCode::OK,
             &Obstacles {

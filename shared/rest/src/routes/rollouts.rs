@@ -22,7 +22,7 @@ use ursa_model::{
     kind::rollout::{Gate, Phase, RolloutStatus},
 };
 use ursa_rollout::{Active, Progress, Step, start};
-use ursa_state::{Applied, Catalog, Expect, Op, RequestId};
+use ursa_state::{Applied, Catalog, Expect, KeyFilter, Op, RequestId};
 
 use super::{
     Answer, Routes,
@@ -32,7 +32,7 @@ use crate::{
     body,
     call::{Call, json},
     error::Error,
-    ownership,
+    ownership, past,
     plan::Plan,
     rollout_guard::require_all,
     wait,
@@ -45,6 +45,9 @@ const FIND: &str = "Could not find the rollout";
 /// Maximum number of attempts for a user's action on a rollout, such as pause or abort. An attempt fails if the Raft leader advances the
 /// rollout at the same moment.
 const ATTEMPTS: u128 = 3;
+/// How the stored status refers to the user of an action. Everyone may read it, but only administrators may see who made a change. So the
+/// name appears only in responses to that user and to administrators.
+const SOMEBODY: &str = ": a user ";
 
 pub(super) fn routes(router: Routes) -> Routes {
     router
@@ -143,8 +146,26 @@ fn stored(call: &Call) -> Result<Arc<Resource>, Error> {
 
 async fn progress(call: Call) -> Answer {
     let zones = call.api().backend.respondent();
-    let progress = Progress::of(&stored(&call)?, &call.catalog, zones.as_deref(), Timestamp::now()).await;
+    let stored = stored(&call)?;
+    let mut progress = Progress::of(&stored, &call.catalog, zones.as_deref(), Timestamp::now()).await;
+    if progress.message.contains(SOMEBODY) && call.api().access.is_admin(&call.caller.user) {
+        let read = past::read_blocking(&call, move |view| {
+            let (to, key) = (stored.mod_revision, KeyFilter::Key(&stored.key));
+            Ok(view.past().log(to.saturating_sub(1), to, key, true, 1).unwrap_or_default())
+        });
+        // If the history is busy or no longer has the revision, the message stays without the name. It does so after a step of the leader too.
+        let is_user = |actor: &String| !actor.is_empty() && !actor.starts_with(&format!("{} ", Kind::Rollout));
+        let actor = read.await.ok().and_then(|mut log| log.pop()).map(|entry| entry.actor);
+        if let Some(user) = actor.filter(is_user) {
+            (progress.message, progress.summary) = (with_name(&progress.message, &user), with_name(&progress.summary, &user));
+        }
+    }
     Ok(json(StatusCode::OK, &progress))
+}
+
+/// Puts the user's name into the stored message about that user's action.
+fn with_name(message: &str, user: &str) -> String {
+    message.replacen(SOMEBODY, &format!(": {user} "), 1)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -184,8 +205,7 @@ fn step(call: &Call, stored: &Arc<Resource>, action: Action) -> Result<Result<(A
         let status: RolloutStatus = stored.status().unwrap_or_default();
         return Ok(Err(format!("rollout {} has ended: {}", stored.name(), status.message)));
     };
-    // Omit the user's name: everyone may read the status, but only administrators may see who made a change. The history has the name.
-    let why = |did: &str| format!("a person {did} it");
+    let why = |did: &str| format!("a user {did} it");
     let step = match action {
         Action::Pause if rollout.status.phase == Phase::Paused => Err(format!("rollout {} is paused already", stored.name())),
         Action::Resume if rollout.status.phase == Phase::Running => Err(format!("rollout {} is not paused", stored.name())),
@@ -242,7 +262,14 @@ async fn commit(
         let rollout = rollouts
             .into_iter()
             .find(|rollout| rollout.key == *key || rollout.create_revision == applied.revision);
-        let (name, state) = rollout.map_or((key.name(), None), |rollout| (rollout.name(), rollout.status.as_ref()));
+        let name = rollout.map_or(key.name(), |rollout| rollout.name());
+        let mut state = rollout.and_then(|rollout| rollout.status::<RolloutStatus>().ok());
+        if let Some(state) = state
+            .as_mut()
+            .filter(|_| rollout.is_some_and(|rollout| rollout.mod_revision == applied.revision))
+        {
+            state.message = with_name(&state.message, &call.caller.user.name);
+        }
         json(
             status,
             &json!({"name": name, "status": state, "revision": applied.revision, "warnings": warnings}),

@@ -81,6 +81,20 @@ async fn a_person_steers_a_rollout_to_its_end() {
 }
 
 #[tokio::test]
+async fn only_the_user_and_administrators_see_who_paused_a_rollout() {
+    let server = prepared(Server::global().await).await;
+    server.post(ROLLOUTS, request()).await.is(201);
+    let (path, named) = (format!("{ROLLOUTS}/slow/_progress"), "mesh-system:admin paused it");
+    for answer in [server.steer("_pause").await, server.admin_get(&path).await] {
+        let text = answer.is(200).text();
+        assert!(text.contains(named), "{text}");
+    }
+    let of_other = Request::get(&path).header(header::AUTHORIZATION, format!("Bearer {}", server.user_token("bob", &[])));
+    let text = server.send(of_other.body(Body::empty()).unwrap()).await.is(200).text();
+    assert!(text.contains("a user paused it") && !text.contains(named), "{text}");
+}
+
+#[tokio::test]
 async fn a_request_that_is_sent_again_is_done_once() {
     let server = prepared(Server::global().await).await;
     for _ in 0..2 {

@@ -17,7 +17,7 @@ use super::{
     services::{Services, Spanning, display_name},
     zones,
 };
-use crate::{Sample, gates::float, scope::callee, waves::some_of};
+use crate::{Sample, float, scope::callee, waves::some_of};
 
 /// The call rates in a plan are measured over this many seconds.
 const WINDOW: u64 = 60;
@@ -123,20 +123,21 @@ impl Rates {
 impl Plan {
     /// Predicts the effect of draining `zone`. `respondent` supplies the traffic statistics; without it, all call rates are zero.
     pub async fn of(zone: &str, catalog: &Catalog, respondent: Option<&dyn Respondent>) -> Self {
-        let mut sample = Sample::default();
+        let (mut sample, mut services) = (Sample::default(), Services::of(zone, catalog));
         if let Some(respondent) = respondent {
             let query = Query {
                 window: WINDOW,
                 ..Query::default()
             };
             sample.add(respondent.traffic(query).await);
+            services.exclude_unreachable(zone, respondent).await;
         }
-        let services = Services::of(zone, catalog);
         let rates = Rates::of(zone, &services, &sample);
         let mut plan = Self::default();
         plan.obstacles
             .extend(zones::lagging(catalog, 0).map(|(zone, lag)| lag.describe(zone)));
         plan.add_spanning(zone, &services, &rates);
+        plan.add_relayed(zone, &services, &sample);
         plan.add_fixed(zone, &services, rates, catalog);
         if services.spanning.is_empty() && plan.gateways.is_empty() {
             let why = format!("no service or gateway of zone {zone} is shared with another zone, so no call would move");
@@ -193,6 +194,30 @@ impl Plan {
             let names = some_of(stranded.iter().map(String::as_str));
             self.obstacles.push(format!("no other zone can take the calls of {names}"));
         }
+    }
+
+    /// Adds the services of the hidden zones whose relay is `zone`, each with the calls that it gets from other zones.
+    fn add_relayed(&mut self, zone: &str, services: &Services, sample: &Sample) {
+        let mut rates: BTreeMap<(&str, &str, &str), f64> = BTreeMap::new();
+        for (edge, counts) in &sample.edges {
+            let seconds = float(sample.seconds.get(&edge.from.zone).copied().unwrap_or(WINDOW).max(1));
+            let name = services
+                .index_of(edge)
+                .and_then(|index| services.spanning.get(index)?.name.split('.').next());
+            let tries = counts.zones.iter().map(|(zone, tries)| (zone, tries.calls));
+            for (to, calls) in tries.chain(counts.zones.is_empty().then(|| (&edge.to.zone, counts.calls()))) {
+                if *to != edge.from.zone && services.hidden.contains(to) {
+                    *rates.entry((&edge.mesh, to, name.unwrap_or(&edge.to.name))).or_default() += float(calls) / seconds;
+                }
+            }
+        }
+        for service in &services.relayed {
+            let key = (service.mesh(), service.zone().unwrap_or_default(), service.display_name());
+            let (rate, why) = (rates.get(&key).copied(), "other zones call it through this zone's ingress");
+            self.stay(service.mesh(), callee(service).to_string(), rate.unwrap_or_default(), why);
+        }
+        let warning = services.relay_warning().map(|warning| format!("zone {zone} is a relay: {warning}"));
+        self.warnings.extend(warning);
     }
 
     /// Adds the calls that cannot move: calls to services and gateways that run only in this zone, calls to external services behind this

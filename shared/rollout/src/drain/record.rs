@@ -109,7 +109,8 @@ pub struct Record {
     /// The health checks (gates) whose failure does not stop the drain.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub ignore: BTreeSet<Gate>,
-    /// Whether the user forced the drain. A forced drain may finish even if no other zone can take the calls of a multi-zone service.
+    /// Whether the user forced the drain. A forced drain may finish even if no other zone can take the calls of a multi-zone service, if a
+    /// proxy stays behind, or if a step has no calls.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub forced: bool,
     /// Zones that were offline or did not support drains when the user forced the drain. The drain does not wait for them.

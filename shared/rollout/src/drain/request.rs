@@ -109,8 +109,13 @@ impl Request {
             return Err(needs_force(&plan.obstacles.join("; ")));
         }
         let mut record = stored.clone();
-        record.shift.gateways = Services::of(zone, catalog).leaving_gateways();
-        Ok(Some(self.start(record, Goal::Drain, catalog, now)))
+        let services = Services::of(zone, catalog);
+        record.shift.gateways = services.leaving_gateways();
+        let mut record = self.start(record, Goal::Drain, catalog, now);
+        if let Some(warning) = services.relay_warning().filter(|_| record.phase == Phase::Drained) {
+            record.message = format!("{}; {warning}", record.message);
+        }
+        Ok(Some(record))
     }
 
     /// Returns the record to store in order to begin or continue an undrain. Returns `None` if no traffic is shifted away from the zone.

@@ -19,11 +19,15 @@ use ursa_model::{
     labels,
     service_labels::Group,
 };
-use ursa_state::Catalog;
-use ursa_traffic::{Callee, Caller, Edge};
+use ursa_state::{Catalog, question::Respondent};
+use ursa_traffic::{Callee, Caller, Edge, Query};
 
 use super::{Drain, Goal};
-use crate::scope::{callee, insight};
+use crate::{
+    relays,
+    scope::{callee, insight},
+    waves::some_of,
+};
 
 /// Maximum number of gateways of one zone that a drain marks as "not ready". The limit exists because every zone stores their names.
 const MAX_GATEWAYS: usize = 200;
@@ -53,6 +57,10 @@ pub(super) struct Services {
     pub(super) gateways: BTreeMap<(String, String), bool>,
     /// The workloads of the gateways in `gateways`, in all zones. They identify the gateways' calls in the traffic statistics.
     pub(super) gateway_callers: BTreeSet<Caller>,
+    /// The hidden zones whose relay is this zone.
+    pub(super) hidden: BTreeSet<String>,
+    /// The services of those zones that have ready instances. Calls from other zones reach them through this zone's ingress.
+    pub(super) relayed: Vec<Arc<Resource>>,
 }
 
 /// The name of a service for messages, such as `web.shop`.
@@ -103,6 +111,17 @@ impl Services {
             let stored = ResourceKey::new(Kind::Zone, "", zone).ok().and_then(|key| view.get(&key));
             stored.is_some_and(|stored| stored.spec::<Zone>().is_ok_and(|spec| !spec.is_enabled()))
         };
+        let mut hidden = relays::of_mesh(view, mesh);
+        hidden.retain(|other, relay| relay == zone && other != zone);
+        let relayed = all
+            .iter()
+            .filter(|service| service.zone().is_some_and(|other| hidden.contains_key(other)));
+        self.relayed.extend(
+            relayed
+                .filter(|service| ready_instances(service) > 0)
+                .map(|service| Arc::clone(service)),
+        );
+        self.hidden.extend(hidden.into_keys());
         let mut shared = BTreeSet::new();
         for multi in view.list_in(Kind::MeshMultiZoneService, mesh) {
             let Ok(MeshMultiZoneService { selector, .. }) = multi.spec() else {
@@ -181,6 +200,32 @@ impl Services {
                 self.gateways.insert((mesh.to_owned(), workload), leaves);
             }
         }
+    }
+
+    /// Removes the takers that calls cannot reach: hidden zones without a tunnel, and zones whose ingresses do not answer `zone`.
+    pub(super) async fn exclude_unreachable(&mut self, zone: &str, respondent: &dyn Respondent) {
+        let query = Query {
+            alarms: true,
+            ..Query::default()
+        };
+        for window in respondent.traffic(query).await.into_iter().flatten() {
+            for (mesh, other) in window.findings.into_iter().flat_map(|findings| findings.unreachable_zones) {
+                let why = match &window.zone {
+                    prober if *prober == other => format!("{other} has no tunnel to its relay"),
+                    prober if prober == zone => format!("the ingress of {other} does not respond"),
+                    _ => continue,
+                };
+                for service in self.spanning.iter_mut().filter(|service| service.mesh == mesh) {
+                    service.unable.extend(service.takers.remove(&other).map(|_| why.clone()));
+                }
+            }
+        }
+    }
+
+    /// Says which hidden zones need this zone's ingress even after the drain.
+    pub(super) fn relay_warning(&self) -> Option<String> {
+        let hidden = some_of(self.hidden.iter().map(String::as_str));
+        (!hidden.is_empty()).then(|| format!("keep its ingress running, because all calls to hidden zone {hidden} pass through it"))
     }
 
     /// The gateways that report "not ready" once the zone is fully drained.

@@ -1,12 +1,17 @@
 //! Decides the next step of one drain. Only the leader has a supervisor.
 //!
 //! It reads the stored drain, the catalog, the zones' traffic and the time, and returns the next [`Record`] if a step is due. Invariants: a
-//! step passes only after all zones have stored it and one supervisor has watched it for the whole bake time. A drain ends only after the
+//! step passes only after the proxies of all zones have run it for the whole bake time, one supervisor has watched that time, and the
+//! callers have reported it, with calls. A drain ends only after the
 //! statistics show that the calls have left the zone. If a drain cannot continue, it pauses; a drill moves its calls back instead.
 
 use std::collections::BTreeSet;
 
-use ursa_model::{Timestamp, drain::DRAINED, kind::rollout::Gate};
+use ursa_model::{
+    Timestamp,
+    drain::DRAINED,
+    kind::{dataplane_insight::BEHIND_AFTER, rollout::Gate},
+};
 use ursa_state::{Catalog, question::Respondent};
 use ursa_traffic::{Counts, Edge, Query, ledger::RECENT};
 
@@ -17,8 +22,10 @@ use super::{
 };
 use crate::{
     Baseline, Sample, Scope,
-    gates::{Comparison, Finding, float},
-    sample::{period_before, seconds},
+    effect::{self, Effect},
+    float,
+    gates::{Comparison, Finding},
+    sample::{REPORTS_WITHIN, period_before, seconds},
     waves::some_of,
 };
 
@@ -37,9 +44,8 @@ const LAST_CALLS: (u64, u64) = (4, 30);
 /// A caller has left the drained zone if less than this share of its attempts goes there. The share is not zero, because a few retries may
 /// use that zone as a last resort.
 const LEFT_BELOW: f64 = 0.05;
-/// Seconds at the start of a step that are left out of the step's statistics. During that time, sidecars still report calls that were made
-/// before the step.
-const REPORT_DELAY: u64 = 3;
+/// Seconds after the start of a step from which the gates watch its calls, as long as some proxies do not run it.
+const GUARDED_AFTER: u64 = 3;
 /// Maximum number of zones that a drain's report lists for one period of time.
 const REPORTED_ZONES: usize = 8;
 
@@ -61,7 +67,11 @@ struct StepWatch {
     first_look: Timestamp,
     last_look: Timestamp,
     /// When the supervisor first saw that all zones had stored the step.
+    stored_since: Option<Timestamp>,
+    /// When the supervisor first saw that all proxies run the step. Earlier calls do not count.
     since: Option<Timestamp>,
+    /// The end of a message that names the zones of which that is not known.
+    caveat: String,
     /// Set after a health check (gate) has failed once. The failure counts only if calls made after this time fail the same check.
     confirm_from: Option<Timestamp>,
 }
@@ -73,6 +83,8 @@ struct Check<'a> {
     respondent: &'a dyn Respondent,
     now: Timestamp,
     services: Services,
+    /// The calls of the step count from this time.
+    since: Timestamp,
 }
 
 impl Supervisor {
@@ -90,10 +102,11 @@ impl Supervisor {
                 ..StepWatch::default()
             };
         }
-        let (bake, lag) = (record.bake.0.as_secs(), lag(drain, catalog));
+        let (bake, mut lag) = (record.bake.0.as_secs(), lag(drain, catalog));
         let patience = bake.saturating_mul(4).min(MAX_WAIT_SECONDS);
-        if lag.is_none() {
-            self.step.since.get_or_insert(now);
+        if lag.is_none() && self.step.since.is_none() {
+            lag = Box::pin(self.lagging_proxies(drain, catalog, respondent, now)).await;
+            self.step.since = lag.is_none().then_some(now);
         }
         // Seconds since the step should have ended, or `None` if its end is not due yet.
         let overdue = match (record.phase, record.drill, self.step.since) {
@@ -106,39 +119,81 @@ impl Supervisor {
             return None;
         }
         self.step.last_look = now;
-        let check = Check {
+        let mut check = Check {
             drain,
             catalog,
             respondent,
             now,
             services: Services::of(&drain.zone, catalog),
+            since: self.step.since.unwrap_or(Timestamp(record.step_started().0 + GUARDED_AFTER * 1000)),
         };
         self.complete_baseline(&check).await;
-        let sample = check.last(seconds(record.step_started(), now).min(RECENT)).await;
+        let sample = Sample::since(check.since, None, respondent, now).await;
         let findings = self.findings(&check, sample.clone());
         if let Some(why) = self.confirm(&check, &findings).await {
-            return check.roll_back(self.with_period(&check).await, &why);
+            return check.roll_back(self.with_period(&check, &sample).await, &why);
         }
         let overdue = overdue?;
         if record.phase == Phase::Drained {
-            let mut record = self.with_period(&check).await;
+            let mut record = self.with_period(&check, &sample).await;
             let is_untested = record.report.last().is_some_and(|drained| drained.calls == 0);
             record.problem = is_untested.then(|| "no calls were seen while the zone was drained".to_owned());
             return Some(check.bring_back(record, "the time of the drill is over"));
         }
-        let obstacle = match lag.or_else(|| findings.first().map(|finding| finding.text.clone())) {
-            None => check.missing_numbers(&sample),
-            found => found,
+        let mut obstacle = lag.or_else(|| findings.first().map(|finding| finding.text.clone()));
+        obstacle = obstacle.or_else(|| check.missing_numbers(&sample));
+        let scope = check.scope();
+        let unreported = sample.unreported(overdue, bake.div_ceil(2), |edge| {
+            scope.has_changes(edge) && !record.without.contains(&edge.from.zone)
+        });
+        // Wait longer for reports, and for the later calls that must confirm a finding.
+        let patience = if self.step.confirm_from.is_some() || (obstacle.is_none() && unreported.is_some()) {
+            REPORTS_WITHIN
+        } else {
+            patience
         };
-        let obstacle = match obstacle {
-            None => check.remaining_calls().await,
-            found => found,
-        };
-        match obstacle {
-            None => Some(check.advance(self.with_period(&check).await)),
-            Some(_) if overdue < patience => None,
-            Some(why) => Some(check.stop(self.with_period(&check).await, &why)),
+        obstacle = obstacle.or(unreported).or_else(|| self.lacks_calls(&check, &sample));
+        if obstacle.is_none() {
+            if record.shift.percent == DRAINED {
+                check.services.exclude_unreachable(&drain.zone, respondent).await;
+            }
+            obstacle = check.remaining_calls(&sample).await;
         }
+        match obstacle {
+            None => Some(check.advance(self.with_period(&check, &sample).await, &self.step.caveat)),
+            Some(_) if overdue < patience => None,
+            Some(why) => Some(check.stop(self.with_period(&check, &sample).await, &why)),
+        }
+    }
+
+    /// Returns a message if connected proxies do not run the step that their zones have stored. A forced drain waits for them only briefly.
+    async fn lagging_proxies(&mut self, drain: &Drain, catalog: &Catalog, respondent: &dyn Respondent, now: Timestamp) -> Option<String> {
+        let waited = seconds(*self.step.stored_since.get_or_insert(now), now);
+        // Ask about all changes, because the revision of a step that is watched again changes no proxy.
+        let effect = Effect::ask(None, catalog, respondent).await;
+        let is_needed = |zone: &str| !drain.record.without.contains(zone);
+        self.step.caveat = effect.caveat(is_needed);
+        let lagging = Vec::from_iter(effect.lagging(effect::least_lag(waited)).filter(|(zone, _)| is_needed(zone)));
+        let why = effect::describe(&lagging, "the step").or_else(|| effect.gap(is_needed));
+        why.filter(|_| !drain.record.forced || waited < BEHIND_AFTER.as_secs())
+    }
+
+    /// Returns a message if the step had no call that could show its effect. Such a call could go to the zone, or comes from a gateway. A
+    /// forced drain needs no calls, and neither does the way back of a drill that has failed.
+    fn lacks_calls(&self, check: &Check<'_>, sample: &Sample) -> Option<String> {
+        let Drain { zone, record, .. } = check.drain;
+        let is_concerned = |edge: &Edge, counts: &Counts| {
+            let mut periods = self.baseline.wave.edges.get(edge).into_iter().chain([counts]);
+            let could_go_there = edge.from.zone == *zone || periods.any(|counts| counts.zones.contains_key(zone));
+            (could_go_there && check.services.index_of(edge).is_some()) || check.services.gateway_callers.contains(&edge.from)
+        };
+        let has_calls = sample
+            .edges
+            .iter()
+            .any(|(edge, counts)| counts.calls() > 0 && is_concerned(edge, counts));
+        (!has_calls && !record.forced && record.problem.is_none()).then(|| {
+            "no call that this step could move was reported, so its effect is not known; --force continues without calls".to_owned()
+        })
     }
 
     async fn complete_baseline(&mut self, check: &Check<'_>) {
@@ -197,7 +252,7 @@ impl Supervisor {
     }
 
     /// Returns the stored record, with the calls of the current step added to its report.
-    async fn with_period(&self, check: &Check<'_>) -> Record {
+    async fn with_period(&self, check: &Check<'_>, sample: &Sample) -> Record {
         let mut record = check.drain.record.clone();
         if record.report.is_empty() {
             record.add_period(check.period("before", record.from, &self.baseline.wave));
@@ -209,9 +264,9 @@ impl Supervisor {
         };
         // Older traffic statistics have a resolution of one minute. Shorten a long window by one minute to exclude calls from before the
         // step.
-        let elapsed = seconds(record.step_started(), check.now).saturating_sub(REPORT_DELAY);
-        let window = elapsed.min(RECENT).max(elapsed.saturating_sub(60)).min(Query::MAX_WINDOW);
-        record.add_period(check.period(name, record.shift.percent, &check.last(window).await));
+        let window = seconds(check.since, check.now).saturating_sub(60).min(Query::MAX_WINDOW);
+        let whole = if window > RECENT { Some(check.last(window).await) } else { None };
+        record.add_period(check.period(name, record.shift.percent, whole.as_ref().unwrap_or(sample)));
         record
     }
 }
@@ -231,7 +286,7 @@ fn lag(drain: &Drain, catalog: &Catalog) -> Option<String> {
 }
 
 impl Check<'_> {
-    /// The calls of all meshes in the last `window` seconds.
+    /// The calls of all meshes that were reported in the last `window` seconds.
     async fn last(&self, window: u64) -> Sample {
         let query = Query {
             window: window.max(1),
@@ -251,10 +306,12 @@ impl Check<'_> {
         let sum = sample.sum(|edge| scope.has_changes(edge));
         let mut zones: Vec<(String, u64)> = sum.zones.iter().map(|(zone, tries)| (zone.clone(), tries.calls)).collect();
         zones.sort_by_key(|(zone, calls)| (*zone != self.drain.zone, std::cmp::Reverse(*calls)));
+        let reported = sample.reported.iter().filter(|(edge, _)| scope.has_changes(edge));
+        let reported = reported.map(|(_, reported)| reported.seconds);
         Period {
             name: name.to_owned(),
             percent,
-            seconds: sample.seconds.values().copied().max().unwrap_or(0),
+            seconds: reported.max().or(sample.seconds.values().copied().max()).unwrap_or(0),
             calls: sum.calls(),
             failed: sum.failed(),
             p99: sum.latency.quantile(0.99).map(f64::ceil),
@@ -271,12 +328,15 @@ impl Check<'_> {
 
     /// In the last step of a drain, returns a message if calls still go to the drained zone. Callers use a drained zone as their last
     /// resort. Without this check, a drain could end although no other zone serves those calls.
-    async fn remaining_calls(&self) -> Option<String> {
+    async fn remaining_calls(&self, of_step: &Sample) -> Option<String> {
         let Drain { zone, record, .. } = self.drain;
         if record.goal != Goal::Drain || record.shift.percent < DRAINED {
             return None;
         }
-        let sample = self.last((record.bake.0.as_secs() / 2).clamp(LAST_CALLS.0, LAST_CALLS.1)).await;
+        // The window must hold a report of every caller, or their silence would look as if their calls had left.
+        let late = of_step.late(|edge| self.services.index_of(edge).is_some()) + 2;
+        let window = (record.bake.0.as_secs() / 2).clamp(LAST_CALLS.0, LAST_CALLS.1);
+        let sample = self.last(window.max(late).min(RECENT)).await;
         let remaining = sample.edges.iter().filter_map(|(edge, counts)| {
             let service = self.services.spanning.get(self.services.index_of(edge)?)?;
             let is_accepted = record.without.contains(&edge.from.zone) || (record.forced && service.takers.is_empty());
@@ -296,13 +356,13 @@ impl Check<'_> {
         zones::is_online(self.catalog, &self.drain.zone)
     }
 
-    fn advance(&self, mut record: Record) -> Record {
+    fn advance(&self, mut record: Record, caveat: &str) -> Record {
         let passed = record.report.last().cloned().unwrap_or_default();
         if record.goal == Goal::Drain {
             record.shift.gateways = self.services.leaving_gateways();
         }
         let mut why = format!(
-            "the last step passed with {} calls, of which {} failed",
+            "the last step passed with {} calls, of which {} failed{caveat}",
             passed.calls, passed.failed
         );
         let stranded = self
@@ -314,6 +374,9 @@ impl Check<'_> {
         let staying: Vec<String> = stranded.map(|service| service.name.clone()).chain(alone).collect();
         if record.shift.percent == DRAINED && !staying.is_empty() {
             why += &format!("; still only in this zone: {}", some_of(staying.iter().map(String::as_str)));
+        }
+        if let Some(warning) = self.services.relay_warning().filter(|_| record.shift.percent == DRAINED) {
+            why += &format!("; {warning}");
         }
         record.advance(&why, self.now);
         record

@@ -4,9 +4,13 @@ use ursa_model::kind::ca_rotation::{CaRotation, Step};
 use ursa_state::survey::{Authority, IdentityAuthority, Proxies, Survey, ZoneAuthorities};
 use ursa_traffic::picture::Missing;
 
-use crate::ca::next;
+use crate::{ca, relays::Relays};
 
 const ZONES: [&str; 4] = ["a", "b", "c", "d"];
+
+fn next(identity: &str, rotation: &CaRotation, survey: &Survey<ZoneAuthorities>) -> Result<CaRotation, String> {
+    ca::next(identity, rotation, survey, &Relays::new())
+}
 
 fn rotation() -> CaRotation {
     let id = "1".to_owned();
@@ -97,4 +101,16 @@ fn no_zone_issues_before_every_proxy_has_the_new_root() {
         rotation.without.insert("d".to_owned());
         assert_eq!(next("identity", &rotation, &survey).unwrap().step, Step::Issue, "{wanted}");
     }
+}
+
+#[test]
+fn a_hidden_zone_gets_no_new_ca_while_its_relay_is_left_out() {
+    let (mut rotation, relays) = (rotation(), Relays::from([("a".to_owned(), "b".to_owned())]));
+    let next = |rotation: &CaRotation| ca::next("identity", rotation, &prepared(), &relays);
+    assert!(next(&rotation).unwrap().issuing.contains_key("a"));
+    rotation.without.insert("b".to_owned());
+    let why = next(&rotation).unwrap_err();
+    assert!(why.contains("no tunnel to its relay b") && why.contains("`--without a`"), "{why}");
+    rotation.without.insert("a".to_owned());
+    assert!(next(&rotation).unwrap().issuing.contains_key("c"));
 }

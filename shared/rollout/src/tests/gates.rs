@@ -109,7 +109,7 @@ fn the_reason_names_a_caller_also_if_only_a_sum_has_enough_evidence() {
         };
         let mut mesh = Mesh::new(seed, usual);
         mesh.changed.failed = 0.015;
-        mesh.start(&request("east, west; rest"), &[timeout("t", 1)]).unwrap();
+        mesh.start(&request("rest"), &[timeout("t", 1)]).unwrap();
         mesh.finish().message
     };
     let reasons: Vec<String> = (0..20).map(reason).collect();
@@ -162,9 +162,10 @@ fn a_gate_can_be_ignored() {
 }
 
 #[test]
-fn only_a_new_refusal_of_an_envoy_with_the_changes_takes_it_back() {
+fn in_an_older_zone_only_a_new_refusal_of_an_envoy_with_the_changes_takes_it_back() {
     let rejected = |times: &str| json!({"status": {"total": {"responsesRejected": times}}});
     let mut mesh = Mesh::new(5, USUAL);
+    mesh.older = ZONES.into();
     mesh.connect("east", "web", rejected("3"));
     mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
     mesh.pass(20);
@@ -195,6 +196,7 @@ fn a_proxy_that_reconnects_hides_no_refusal_and_one_without_the_changes_shares_t
     let stream = |time: &str, rejected: &str| json!({"connectTime": time, "status": {"total": {"responsesRejected": rejected}}});
     for (also_in_west, phase) in [("0", Phase::TakenBack), ("1", Phase::Paused)] {
         let mut mesh = Mesh::new(5, USUAL);
+        mesh.older = ZONES.into();
         mesh.connect("east", "web", stream("2027-01-01T00:00:00Z", "3"));
         mesh.start(&request("east"), &[timeout("t", 1)]).unwrap();
         mesh.connect("east", "web", stream("2027-01-02T00:00:00Z", "0"));

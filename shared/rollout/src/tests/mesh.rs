@@ -9,13 +9,20 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
     kind::rollout::{Phase, RolloutStatus, percent_in},
     labels::{self, Site},
+    service_labels,
 };
 use ursa_state::{
     Catalog, Changeset, Command, Expect, Observed, Op, Put, RequestId, Role, State,
+    in_effect::{Lagging, ZoneProxies},
     observed::Observation,
-    question::{self, Answer, Question, Respondent},
+    question::{self, Answer, NoAnswer, Question, Respondent},
 };
-use ursa_traffic::{Callee, Caller, Counts, Edge, Query, Window, ledger::Flow, picture::Missing};
+use ursa_traffic::{
+    Callee, Caller, Counts, Edge, Query, Window,
+    counts::Tries,
+    ledger::{Flow, Reported},
+    picture::Missing,
+};
 
 use crate::{Active, Step, Supervisor, start};
 
@@ -34,6 +41,8 @@ pub(super) struct Calls {
     pub(super) latency: f64,
     /// The share of calls that take five seconds longer.
     pub(super) downloads: f64,
+    /// Whether the calls use a pool of TCP connections. Only failed calls open a connection.
+    pub(super) is_pooled: bool,
 }
 
 pub(super) const USUAL: Calls = Calls {
@@ -42,6 +51,7 @@ pub(super) const USUAL: Calls = Calls {
     refused: 0.01,
     latency: 20.0,
     downloads: 0.0,
+    is_pooled: false,
 };
 
 pub(super) struct Mesh {
@@ -57,6 +67,16 @@ pub(super) struct Mesh {
     /// Whether the sidecars count the outcome of each call.
     pub(super) has_outcomes: bool,
     pub(super) offline: BTreeSet<&'static str>,
+    /// Zones that know neither what their proxies run nor how far they have reported.
+    pub(super) older: BTreeSet<&'static str>,
+    /// Zones that report their calls, but do not answer which proxies lag.
+    pub(super) silent: BTreeSet<&'static str>,
+    /// The proxies in east that lag.
+    pub(super) lagging: Vec<Lagging>,
+    /// The number of newest seconds that the sidecars have not reported yet. Unless it is zero, it grows with the time.
+    pub(super) late: u64,
+    /// If set, `payments` is joined across zones. Each entry names the zone that serves the callers of the zone at that index in [`ZONES`].
+    serving: Option<[&'static str; 3]>,
     /// The number of simulated calls that the rollout's changes have harmed. The field `all` is the total number of calls since the rollout
     /// began.
     pub(super) hurt: f64,
@@ -115,6 +135,27 @@ pub(super) fn request(waves: &str) -> start::Request {
     }
 }
 
+/// A zone's answer to the question which proxies lag.
+pub(super) fn answer<T: From<Vec<u8>>>(zone: &str, lagging: Vec<Lagging>) -> Option<T> {
+    let proxies = ZoneProxies {
+        zone: zone.to_owned(),
+        lagging_count: lagging.len(),
+        lagging,
+        ..ZoneProxies::default()
+    };
+    serde_json::to_vec(&proxies).ok().map(T::from)
+}
+
+/// A proxy that has just begun to lag.
+pub(super) fn lag(name: &str) -> Lagging {
+    Lagging {
+        mesh: "default".to_owned(),
+        name: name.to_owned(),
+        message: "its Envoy has not answered".to_owned(),
+        ..Lagging::default()
+    }
+}
+
 fn of_zone(zone: &str, kind: Kind, name: &str, workload: &str) -> (ResourceKey, Labels) {
     let given = Labels::from([(labels::WORKLOAD.to_owned(), workload.to_owned())]);
     (
@@ -136,6 +177,11 @@ impl Mesh {
             changed: usual,
             has_outcomes: true,
             offline: BTreeSet::new(),
+            older: BTreeSet::new(),
+            silent: BTreeSet::new(),
+            lagging: Vec::new(),
+            late: 0,
+            serving: None,
             hurt: 0.0,
             all: 0.0,
         };
@@ -156,6 +202,39 @@ impl Mesh {
         }
         (0..360).for_each(|_| mesh.call());
         mesh
+    }
+
+    /// Joins `payments` across zones, and lets these zones serve the callers in [`ZONES`].
+    pub(super) fn serve_payments_in(&mut self, serving: [&'static str; 3]) {
+        let group = service_labels::Group {
+            name: "payments",
+            namespace: "default",
+        };
+        let spec = json!({"selector": {"meshService": {"matchLabels": group.selector()}}, "ports": [{"port": 80}]});
+        let Op::Put(mut multi) = put(Kind::MeshMultiZoneService, &group.resource_name(), spec) else {
+            unreachable!()
+        };
+        let generated = [
+            (labels::MANAGED_BY, labels::MULTI_ZONE_GENERATOR),
+            (labels::MULTI_ZONE_SERVICE, group.name),
+            (labels::MULTI_ZONE_NAMESPACE, group.namespace),
+        ];
+        multi
+            .labels
+            .extend(generated.map(|(label, value)| (label.to_owned(), value.to_owned())));
+        for zone in ZONES {
+            let stored = self.get(Kind::MeshService, &format!("payments-{zone}")).unwrap();
+            let mut member = Put {
+                key: stored.key.clone(),
+                labels: stored.labels.clone(),
+                spec: stored.spec.to_value(),
+                ..multi.clone()
+            };
+            member.labels.extend(group.selector());
+            assert!(self.apply(vec![Op::Put(member)]));
+        }
+        assert!(self.apply(vec![Op::Put(multi)]));
+        self.serving = Some(serving);
     }
 
     fn observe(&self, (key, labels): (ResourceKey, Labels), spec: Value) {
@@ -233,9 +312,11 @@ impl Mesh {
         let rollout = self.rollout();
         let mut second = Vec::new();
         for (zone, service) in ZONES.into_iter().flat_map(|zone| SERVICES.map(|service| (zone, service))) {
-            let percent = rollout
-                .as_ref()
-                .map_or(0, |rollout| percent_in(rollout.spec.first_waves(rollout.status.wave), zone));
+            let mut serving = ZONES.into_iter().zip(self.serving.into_iter().flatten());
+            let served_in = serving.find_map(|(from, to)| (from == zone && service == "payments").then_some(to));
+            let percent = rollout.as_ref().map_or(0, |rollout| {
+                percent_in(rollout.spec.first_waves(rollout.status.wave), served_in.unwrap_or(zone))
+            });
             // Simulate a wave that changes `percent` % of the proxies: in `percent` % of the simulated seconds, all calls behave as
             // changed.
             let is_changed = service == "payments" && self.seconds.len() * 37 % 100 < percent.into();
@@ -251,6 +332,19 @@ impl Mesh {
                 counts
                     .latency
                     .count((calls.latency * (0.5 - (1.0 - time).ln() / 2.0) + download).floor(), 1);
+            }
+            if calls.is_pooled {
+                counts = Counts {
+                    connections: counts.status_5xx,
+                    connect_failures: counts.status_5xx,
+                    classified: counts.status_5xx,
+                    received_bytes: counts.requests - counts.status_5xx,
+                    ..Counts::default()
+                };
+            }
+            if let Some(zone) = served_in {
+                let (calls, failed) = (counts.calls(), counts.failed());
+                counts.add_tries(zone, Tries { calls, failed });
             }
             let usual = self.usual;
             let worse = (calls.failed - usual.failed) + (calls.refused - usual.refused) + f64::from(calls.latency > 2.0 * usual.latency);
@@ -285,6 +379,8 @@ impl Mesh {
     pub(super) fn pass(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.call();
+            self.lagging.iter_mut().for_each(|lag| lag.seconds += 1);
+            self.late += u64::from(self.late > 0);
             let Some(rollout) = self.rollout() else { continue };
             for zone in ZONES {
                 let ended = self.offline.contains(zone).then_some("2027-01-01T00:00:00Z");
@@ -318,11 +414,22 @@ impl Respondent for Mesh {
         unreachable!("rollouts ask no proxy")
     }
 
+    fn survey(&self, _: Question) -> question::Answers {
+        let of_zone = |zone: &str| {
+            let lagging = if zone == "east" { self.lagging.clone() } else { Vec::new() };
+            let is_mute = [&self.offline, &self.older, &self.silent].iter().any(|zones| zones.contains(zone));
+            (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(NoAnswer::Busy))
+        };
+        Box::pin(std::future::ready(ZONES.map(of_zone).into()))
+    }
+
     fn traffic(&self, query: Query) -> question::Traffic {
         let end = self.seconds.len().saturating_sub(usize::try_from(query.ago.unwrap_or(0)).unwrap());
         let seconds = &self.seconds[end.saturating_sub(usize::try_from(query.window).unwrap())..end];
+        let late = if query.ago.is_none() { self.late } else { 0 };
+        let reported = &seconds[..seconds.len().saturating_sub(usize::try_from(late).unwrap())];
         let of_zone = |name: &str| {
-            let zone = name.to_owned();
+            let (zone, is_exact) = (name.to_owned(), query.exact && !self.older.contains(name));
             if self.offline.contains(name) {
                 return Err(Missing {
                     zone,
@@ -334,9 +441,13 @@ impl Respondent for Mesh {
                 let mut flow = Flow {
                     edge: edge.clone(),
                     open: 1,
+                    reported: is_exact.then_some(Reported {
+                        seconds: reported.len() as u64,
+                        late,
+                    }),
                     ..Flow::default()
                 };
-                seconds.iter().for_each(|second| flow.counts.add(&second[at].1));
+                reported.iter().for_each(|second| flow.counts.add(&second[at].1));
                 flow
             });
             let flows = flows.collect();
@@ -344,6 +455,7 @@ impl Respondent for Mesh {
                 zone,
                 seconds: seconds.len() as u64,
                 flows,
+                is_exact,
                 ..Window::default()
             })
         };

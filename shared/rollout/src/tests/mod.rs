@@ -2,6 +2,7 @@
 
 mod ca;
 mod drain;
+mod evidence;
 mod gates;
 mod mesh;
 mod start;

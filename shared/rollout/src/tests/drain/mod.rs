@@ -5,7 +5,7 @@ use ursa_model::Kind;
 use ursa_state::Op;
 
 use self::zones::Zones;
-use super::mesh::{key, put};
+use super::mesh::{key, lag, put};
 use crate::drain::{Goal, Phase, Record, Status, Supervisor};
 
 mod zones;
@@ -75,7 +75,7 @@ fn a_drill_takes_every_step_and_reports_each() {
         .iter()
         .map(|period| period.zones.get("east").map_or(0, |calls| calls / period.seconds));
     assert_eq!(Vec::from_iter(in_east), [100, 90, 50, 0, 0, 10, 50, 100]);
-    assert_eq!((&*record.report[4].name, record.report[4].seconds), ("drained", 537));
+    assert_eq!((&*record.report[4].name, record.report[4].seconds), ("drained", 539));
 }
 
 #[test]
@@ -261,4 +261,78 @@ fn a_step_of_the_leader_and_a_request_of_a_person_never_both_apply() {
     zones.ask("east", Goal::Undrain, json!({"now": true})).unwrap();
     assert!(!zones.apply(vec![late]));
     assert_eq!(state(&zones.record()), (Phase::Undrained, 0));
+}
+
+#[test]
+fn a_step_without_evidence_pauses_until_it_has_some() {
+    type Fault = fn(&mut Zones);
+    let faults: [(Fault, &str); 3] = [
+        (|zones| zones.is_idle = true, "no call that this step could move"),
+        (|zones| zones.late = 1, "has not reported the calls of the bake time"),
+        (
+            |zones| zones.lagging = vec![lag("shop")],
+            "proxy shop in east does not run the step",
+        ),
+    ];
+    for (step, (fault, why)) in [DRILL[1], DRILL[5]].into_iter().flat_map(|step| faults.map(|fault| (step, fault))) {
+        let mut zones = in_step(step, json!({}));
+        fault(&mut zones);
+        let record = zones.finish();
+        assert!(state(&record) == (Phase::Paused, 50) && record.message.contains(why), "{record:?}");
+        (zones.is_idle, zones.late, zones.lagging) = Default::default();
+        zones.ask("east", record.goal, json!({})).unwrap();
+        assert_eq!(zones.finish().shift.percent, if step == DRILL[1] { 100 } else { 0 });
+    }
+}
+
+#[test]
+fn a_forced_drain_needs_neither_calls_nor_every_proxy() {
+    let mut zones = Zones::new();
+    (zones.is_idle, zones.lagging) = (true, vec![lag("shop")]);
+    zones.ask("east", Goal::Drain, json!({"force": true})).unwrap();
+    assert_eq!(state(&zones.finish()), (Phase::Drained, 100));
+}
+
+#[test]
+fn the_drain_of_a_relay_names_the_calls_that_still_need_its_ingress() {
+    for request in [json!({}), json!({"now": true})] {
+        let mut zones = Zones::new();
+        zones.hide("west", "east");
+        let plan = zones.plan("east");
+        let relayed = plan.stays.iter().find(|one| one.name == "web in west");
+        assert!(relayed.is_some_and(|one| one.why.contains("this zone's ingress")), "{plan:?}");
+        assert!(plan.warnings[0].starts_with("zone east is a relay"), "{plan:?}");
+        zones.ask("east", Goal::Drain, request).unwrap();
+        let record = zones.finish();
+        assert!(
+            record.phase == Phase::Drained && record.message.contains("keep its ingress running"),
+            "{record:?}"
+        );
+    }
+}
+
+#[test]
+fn a_zone_that_calls_cannot_reach_takes_none() {
+    let mut zones = Zones::new();
+    zones.unreachable = vec![("west", "west"), ("west", "north")];
+    let takers = zones.plan("east").moves.remove(0).takers;
+    assert_eq!(Vec::from_iter(takers.iter().map(|one| &*one.zone)), ["north"]);
+    zones.unreachable.push(("east", "north"));
+    let why = zones.ask("east", Goal::Drain, json!({"now": true})).unwrap_err();
+    assert!(
+        why.contains("web (the ingress of north does not respond, west has no tunnel to its relay)"),
+        "{why}"
+    );
+}
+
+#[test]
+fn worse_calls_whose_confirmation_is_reported_late_go_back() {
+    let mut zones = in_step(DRILL[1], json!({}));
+    zones.failing.insert("west");
+    zones.pass(3);
+    zones.late = 1;
+    zones.pass(85);
+    assert_eq!(state(&zones.record()), DRILL[1]);
+    zones.late = 0;
+    assert_eq!(state(&zones.finish()), (Phase::RolledBack, 0));
 }

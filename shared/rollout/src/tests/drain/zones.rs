@@ -7,17 +7,24 @@ use serde_json::{Value, json};
 use ursa_model::{
     Kind, Labels, Resource, Timestamp,
     labels::{self, Site},
+    relay::RELAY,
 };
 use ursa_state::{
     Catalog, Changeset, Command, Observed, Op, Put, RequestId, Role, State,
+    in_effect::Lagging,
     observed::Observation,
-    question::{self, Answer, Question, Respondent},
+    question::{self, Answer, NoAnswer, Question, Respondent},
 };
-use ursa_traffic::{Callee, Caller, Counts, Edge, Query, Window, counts::Tries, ledger::Flow, picture::Missing};
+use ursa_traffic::{
+    Callee, Caller, Counts, Edge, Findings, Query, Window,
+    counts::Tries,
+    ledger::{Flow, Reported},
+    picture::Missing,
+};
 
 use crate::{
     drain::{Drain, Goal, Plan, Record, Refusal, Request, Supervisor},
-    tests::mesh::{ZONES, key, put},
+    tests::mesh::{ZONES, answer, key, put},
 };
 
 /// Calls per second of each edge.
@@ -40,6 +47,14 @@ pub(super) struct Zones {
     pub(super) failing: BTreeSet<&'static str>,
     /// If set, the callers in zone east cannot reach any other zone.
     pub(super) is_stuck: bool,
+    /// If set, nobody calls `web`.
+    pub(super) is_idle: bool,
+    /// The proxies in east that lag.
+    pub(super) lagging: Vec<Lagging>,
+    /// The number of newest seconds that the sidecars have not reported yet. Unless it is zero, it grows with the time.
+    pub(super) late: u64,
+    /// Pairs of a zone, and a zone that its probes do not reach.
+    pub(super) unreachable: Vec<(&'static str, &'static str)>,
     /// Milliseconds that a call to another zone takes.
     pub(super) far_latency: f64,
     /// For each zone: the revision and the percentage of east's drain that the zone has stored.
@@ -60,6 +75,10 @@ impl Zones {
             older: [].into(),
             failing: [].into(),
             is_stuck: false,
+            is_idle: false,
+            lagging: Vec::new(),
+            late: 0,
+            unreachable: Vec::new(),
             far_latency: 80.0,
             stored: [].into(),
         };
@@ -88,6 +107,17 @@ impl Zones {
             unreachable!()
         };
         let labels = labels::computed(Site::Zone(zone), kind, "default", name, Labels::new(), None);
+        assert!(self.apply(vec![Op::Put(Put { labels, ..put })]));
+    }
+
+    /// Hides a zone behind a relay.
+    pub(super) fn hide(&mut self, zone: &str, relay: &str) {
+        let spec = json!({"address": "192.0.2.1", "port": 10001});
+        let Op::Put(put) = put(Kind::MeshZoneAddress, &format!("ingress-{zone}"), spec) else {
+            unreachable!()
+        };
+        let mut labels = labels::computed(Site::Zone(zone), Kind::MeshZoneAddress, "default", "ingress", Labels::new(), None);
+        labels.insert(RELAY.to_owned(), relay.to_owned());
         assert!(self.apply(vec![Op::Put(Put { labels, ..put })]));
     }
 
@@ -190,12 +220,15 @@ impl Zones {
         };
         for _ in 0..seconds {
             self.sync();
+            self.lagging.iter_mut().for_each(|lag| lag.seconds += 1);
+            self.late += u64::from(self.late > 0);
             let second = ZONES.into_iter().flat_map(|zone| {
                 let moves = zone == "east" && !self.is_stuck;
                 let moved = if moves { u64::from(self.stored[zone].1) } else { 0 };
                 let shares = [(zone, RATE - moved), ("west", moved / 2), ("north", moved / 2)];
+                let shares = if self.is_idle { &[] } else { &shares[..] };
                 [
-                    self.calls(zone, callee(Kind::MeshMultiZoneService, "", "web"), &shares),
+                    self.calls(zone, callee(Kind::MeshMultiZoneService, "", "web"), shares),
                     self.calls(zone, callee(Kind::MeshService, "east", "ledger"), &[("east", RATE)]),
                 ]
             });
@@ -232,11 +265,27 @@ impl Respondent for Zones {
         unreachable!("drains ask no proxy")
     }
 
+    fn survey(&self, _: Question) -> question::Answers {
+        let of_zone = |zone: &str| {
+            let lagging = if zone == "east" { self.lagging.clone() } else { Vec::new() };
+            let is_mute = [&self.offline, &self.older, &self.cut_off].iter().any(|zones| zones.contains(zone));
+            (zone.to_owned(), answer(zone, lagging).filter(|_| !is_mute).ok_or(NoAnswer::Busy))
+        };
+        Box::pin(std::future::ready(ZONES.map(of_zone).into()))
+    }
+
     fn traffic(&self, query: Query) -> question::Traffic {
         let end = self.seconds.len().saturating_sub(usize::try_from(query.ago.unwrap_or(0)).unwrap());
         let seconds = &self.seconds[end.saturating_sub(usize::try_from(query.window).unwrap())..end];
+        let late = if query.ago.is_none() { self.late } else { 0 };
+        let reported = &seconds[..seconds.len().saturating_sub(usize::try_from(late).unwrap())];
         let of_zone = |name: &str| {
-            let zone = name.to_owned();
+            let (zone, is_exact) = (name.to_owned(), query.exact && !self.older.contains(name));
+            let unreachable = self.unreachable.iter().filter(|(prober, _)| *prober == name);
+            let findings = Findings {
+                unreachable_zones: unreachable.map(|(_, zone)| ("default".to_owned(), (*zone).to_owned())).collect(),
+                ..Findings::default()
+            };
             if self.offline.contains(name) || self.cut_off.contains(name) {
                 let reason = "it does not answer".to_owned();
                 return Err(Missing { zone, reason });
@@ -245,15 +294,21 @@ impl Respondent for Zones {
             let flows = edges.map(|(at, (edge, _))| {
                 let mut flow = Flow {
                     edge: edge.clone(),
+                    reported: is_exact.then_some(Reported {
+                        seconds: reported.len() as u64,
+                        late,
+                    }),
                     ..Flow::default()
                 };
-                seconds.iter().for_each(|second| flow.counts.add(&second[at].1));
+                reported.iter().for_each(|second| flow.counts.add(&second[at].1));
                 flow
             });
             Ok(Window {
                 zone,
                 seconds: seconds.len() as u64,
                 flows: flows.collect(),
+                findings: query.alarms.then_some(findings),
+                is_exact,
                 ..Window::default()
             })
         };
