@@ -2,7 +2,7 @@
 //!
 //! The benchmark reports latencies and rates relative to the same call without proxies, and the CPU time of each Envoy. Each
 //! compared policy has its own mesh, and the meshes are measured in turn.
-mod path;
+pub(super) mod path;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

@@ -64,7 +64,8 @@ impl CallPath {
             }
             zone_cp.fleet().start(sidecar(zone_cp, &own, port::READINESS, bin, envoy).await?)?;
         }
-        west.fleet().start(zone_ingress(&west, ingress, bin, envoy).await?)?;
+        west.fleet()
+            .start(zone_ingress(&west, ingress, port::READINESS + 1, bin, envoy).await?)?;
 
         let through_proxies = Api::new(Target::Tcp((east.ip, port::OUTBOUND).into()));
         let look = async || Ok(Poll::Ready(through_proxies.get("/").await.and_then(Answer::success)?));
@@ -85,11 +86,12 @@ impl CallPath {
     }
 }
 
-async fn zone_ingress(zone_cp: &ControlPlane, name: &str, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
+/// Builds the process specification of a zone ingress at the zone's address.
+pub(crate) async fn zone_ingress(zone_cp: &ControlPlane, name: &str, readiness: u16, bin: &Path, envoy: &Path) -> anyhow::Result<Spec> {
     let tags = json!({"kuma.io/listener-zoneingress": ["enabled"]});
     let claims = json!({"mesh": MESH, "name": name, "workload": "zone-ingress", "tags": tags, "validFor": "24h"});
     let token = token(zone_cp.api(), "dataplane", &claims).await?;
-    let spec = proxy(zone_cp, &bin.join("zone-ingress"), name, &token, port::READINESS + 1, envoy)?;
+    let spec = proxy(zone_cp, &bin.join("zone-ingress"), name, &token, readiness, envoy)?;
     let spec = spec.opt("--name", name).opt("--mesh", MESH);
     Ok(spec.opt("--address", zone_cp.ip).opt("--port", port::INGRESS))
 }

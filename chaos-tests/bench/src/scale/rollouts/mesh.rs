@@ -15,6 +15,7 @@ use ursa_harness::traffic::RequestTemplate;
 use ursa_harness::traffic::load::{Load, Plan};
 use ursa_test_kit::workloads::{Call, Caller, Fault, Protocol, Server, SteadyCalls};
 
+use crate::scale::calls::path::zone_ingress;
 use crate::scale::federation::Federation;
 use crate::scale::process::{ControlPlane, put};
 use crate::scale::topology::{dataplane, service_name};
@@ -42,6 +43,14 @@ pub struct Mesh {
     _servers: Vec<Server>,
 }
 
+impl Drop for Mesh {
+    fn drop(&mut self) {
+        let (global, zones) = ([self.global().clone()], Vec::from_iter(self.zones().map(|zone| zone.api().clone())));
+        let sockets = Vec::from_iter(self.zones().flat_map(|zone| zone.fleet().admin_sockets()));
+        ursa_test_kit::at_rest::Ending::default().assert(async || ursa_harness::at_rest::check(&global, &zones, &sockets).await);
+    }
+}
+
 /// Settings beyond the defaults.
 #[derive(Debug, Default)]
 pub struct Extras {
@@ -51,6 +60,8 @@ pub struct Extras {
     pub sidecars: Vec<String>,
     /// Whether the services use HTTP, gRPC and TCP in turn. Otherwise all use HTTP.
     pub all_protocols: bool,
+    /// Whether each zone has an ingress, and the first service is joined across zones.
+    pub joined: bool,
 }
 
 /// The protocols besides HTTP, each with its name and the port of its application.
@@ -111,6 +122,11 @@ impl Mesh {
                 if let Some((_, name, port)) = other_protocol(service, extras.all_protocols) {
                     let inbound = &mut own["networking"]["inbound"][0];
                     (inbound["name"], inbound["protocol"], inbound["servicePort"]) = (json!(name), json!(name), json!(port));
+                }
+                if extras.joined && service == 0 {
+                    own["labels"]["ursa.io/multi-zone"] = json!("true");
+                    let ingress = zone_ingress(&zone_cp, "ingress", port::READINESS - 1, bin, envoy).await?;
+                    zone_cp.fleet().start(ingress)?;
                 }
                 let spec = sidecar(&zone_cp, &own, offset(port::READINESS, service), bin, envoy).await?;
                 zone_cp.fleet().start(extras.sidecars.iter().fold(spec, Spec::arg))?;
@@ -177,12 +193,16 @@ impl Mesh {
         })
     }
 
-    /// Starts the traffic to the gRPC and TCP services. Each TCP call opens a connection.
-    pub async fn other_load(&self) -> Vec<SteadyCalls> {
+    /// Starts the traffic to the gRPC and TCP services. Each TCP call opens a connection, unless `is_pooled`.
+    pub async fn other_load(&self, is_pooled: bool) -> Vec<SteadyCalls> {
         let mut loads = Vec::new();
         for (address, protocol) in self.outbounds().filter(|(_, protocol)| *protocol != Protocol::Http1) {
             let caller = Caller::start(protocol, address).await.without_record();
-            let caller = if protocol.is_tcp() { caller } else { caller.reuse_connections() };
+            let caller = if protocol.is_tcp() && !is_pooled {
+                caller
+            } else {
+                caller.reuse_connections()
+            };
             loads.push(caller.call_steadily(Call::default().deadline(Duration::from_secs(5)), Duration::from_secs(1) / RATE));
         }
         loads

@@ -1,9 +1,10 @@
 //! Measures how well rollouts tell bad policies from good ones, with real Envoys in three zones under traffic.
 //!
 //! [`mesh`] starts the programs, and [`policies`] defines the policies to roll out. The services use HTTP, gRPC and TCP in turn.
-//! The rollouts of one service run one after another.
+//! The rollouts of one service run one after another. A second mesh then tests special [`situations`].
 pub mod mesh;
 pub mod policies;
+pub mod situations;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -41,6 +42,7 @@ type Policies = fn(usize, usize) -> (&'static str, Value);
 #[derive(Debug)]
 struct End {
     sort: &'static str,
+    service: usize,
     protocol: Protocol,
     status: Value,
     took: Duration,
@@ -66,6 +68,7 @@ async fn roll_out(mesh: &Mesh, options: &Options, number: usize, (sort, policy):
     api.post("/changesets?wait=10s", &delete).await?.success()?;
     Ok(End {
         sort,
+        service,
         protocol: mesh.protocol(service),
         status,
         took,
@@ -93,6 +96,11 @@ async fn roll_out_all(mesh: &Mesh, options: &Options, count: usize, [for_request
 /// # Errors
 /// If a program does not start, or a rollout is refused.
 pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
+    Box::pin(judge_policies(options, bin, data, report)).await?;
+    Box::pin(situations::run(options, bin, &data.join("situations"), report)).await
+}
+
+async fn judge_policies(options: &Options, bin: &Path, data: &Path, report: &mut Report) -> anyhow::Result<()> {
     report.step(&format!("Rollouts in three zones, each wave watched for {} s", options.bake));
     let extras = Extras {
         all_protocols: true,
@@ -107,7 +115,7 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         extras,
     ))
     .await?;
-    let (loads, other_loads) = (mesh.load(mesh::SLOW), mesh.other_load().await);
+    let (loads, other_loads) = (mesh.load(mesh::SLOW), mesh.other_load(false).await);
     let good = roll_out_all(&mesh, options, options.good, [policies::good, policies::good_for_tcp]).await?;
     let bad = roll_out_all(&mesh, options, options.bad, [policies::bad, policies::bad_for_tcp]).await?;
     let (mut calls, mut hurt) = (0, 0);
@@ -143,6 +151,13 @@ pub async fn run(options: &Options, bin: &Path, data: &Path, report: &mut Report
         kept.is_empty(),
         format!("{} were not{}", kept.len(), listed(&kept)),
     );
+    let is_own = |end: &End| policies::is_own_effect(end.sort, end.service, end.status["message"].as_str().unwrap_or_default());
+    let mistaken: Vec<&End> = bad
+        .iter()
+        .filter(|end| end.status["phase"] == "TakenBack" && !is_own(end))
+        .collect();
+    let detail = format!("{} were not{}", mistaken.len(), listed(&mistaken));
+    report.check("each is rolled back for its own effect", mistaken.is_empty(), detail);
     report.fact("calls that failed or were slow", format!("{hurt} of {calls}"));
     let mut rows = Vec::new();
     for sort in policies::BAD {

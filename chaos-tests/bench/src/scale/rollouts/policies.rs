@@ -52,7 +52,9 @@ fn rate_limit(service: usize, calls: u32) -> Value {
     )
 }
 
-fn denial(service: usize, callers: &str) -> Value {
+/// Builds a permission that denies the callers with this prefix.
+#[must_use]
+pub fn denial(service: usize, callers: &str) -> Value {
     inbound(
         "MeshTrafficPermission",
         service,
@@ -106,6 +108,20 @@ pub fn bad(number: usize, service: usize) -> (&'static str, Value) {
         }
     };
     (BAD[sort(number)], policy)
+}
+
+/// Whether the message of a rollback names the effect of a bad policy of this category, at this service.
+#[must_use]
+pub fn is_own_effect(category: &str, service: usize, message: &str) -> bool {
+    let (name, has) = (service_name(service), |part: &str| message.contains(part));
+    let is_own = has(&format!(" to {name}"));
+    match BAD.iter().position(|known| *known == category) {
+        Some(7) => has(&format!("Envoy refused the configuration of {name}-0")),
+        Some(5) => is_own && (has(" ms or longer") || has(" were slow")),
+        // Whether a denied or limited call counts as refused or as failed depends on the protocol.
+        Some(2 | 6) => is_own && (has(" were refused (") || has(" failed (")),
+        _ => is_own && has(" failed ("),
+    }
 }
 
 /// Builds a good policy, and returns it with its category.
