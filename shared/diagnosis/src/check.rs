@@ -31,7 +31,6 @@ mod rewrites;
 
 pub use identities::unready_identities;
 pub use of_zones::ZoneChecks;
-pub(crate) use of_zones::named_zones;
 
 /// Maximum number of findings of one check. If a check has more, one finding counts the others.
 const MAX_FINDINGS: usize = 24;

@@ -41,6 +41,11 @@ impl Finding {
     }
 }
 
+/// Returns `zone a` or `zones a, b`.
+pub(crate) fn named_zones(zones: &[impl AsRef<str>]) -> String {
+    format!("zone{} {}", if zones.len() == 1 { "" } else { "s" }, listed(zones))
+}
+
 /// Joins the first few names, and counts the rest.
 pub fn listed<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     let mut names = names.into_iter();

@@ -29,7 +29,6 @@ mod auth;
 mod body;
 mod call;
 mod check;
-mod checks;
 mod depth;
 mod envelope;
 mod error;
@@ -66,11 +65,13 @@ mod write;
 
 pub use auth::{Access, Caller, User};
 pub use call::{HISTORY_HEADER, IDEMPOTENCY_HEADER, REQUEST_ID_HEADER, REVISION_HEADER, STALE_HEADER};
-pub use checks::{PlaneSource, zone_checks};
 pub use error::Error;
 pub use gui::GuiFiles;
 pub use in_effect::IN_EFFECT_HEADER;
-pub use routes::{router, router_with};
+pub use routes::{
+    checks::{PlaneSource, zone_checks},
+    router, router_with,
+};
 pub use wait::{APPLIED_HEADER, WAIT_HEADER};
 pub use warnings::StoredWarnings;
 

@@ -17,7 +17,7 @@ use crate::terminal::{Paint, line, note, print, warn, width};
 /// Maximum number of resources in the table.
 const MAX_ROWS: usize = 100;
 
-type Held = Survey<HeldResources>;
+type ZoneAnswers = Survey<HeldResources>;
 
 fn is_global(client: &mut Client) -> Result<bool> {
     match client.get("/zones/_applied") {
@@ -51,21 +51,21 @@ fn post<T: serde::de::DeserializeOwned>(client: &mut Client, path: &str) -> Resu
 }
 
 /// Describes the zones that gave no answer.
-fn unanswered(held: &Held) -> Option<String> {
+fn unanswered(held: &ZoneAnswers) -> Option<String> {
     let zones = listed(held.missing.iter().map(|missing| &missing.zone));
     Some(format!("no answer came from {zones} ({})", held.missing.first()?.reason))
 }
 
 /// Prints what the zones hold, and the commands that decide about it. It prints nothing at a zone control plane.
-pub(super) fn list(client: &mut Client, holder: Option<&str>) -> Result<Held> {
+pub(super) fn list(client: &mut Client, holder: Option<&str>) -> Result<ZoneAnswers> {
     if !is_global(client)? {
-        return Ok(Held::default());
+        return Ok(ZoneAnswers::default());
     }
-    let held: Held = match client.find(&path("", &[("zone", holder)]))? {
+    let held: ZoneAnswers = match client.find(&path("", &[("zone", holder)]))? {
         Some(answer) => typed(&answer)?,
         None => {
             note("This release does not know what its zones hold: run `ursactl zone deletions global` at each zone.");
-            return Ok(Held::default());
+            return Ok(ZoneAnswers::default());
         }
     };
     if let Some(text) = render(&held, holder, width(), Paint::stdout()) {
@@ -77,7 +77,7 @@ pub(super) fn list(client: &mut Client, holder: Option<&str>) -> Result<Held> {
     Ok(held)
 }
 
-fn render(held: &Held, holder: Option<&str>, width: Option<usize>, paint: Paint) -> Option<String> {
+fn render(held: &ZoneAnswers, holder: Option<&str>, width: Option<usize>, paint: Paint) -> Option<String> {
     let fullest = held
         .zones
         .iter()
@@ -129,7 +129,7 @@ fn render(held: &Held, holder: Option<&str>, width: Option<usize>, paint: Paint)
 /// Confirms the pending deletions in one zone or in all. If `confirms` is false, it lets the zones keep their copies.
 pub(super) fn decide(client: &mut Client, holder: Option<&str>, confirms: bool, kind: Option<&str>) -> Result<()> {
     let action = if confirms { "/_confirm" } else { "/_keep" };
-    let held: Held = post(client, &path(action, &[("zone", holder), ("type", kind)]))?;
+    let held: ZoneAnswers = post(client, &path(action, &[("zone", holder), ("type", kind)]))?;
     let count = |zone: &HeldResources| if confirms { zone.confirmed } else { zone.count };
     let zones = listed(held.zones.iter().filter(|zone| count(zone) > 0).map(|zone| &zone.zone));
     let total: usize = held.zones.iter().map(count).sum();

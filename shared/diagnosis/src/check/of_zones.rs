@@ -14,8 +14,8 @@ use ursa_state::survey::Survey;
 use super::{Check, Report};
 use crate::{
     Finding, Verdict,
+    finding::named_zones,
     health::{Health, State},
-    listed,
 };
 
 /// The name of the check that says which zones have answered. A zone's check has this name, a slash and its own name.
@@ -33,11 +33,6 @@ pub struct ZoneChecks {
     /// The resources that the zone holds although the global control plane lacks them, in words.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held: Option<String>,
-}
-
-/// Returns `zone a` or `zones a, b`.
-pub(crate) fn named_zones(zones: &[impl AsRef<str>]) -> String {
-    format!("zone{} {}", if zones.len() == 1 { "" } else { "s" }, listed(zones))
 }
 
 impl Report {

@@ -8,7 +8,7 @@ use ursa_model::{Kind, ResourceKey, Timestamp, kind::mesh_multi_zone_service::Me
 use ursa_state::{Catalog, KeyFilter, survey::Survey};
 
 use super::{CallEndpoints, Finding, Step};
-use crate::{Verdict, check::named_zones, health, listed};
+use crate::{Verdict, finding::named_zones, health, listed};
 
 /// A connected zone may lack a change that is no policy for this many milliseconds. In a busy mesh, one is always on its way.
 const IN_TRANSIT: u64 = 10_000;

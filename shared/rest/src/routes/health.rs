@@ -9,10 +9,9 @@ use ursa_model::Timestamp;
 use ursa_state::{Catalog, events::Reason};
 use ursa_traffic::Query;
 
-use super::{Answer, lost, traffic};
+use super::{Answer, checks, lost, traffic};
 use crate::{
     call::{Call, json},
-    checks,
     error::Error,
 };
 
@@ -37,7 +36,7 @@ fn mesh(call: &Call) -> Option<&str> {
 }
 
 /// Runs a diagnosis on a thread of its own, because it reads every proxy of a mesh.
-pub(crate) async fn judge<T: Send + 'static>(diagnosis: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
+pub(super) async fn judge<T: Send + 'static>(diagnosis: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     let verdict = tokio::task::spawn_blocking(diagnosis).await;
     verdict.map_err(|_| Error::internal("Could not judge the health"))
 }
@@ -49,7 +48,7 @@ pub(super) async fn gather(call: &Call, mesh: Option<&str>, calls: Option<Query>
 }
 
 /// Like [`gather`], but without a request. `here` is the zone of this control plane.
-pub(crate) async fn collect(
+pub(super) async fn collect(
     backend: &dyn Backend,
     catalog: &Catalog,
     here: Option<&str>,

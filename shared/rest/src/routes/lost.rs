@@ -61,7 +61,7 @@ pub(super) async fn find(backend: &dyn Backend, catalog: &Catalog, mesh: &str) -
 }
 
 /// Reads the events that have this `reason`, newest first.
-pub(crate) async fn read(events: &dyn Events, mesh: &str, reason: Reason, since: Timestamp, limit: usize) -> Result<Vec<Event>, Error> {
+pub(super) async fn read(events: &dyn Events, mesh: &str, reason: Reason, since: Timestamp, limit: usize) -> Result<Vec<Event>, Error> {
     let filter = Filter {
         mesh: mesh.to_owned(),
         reason: reason.name().to_owned(),

@@ -16,11 +16,8 @@ use ursa_model::Timestamp;
 use ursa_state::{Catalog, question::Question, survey::Survey};
 use ursa_traffic::Query;
 
-use crate::{
-    call::Call,
-    error::Error,
-    routes::{health, lost},
-};
+use super::{health, lost};
+use crate::{call::Call, error::Error};
 
 /// Maximum number of events about objects that are read for each reason.
 const MAX_OBJECT_EVENTS: usize = 5000;
@@ -42,7 +39,7 @@ async fn of_mesh(backend: &dyn Backend, catalog: &Catalog, here: Option<&str>, m
 }
 
 /// Runs all checks. A global control plane also asks its zones for their checks.
-pub(crate) async fn report(call: &Call, mesh: Option<&str>) -> Result<Report, Error> {
+pub(super) async fn report(call: &Call, mesh: Option<&str>) -> Result<Report, Error> {
     let api = call.api();
     let zones = api.backend.respondent().filter(|_| api.site.is_global()).map(async |zones| {
         let mesh = mesh.map(str::to_owned);
