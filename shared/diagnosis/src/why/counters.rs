@@ -126,7 +126,7 @@ impl Reading {
         Self(self.0.iter().map(growth).filter(|(_, growth)| *growth > 0).collect())
     }
 
-    /// Whether an inbound has counted anything that [`refusals`] would report. Only then is a second reading needed.
+    /// Whether an inbound has counted anything that [`refusals`] would report.
     pub fn has_refusals(&self, inbound: &str) -> bool {
         self.authorization_errors(inbound) > 0 || AT_CALLED.iter().any(|(counter, ..)| self.at_inbound(inbound, counter) > 0)
     }

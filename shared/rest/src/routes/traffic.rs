@@ -14,7 +14,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde::de::{IntoDeserializer, value};
 use ursa_backend::Backend;
-use ursa_diagnosis::{Evidence, incident};
+use ursa_diagnosis::{Evidence, incident, why::counters::Reading};
 use ursa_model::{Kri, Timestamp, duration::GoDuration};
 use ursa_traffic::{
     Callee, Query, TrafficSummary, Window,
@@ -108,9 +108,10 @@ pub(super) async fn unanswering_authorizers(backend: &dyn Backend, evidence: &Ev
     }
     let evidence = evidence.clone();
     let probes = health::judge(move || incident::authorization_probes(&evidence)).await?;
-    let answers = join_all(probes.iter().map(|called| why::growth(backend, called))).await;
+    let has_errors = |counters: &Reading, inbound: &str| counters.authorization_errors(inbound) > 0;
+    let answers = join_all(probes.iter().map(|called| why::growth(backend, called, has_errors))).await;
     let failing = probes.into_iter().zip(answers);
-    let failing = failing.filter(|(called, growth)| growth.as_ref().is_ok_and(|growth| growth.authorization_errors(&called.inbound) > 0));
+    let failing = failing.filter(|(called, growth)| growth.as_ref().is_ok_and(|growth| has_errors(growth, &called.inbound)));
     Ok(failing.flat_map(|(called, _)| called.authorizers).collect())
 }
 

@@ -26,8 +26,8 @@ use crate::{
     error::Error,
 };
 
-/// Time between two readings of a called proxy's counters. Their difference shows what goes wrong now.
-const BETWEEN_READINGS: Duration = Duration::from_secs(1);
+/// The pauses between the readings of a called proxy's counters. Their growth shows what goes wrong now.
+const PAUSES: [Duration; 3] = [Duration::from_millis(250), Duration::from_millis(500), Duration::from_secs(1)];
 
 pub(super) async fn get(call: Call) -> Answer {
     let mut explanation = explain(&call, ZoneReports::default()).await?;
@@ -101,20 +101,27 @@ async fn counted(call: &Call, ends: &CallEndpoints, minute: &Counts) -> Vec<Find
     };
     let of_called = OptionFuture::from(ends.called.as_ref().map(async |called| {
         may_see_statistics(call, &called.proxy)?;
-        growth(&*call.api().backend, called).await
+        growth(&*call.api().backend, called, Reading::has_refusals).await
     }));
     let (caller, called) = join(of_caller, of_called).await;
     refusals(ends, minute, &caller, called.as_ref())
 }
 
-/// Returns by how much a called proxy's counters grow in [`BETWEEN_READINGS`]. Does not wait if its inbound has never refused a call.
-pub(super) async fn growth(backend: &dyn Backend, called: &CalledEnd) -> Answered {
+/// Returns by how much a called proxy's counters grow. Reads them until `is_found` accepts the growth, or until the [`PAUSES`] are over. Does
+/// not wait if `is_found` rejects even the totals.
+pub(super) async fn growth(backend: &dyn Backend, called: &CalledEnd, is_found: fn(&Reading, &str) -> bool) -> Answered {
     let first = statistics(backend, &called.proxy).await?;
-    if !first.has_refusals(&called.inbound) {
-        return Ok(Reading::default());
+    for pause in PAUSES {
+        if !is_found(&first, &called.inbound) {
+            break;
+        }
+        Deadline::after(pause).passed().await;
+        let growth = statistics(backend, &called.proxy).await?.since(&first);
+        if is_found(&growth, &called.inbound) {
+            return Ok(growth);
+        }
     }
-    Deadline::after(BETWEEN_READINGS).passed().await;
-    Ok(statistics(backend, &called.proxy).await?.since(&first))
+    Ok(Reading::default())
 }
 
 fn may_see_statistics(call: &Call, proxy: &Resource) -> Result<(), String> {
