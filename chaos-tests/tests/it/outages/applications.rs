@@ -1,10 +1,25 @@
 //! Outages that applications cause.
+use serde_json::json;
+use ursa_harness::clouds::proxies::resource;
 use ursa_test_kit::workloads::{Code, Fault, Protocol};
 
-use super::mesh::{Mesh, instance};
+use super::mesh::{Mesh, instance, service_ref};
 use super::verdicts::{Expected, expect_alarms, expect_figures, expect_reports};
 
 const CLOSED: &str = "closed without an answer";
+const JUDGE: &str = "authorization service judge in west does not answer";
+
+/// Lets the service `authorizer` decide about the HTTP and gRPC requests to `service`.
+async fn protect(mesh: &Mesh, service: &str, authorizer: &str) {
+    let mut backend = service_ref(authorizer);
+    backend["port"] = json!(80);
+    for section in ["http", "grpc"] {
+        let target = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": service}, "sectionName": section});
+        let spec = json!({"targetRef": target, "rules": [{"default": {"externalAuth": {"protocol": "HTTP", "backendRef": backend}}}]});
+        let policy = resource("MeshTrafficPermission", &format!("ask-{section}"), spec);
+        mesh.global().put(policy).await.unwrap();
+    }
+}
 
 fn error(protocol: Protocol) -> Fault {
     match protocol {
@@ -17,15 +32,19 @@ fn error(protocol: Protocol) -> Fault {
 #[tokio::test]
 async fn an_application_that_fails_hangs_or_dies_is_named() {
     let Some(mut mesh) = Mesh::start().await else { return };
+    // Store the permissions before their proxy starts, so that no alarm can take them for a recent change.
+    protect(&mesh, "guarded", "judge").await;
     let services = [("errors", 3), ("one-errs", 3), ("one-dies", 3)];
     for (service, instances) in services
         .into_iter()
-        .chain(["hangs", "dies", "breaks", "last", "healthy"].map(|name| (name, 1)))
+        .chain(["hangs", "dies", "breaks", "last", "healthy", "judge", "guarded"].map(|name| (name, 1)))
     {
         mesh.add_service(service, instances).await;
     }
     mesh.add_instance("middle", Some("last")).await;
-    let called = ["errors", "one-errs", "one-dies", "hangs", "dies", "breaks", "middle", "healthy"];
+    let called = [
+        "errors", "one-errs", "one-dies", "hangs", "dies", "breaks", "middle", "healthy", "guarded",
+    ];
     mesh.call(&called, 1, 5).await;
 
     mesh.fail("errors", 3, error);
@@ -33,7 +52,7 @@ async fn an_application_that_fails_hangs_or_dies_is_named() {
     mesh.fail("hangs", 1, |_| Fault::Hang);
     mesh.fail("breaks", 1, |_| Fault::CutBody);
     mesh.fail("last", 1, error);
-    for service in ["dies", "one-dies"] {
+    for service in ["dies", "one-dies", "judge"] {
         for server in &mut mesh.servers.get_mut(service).unwrap()[0] {
             server.stop().await;
         }
@@ -53,6 +72,8 @@ async fn an_application_that_fails_hangs_or_dies_is_named() {
         // No alarm is expected for the TCP protocol in which the server speaks first. The server's greeting arrives before the connection
         // is closed, and counts as a successful response.
         Expected::new("middle", "dependency", ["last in west", "last in west", "last in west", ""]),
+        // An authorization service checks only requests, so the TCP protocols keep working.
+        Expected::new("guarded", "dependency", [JUDGE, JUDGE, "", ""]),
     ];
     expect_alarms(&mesh, &expected).await;
     expect_reports(&mesh, &expected).await;
