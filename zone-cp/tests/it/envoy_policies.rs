@@ -216,6 +216,7 @@ async fn a_patch_that_envoy_refuses_harms_no_other_one() {
     let revision = life.store.view().revision();
     let applied = life.connections().applied(revision, patience::deadline()).await;
     assert_eq!((applied.done, applied.refused.len()), (2, 0), "{applied:?}");
+    life.end.ending.not_at_rest("Envoy refuses two of the patches, and the log file");
     // A log file that cannot be opened does not remove the listener.
     let file = json!({"backends": [{"type": "File", "file": {"path": "/no/such/folder/log"}}]});
     let spec = json!({"rules": [{"default": file}]});
