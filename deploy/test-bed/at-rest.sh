@@ -16,6 +16,6 @@ is_at_rest() {
 revisions_in_effect() {
   local answer
   answer=$("$@") || { echo "$answer" >&2; return 1; }
-  grep -qE '"inEffect": ?true' <<<"$answer" || { tr -d '\n' <<<"$answer" >&2; return 1; }
+  grep -qE '"inEffect": ?true' <<<"$answer" || { echo "${answer//$'\n'/}" >&2; return 1; }
   grep -oE '"(revision|zoneRevision)": ?[0-9]+' <<<"$answer" | paste -sd ' '
 }
