@@ -129,9 +129,9 @@ else
 	@exec $(chaos_run) $(SCENARIO) $(if $(ROUNDS),--rounds $(ROUNDS))
 endif
 
-together: prerequisites envoy build ## fault: take random steps that mix the features, and compare real calls with a model | SEED=n STEPS=100 DURATION=1h
+together: prerequisites envoy build ## fault: take random steps that mix the features, and compare real calls with a model | SEED=n STEPS=100 DURATION=1h FIRST=Restore,Gates
 	@exec $(TARGET)/debug/chaos together --envoy "$(envoy_bin)" --out $(TARGET)/together $(if $(SEED),--seed $(SEED)) \
-	  $(if $(STEPS),--steps $(STEPS)) $(if $(DURATION),--duration $(DURATION))
+	  $(if $(STEPS),--steps $(STEPS)) $(if $(FIRST),--begin-with $(FIRST)) $(if $(DURATION),--duration $(DURATION))
 
 chaos-list: build ## fault: list the chaos scenarios
 	@$(TARGET)/debug/chaos list

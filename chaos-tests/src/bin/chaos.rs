@@ -47,6 +47,9 @@ struct Together {
     /// Number of steps [default: 100, or no limit with --duration]
     #[arg(long, value_name = "N")]
     steps: Option<usize>,
+    /// Take these kinds of steps first, such as Restore,Gates. A wrong name lists all
+    #[arg(long, value_name = "STEP,STEP", value_delimiter = ',')]
+    begin_with: Vec<together::Step>,
     /// Begin no step after this time, such as 15m or 1h
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     duration: Option<Duration>,
@@ -70,6 +73,7 @@ impl Together {
             seed: self.seed.unwrap_or_else(random_seed),
             steps: self.steps.unwrap_or(if self.duration.is_some() { usize::MAX } else { 100 }),
             duration: self.duration,
+            begin_with: self.begin_with,
             recover: !self.skip_recovery,
             bin: programs_folder(self.bin)?,
             envoy: self.envoy,

@@ -89,6 +89,8 @@ impl Tester {
                 let mut findings = tester.findings(&["failed"]).await?;
                 // The random policies make calls fail, so alarms are right.
                 findings.retain(|finding| !finding.starts_with("calls"));
+                // The mode Permissive in a hidden zone is a fault that `check` must report.
+                findings.retain(|finding| !(finding.starts_with("plain-text") && tester.model.has_permissive_policy()));
                 Ok((!findings.is_empty()).then(|| findings.join("; ")))
             };
             self.insist(Judge::Check, "`ursactl check`", &Patience::new(), failures).await?;
@@ -254,8 +256,8 @@ impl Tester {
     async fn judge_why(&mut self, calls: &[Call]) -> anyhow::Result<()> {
         let is_clear = |call: &Call| {
             let outcomes = self.model.outcomes(*call);
-            // `why` does not follow the listeners and routes of a gateway.
-            call.caller != EDGE && (outcomes.iter().all(Outcome::is_answer) || !outcomes.iter().any(Outcome::is_answer))
+            // `why` does not follow the listeners and routes of a gateway, and cannot know that an application is slow.
+            call.caller != EDGE && !call.is_slow() && (outcomes.iter().all(Outcome::is_answer) || !outcomes.iter().any(Outcome::is_answer))
         };
         let mut clear: Vec<Call> = calls.iter().copied().filter(is_clear).collect();
         if clear.len() > WHY_CALLS {

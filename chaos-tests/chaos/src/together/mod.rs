@@ -32,7 +32,8 @@ use ursa_harness::processes::{Fleet, logs};
 
 use self::mesh::Mesh;
 use self::model::{Model, Policies};
-use self::steps::{OpenRollout, Step};
+use self::steps::OpenRollout;
+pub use self::steps::Step;
 use self::tally::{Judge, Tally};
 use self::topology::{GLOBAL, ZONES};
 
@@ -43,6 +44,8 @@ pub struct Options {
     pub seed: u64,
     /// Maximum number of steps.
     pub steps: usize,
+    /// The kinds of the steps that come before the random ones.
+    pub begin_with: Vec<Step>,
     /// No step begins after this time.
     pub duration: Option<Duration>,
     /// Whether the run ends by waiting, for minutes, until `ursactl check` has no warning.
@@ -137,10 +140,12 @@ impl Tester {
     async fn walk(&mut self, options: &Options) -> anyhow::Result<()> {
         self.settle().await?;
         self.back_up().await?;
+        // The first step writes many policies.
+        let mut first = [Step::Prune].into_iter().chain(options.begin_with.iter().copied());
         let began = Instant::now();
         while self.number < options.steps && options.duration.is_none_or(|duration| began.elapsed() < duration) {
             self.number += 1;
-            let step = if self.number == 1 { Step::Prune } else { self.next_step() };
+            let step = self.next_step(first.next());
             let stopped: Vec<&str> = self.model.stopped.iter().map(|proxy| proxy.name).collect();
             let (number, seconds, drained) = (self.number, began.elapsed().as_secs(), &self.model.drained);
             println!("step {number} at {seconds} s: {step:?}; drained {drained:?}, stopped {stopped:?}");

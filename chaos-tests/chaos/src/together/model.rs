@@ -121,6 +121,12 @@ impl Model {
         self.serve(server, "", request.port, request.method, request.path)
     }
 
+    /// Returns whether a stored MeshTLS, or one of the rollout, sets the mode Permissive.
+    pub fn has_permissive_policy(&self) -> bool {
+        let mut policies = self.policies.values().chain(self.rolling.values().flatten());
+        policies.any(|policy| policy["spec"]["rules"][0]["default"]["mode"] == "Permissive")
+    }
+
     /// Returns whether a TCP connection that is open from `caller` to `server` may stay open.
     pub fn keeps_connection(&self, caller: Proxy, server: Proxy) -> bool {
         let outcomes = self.serve(server, &caller.spiffe_id(), Port::Tcp, "", "");

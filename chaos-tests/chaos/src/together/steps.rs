@@ -77,6 +77,16 @@ const BASELINE: Duration = Duration::from_secs(5);
 const RECOVERY: Duration = Duration::from_secs(240);
 const POLL: Duration = Duration::from_millis(100);
 
+impl std::str::FromStr for Step {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        let steps = WEIGHTS.map(|(step, _)| step);
+        let found = steps.into_iter().find(|step| format!("{step:?}").eq_ignore_ascii_case(name));
+        found.ok_or_else(|| format!("the steps are {steps:?}"))
+    }
+}
+
 /// A rollout that stays open during other steps.
 pub struct OpenRollout {
     name: String,
@@ -85,9 +95,9 @@ pub struct OpenRollout {
 }
 
 impl Tester {
-    /// Chooses the next step. While a rollout is open, it takes the place of the steps that would conflict with it.
-    pub fn next_step(&mut self) -> Step {
-        match pick_weighted(&mut self.rng, &WEIGHTS).0 {
+    /// Returns `wanted`, or else a random step. While a rollout is open, it takes the place of the steps that would conflict with it.
+    pub fn next_step(&mut self, wanted: Option<Step>) -> Step {
+        match wanted.unwrap_or_else(|| pick_weighted(&mut self.rng, &WEIGHTS).0) {
             Step::Prune | Step::Rollback | Step::Gates if self.rollout.is_some() => Step::Rollout,
             step => step,
         }
