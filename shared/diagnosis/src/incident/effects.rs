@@ -122,7 +122,7 @@ impl Suspicion<'_> {
                 self.shows(is_limited) || !added.is_empty() && self.shows(is_likely) || has(added, "/tcp") && self.shows(is_cut_off)
             }
             Kind::MeshFaultInjection => {
-                let is_injected = |reason| sets(now, "/httpStatus", reason) || matches!(reason, Reason::GrpcStatus(_));
+                let is_injected = |reason| sets(now, "/httpStatus", reason) || injects_grpc(now, reason);
                 has(added, "/abort") && self.shows(is_injected) || slows(Kind::MeshFaultInjection, &difference) && self.shows(is_late)
             }
             Kind::MeshTimeout => self.shortens_a_timeout(&difference),
@@ -211,6 +211,22 @@ fn timeouts(fields: &Fields) -> impl Iterator<Item = (&str, Duration)> {
 fn sets(fields: &Fields, field: &str, reason: Reason) -> bool {
     let mut statuses = fields.iter().filter(|(path, _)| path.ends_with(field));
     statuses.any(|(_, status)| status.parse().map(Reason::Status) == Ok(reason))
+}
+
+/// Whether a gRPC caller sees an injected HTTP status as `reason`. Source: gRPC, `doc/http-grpc-status-mapping.md`.
+fn injects_grpc(fields: &Fields, reason: Reason) -> bool {
+    let mut statuses = fields.iter().filter(|(path, _)| path.ends_with("/httpStatus"));
+    statuses.any(|(_, status)| {
+        let code = match status.as_str() {
+            "400" => 13,
+            "401" => 16,
+            "403" => 7,
+            "404" => 12,
+            "429" | "502" | "503" | "504" => 14,
+            _ => 2,
+        };
+        reason == Reason::GrpcStatus(code)
+    })
 }
 
 fn is_forbidden(reason: Reason) -> bool {

@@ -74,7 +74,10 @@ impl<'a> Paths<'a> {
             }
             all
         });
-        let mut workloads: BTreeSet<&str> = edges.iter().map(|edge| edge.from.workload.as_str()).collect();
+        // A policy without `to` acts on the calls that a proxy receives, unless it is about the whole proxy.
+        let of_proxy = resource.kind().descriptor().policy.is_some_and(|policy| !policy.rules) || resource.kind() == Kind::MeshTLS;
+        let callers = edges.iter().filter(|_| !is_inbound || of_proxy);
+        let mut workloads: BTreeSet<&str> = callers.map(|edge| edge.from.workload.as_str()).collect();
         workloads.extend(called.into_iter().flatten().map(String::as_str).chain([""]));
         let mut proxies = workloads.into_iter().filter_map(|name| by_workload.get(name)).flatten();
         proxies.any(|proxy| !inspect::selected(resource, proxy).is_empty())

@@ -107,6 +107,8 @@ fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
     let limit = inbound(json!({"local": {"http": {"requestRate": {"num": 1, "interval": "1s"}}}}));
     let mut of_others = deny.clone().unwrap();
     of_others["targetRef"] = json!({"kind": "Dataplane", "labels": {"kuma.io/workload": "other"}});
+    let mut of_caller = of_others.clone();
+    of_caller["targetRef"]["labels"]["kuma.io/workload"] = json!("frontend");
     for (kind, before, after, reason, is_blamed) in [
         (Type::MeshTimeout, None, request("400ms"), Reason::Timeout, true),
         (Type::MeshTimeout, request("5s"), request("400ms"), Reason::Timeout, true),
@@ -124,6 +126,9 @@ fn a_change_is_blamed_only_if_it_can_cause_such_calls() {
         (Type::MeshTrafficPermission, None, Some(of_others), DENIED, false),
         (Type::MeshFaultInjection, None, abort.clone(), ERROR, true),
         (Type::MeshFaultInjection, None, abort.clone(), Reason::Status(502), false),
+        (Type::MeshFaultInjection, None, abort.clone(), Reason::GrpcStatus(2), true),
+        (Type::MeshFaultInjection, None, abort.clone(), Reason::GrpcStatus(13), false),
+        (Type::MeshTrafficPermission, None, Some(of_caller), DENIED, false),
         (Type::MeshFaultInjection, abort, None, ERROR, false),
         (Type::MeshRateLimit, None, limit.clone(), Reason::Status(429), true),
         (Type::MeshRateLimit, None, limit, ERROR, false),

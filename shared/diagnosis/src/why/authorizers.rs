@@ -1,6 +1,6 @@
 //! Follows the call that a called proxy makes to its authorization service. Without that service's answer, a request gets 503.
 
-use ursa_model::Kri;
+use ursa_model::{Kri, kind::external_auth::AuthProtocol};
 use ursa_traffic::Edge;
 
 use super::{
@@ -24,6 +24,8 @@ pub(super) struct Authorizer {
     policy: String,
     /// Whether requests pass if the service does not answer.
     pub(super) fails_open: bool,
+    /// Whether the proxy asks by HTTP. It then passes on a 403 for its own call as the service's denial.
+    is_http: bool,
 }
 
 /// A called proxy that asks authorization services.
@@ -61,6 +63,7 @@ pub(super) fn of(state: &MeshState<'_>, survey: &Survey, target: &Target<'_>, se
         Some(Authorizer {
             port: check.resolve(survey, state.zone(&served.proxy.resource))?,
             fails_open: check.auth.fail_open,
+            is_http: check.auth.protocol == AuthProtocol::Http,
             policy: check.title,
         })
     });
@@ -94,7 +97,7 @@ pub(super) fn follow(call: &Call<'_>, asking: &ServingProxy, authorizer: &Author
             let message = format!("{subject} refuses the proxy that asks it: {}", failed.message);
             Finding::new(
                 Step::Authorization,
-                if authorizer.fails_open {
+                if authorizer.fails_open && !authorizer.is_http {
                     crate::Verdict::Warning
                 } else {
                     failed.verdict

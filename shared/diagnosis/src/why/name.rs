@@ -38,7 +38,7 @@ struct ParsedName {
 
 impl ParsedName {
     fn parse(text: &str) -> Self {
-        let text = text.trim();
+        let text = text.trim().split(['?', '#']).next().unwrap_or_default();
         let (scheme, rest) = text.split_once("://").map_or(("", text), |(scheme, rest)| (scheme, rest));
         // A slash either follows a kind, as in `MeshExternalService/api`, or begins a URL's path.
         let (kind, rest) = match rest.split_once('/') {
@@ -328,6 +328,7 @@ mod tests {
             ("Backend.svc.mesh.local.", None, "backend.svc.mesh.local", None),
             ("http://backend.svc.mesh.local/a:b?c", None, "backend.svc.mesh.local", Some("80")),
             ("http://backend:8080/", None, "backend", Some("8080")),
+            ("http://backend:8080?x=/admin", None, "backend", Some("8080")),
             ("backend:8080/health", None, "backend", Some("8080")),
             ("meshexternalservices/api", Some(Kind::MeshExternalService), "api", None),
             ("MeshService/backend:http", Some(Kind::MeshService), "backend", Some("http")),
