@@ -178,6 +178,9 @@ impl Tester {
         };
         let changed: Vec<Call> = Call::all().filter(has_changed).collect();
         let mut calls: Vec<Call> = changed.sample(&mut self.samples, CHANGED_CALLS).copied().collect();
+        // Several timeouts in a row would make the caller eject the instance, and send the other calls elsewhere.
+        let slow = calls.iter().copied().find(|call| call.is_slow());
+        calls.retain(|call| !call.is_slow() || Some(*call) == slow);
         calls.extend(Call::quick().collect::<Vec<_>>().sample(&mut self.samples, RANDOM_CALLS));
         let results: Vec<Observation> = stream::iter(calls.clone()).map(calls::make).buffered(CALLS_AT_ONCE).collect().await;
         let patience = Patience::new();
