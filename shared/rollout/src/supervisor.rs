@@ -360,6 +360,12 @@ fn last_step(check: &Check<'_>, scope: &Scope, sample: &Sample) -> Step {
         return Step::Pause(format!("only {connected} of {before} proxies with the changes are still connected"));
     }
     let calls = sample.sum(|edge| scope.has_changes(edge));
+    if check.applies(Gate::Failed) && rollout.spec.min_calls > 0 && calls.failed() == calls.calls() {
+        return Step::Pause(format!(
+            "all {} calls failed, as before the wave, so its effect is not known",
+            calls.calls()
+        ));
+    }
     Step::Advance(format!(
         "wave {} passed with {} calls, of which {} failed{}",
         rollout.status.wave,

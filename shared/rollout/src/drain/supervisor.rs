@@ -187,13 +187,17 @@ impl Supervisor {
             let could_go_there = edge.from.zone == *zone || periods.any(|counts| counts.zones.contains_key(zone));
             (could_go_there && check.services.index_of(edge).is_some()) || check.services.gateway_callers.contains(&edge.from)
         };
-        let has_calls = sample
-            .edges
-            .iter()
-            .any(|(edge, counts)| counts.calls() > 0 && is_concerned(edge, counts));
-        (!has_calls && !record.forced && record.problem.is_none()).then(|| {
-            "no call that this step could move was reported, so its effect is not known; --force continues without calls".to_owned()
-        })
+        let concerned = sample.edges.iter().filter(|(edge, counts)| is_concerned(edge, counts));
+        let (calls, failed) = concerned.fold((0, 0), |(calls, failed), (_, counts)| {
+            (counts.calls().saturating_add(calls), counts.failed().saturating_add(failed))
+        });
+        let why = match calls {
+            _ if record.forced || record.problem.is_some() => return None,
+            0 => "no call that this step could move was reported",
+            _ if failed == calls && !record.ignore.contains(&Gate::Failed) => "all calls that this step could move have failed",
+            _ => return None,
+        };
+        Some(format!("{why}, so its effect is not known; --force continues without calls"))
     }
 
     async fn complete_baseline(&mut self, check: &Check<'_>) {

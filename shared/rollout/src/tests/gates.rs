@@ -121,6 +121,16 @@ fn the_reason_names_a_caller_also_if_only_a_sum_has_enough_evidence() {
 }
 
 #[test]
+fn a_wave_in_which_no_call_ever_worked_pauses() {
+    let broken = Calls { failed: 1.0, ..USUAL };
+    let status = started(2, broken, broken).finish();
+    assert!(
+        status.phase == Phase::Paused && status.message.contains("as before the wave"),
+        "{status:?}"
+    );
+}
+
+#[test]
 fn trouble_in_all_zones_pauses_and_takes_nothing_back() {
     let mut mesh = started(2, USUAL, USUAL);
     mesh.pass(100);

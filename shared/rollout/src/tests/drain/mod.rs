@@ -286,6 +286,19 @@ fn a_step_without_evidence_pauses_until_it_has_some() {
 }
 
 #[test]
+fn a_step_in_which_no_call_ever_worked_pauses() {
+    let mut zones = Zones::new();
+    zones.failing = ["east", "west", "north"].into();
+    zones.pass(100);
+    zones.ask("east", Goal::Drain, json!({})).unwrap();
+    let record = zones.finish();
+    assert!(
+        record.phase == Phase::Paused && record.message.contains("could move have failed"),
+        "{record:?}"
+    );
+}
+
+#[test]
 fn a_forced_drain_needs_neither_calls_nor_every_proxy() {
     let mut zones = Zones::new();
     (zones.is_idle, zones.lagging) = (true, vec![lag("shop")]);
