@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use ursa_api::applied::{Applied, ZoneState};
 use ursa_api::in_effect::InEffect;
-use ursa_ctl_client::client::{Answer, Client, typed};
+use ursa_ctl_client::client::{Answer, Client, runtime, typed};
 use ursa_ctl_client::error::{Error, Exit, Result};
 use ursa_runtime::lease::Deadline;
 
@@ -63,7 +63,7 @@ impl Wait {
     fn for_revision(&self, client: &mut Client, revision: &str) -> Result<()> {
         let Some(until) = self.wait else { return Ok(()) };
         let deadline = Deadline::after(self.timeout);
-        let has_zones = for_zones(client, revision, deadline)?;
+        let has_zones = for_zones(client, revision, deadline, until)?;
         if until == Until::Zones {
             let message = "the change is made, but this control plane has no zones to wait for: leave out `zones` after --wait";
             return has_zones.then_some(()).ok_or_else(|| Error::new(Exit::NotFound, message));
@@ -88,14 +88,28 @@ fn poll<T: serde::de::DeserializeOwned>(client: &mut Client, route: &str, revisi
     answer.map_err(|error| error.about("the change is made, but its delivery cannot be checked"))
 }
 
+/// Pauses before the next poll. The control plane answers at once while only disconnected zones and proxies are awaited.
+fn pause(deadline: Deadline) -> Result<()> {
+    runtime()?.block_on(async { Deadline::after(deadline.remaining().min(STEP / 4)).passed().await });
+    Ok(())
+}
+
 /// Waits until the connected zones have stored a revision. Returns `false` if the control plane is not Ursa's global control plane.
-fn for_zones(client: &mut Client, revision: &str, deadline: Deadline) -> Result<bool> {
-    let mut progress = Progress::default();
+///
+/// A wait for the proxies also goes on for a zone that disconnects meanwhile, because its proxies keep serving calls without the change.
+fn for_zones(client: &mut Client, revision: &str, deadline: Deadline, until: Until) -> Result<bool> {
+    let (mut progress, mut awaited) = (Progress::default(), Vec::new());
     loop {
         let Some(Applied { zones, revision, .. }) = poll(client, "/zones/_applied", revision, deadline)? else {
             return Ok(false);
         };
-        let behind = names(&zones, ZoneState::is_pending).join(", ");
+        let has_left = |zone: &ZoneState| until == Until::Proxies && !zone.applied && awaited.contains(&zone.name);
+        awaited = Vec::from_iter(
+            names(&zones, |zone| zone.is_pending() || has_left(zone))
+                .into_iter()
+                .map(str::to_owned),
+        );
+        let behind = awaited.join(", ");
         if behind.is_empty() {
             drop(progress);
             told(&zones, revision);
@@ -106,21 +120,30 @@ fn for_zones(client: &mut Client, revision: &str, deadline: Deadline) -> Result<
             return Err(Error::new(Exit::Late, message));
         }
         progress.show(&format!("revision {revision}: waiting for {behind}"));
+        if !zones.iter().any(ZoneState::is_pending) {
+            pause(deadline)?;
+        }
     }
 }
 
 /// Waits until the affected proxies run a revision. Returns `false` if the control plane does not know what proxies run.
 fn for_proxies(client: &mut Client, revision: &str, deadline: Deadline) -> Result<bool> {
-    let mut progress = Progress::default();
+    let (mut progress, mut earlier) = (Progress::default(), InEffect::default());
     let answer = loop {
-        match poll::<InEffect>(client, "/_in-effect", revision, deadline)? {
-            None => return Ok(false),
-            Some(answer) if answer.is_pending() && !deadline.has_passed() => {
-                let first = answer.problems().into_iter().next().unwrap_or_default();
-                progress.show(&format!("{}; {first}", answer.summary()));
-            }
-            Some(answer) => break answer,
+        let Some(mut answer) = poll::<InEffect>(client, "/_in-effect", revision, deadline)? else {
+            return Ok(false);
+        };
+        let has_waited = answer.is_pending();
+        answer.keep_waiting(&earlier);
+        if !answer.is_pending() || deadline.has_passed() {
+            break answer;
         }
+        let first = answer.problems().into_iter().next().unwrap_or_default();
+        progress.show(&format!("{}; {first}", answer.summary()));
+        if !has_waited {
+            pause(deadline)?;
+        }
+        earlier = answer;
     };
     drop(progress);
     note(&format!("{}.", answer.summary()));
@@ -130,7 +153,9 @@ fn for_proxies(client: &mut Client, revision: &str, deadline: Deadline) -> Resul
     let advice = match answer.is_pending() {
         _ if !answer.is_late() => return Ok(true),
         true => "delivery continues in the background, and `ursactl proxies` shows it",
-        false => "correct it, or undo it with `ursactl rollback`",
+        false => {
+            "correct or undo the change that they refuse; `ursactl proxies` shows the last revision that they ran, and `ursactl history` what followed"
+        }
     };
     Err(Error::new(
         Exit::Late,

@@ -129,13 +129,21 @@ async fn a_change_is_in_effect_only_where_envoy_runs_it() {
     expect(ursactl(&clouds, "delete mtp shut --wait").await, true, &["In effect at"]);
 
     // Envoy refuses the first patch, and gets the cluster without it. It accepts the second, but never activates the listener.
-    let before = global.get("/_in-effect").await.unwrap()["revision"].as_u64().unwrap();
+    let newest = async || global.get("/_in-effect").await.unwrap()["revision"].as_u64().unwrap();
     let zero = json!({"cluster": {"operation": "Patch", "jsonPatches": [{"op": "replace", "path": "/connectTimeout", "value": "0s"}]}});
     let refused = [
         "In effect at 0 of 1 proxy.",
         "frontend in east does not run the change: its Envoy refused clusters",
     ];
     expect(apply(&clouds, &patch("zero", "frontend", zero), "").await, false, &refused);
+    let with_zero = newest().await;
+    let later = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "8m"}}]});
+    let doubt = ["frontend in east still lacks an earlier change"];
+    expect(
+        apply(&clouds, &policy("MeshTimeout", "idle", "frontend", later), "").await,
+        false,
+        &doubt,
+    );
     let manager = json!({
         "@type": "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",
         "statPrefix": "extra",
@@ -152,12 +160,10 @@ async fn a_change_is_in_effect_only_where_envoy_runs_it() {
         json!({"listener": {"operation": "Add", "value": listener.to_string()}}),
     );
     global.put(extra).await.unwrap();
-    for proxy in ["frontend", "backend-1"] {
+    let with_extra = newest().await;
+    for (proxy, lacks) in [("frontend", with_zero), ("backend-1", with_extra)] {
         let (_, revision) = wait::for_state("it is behind", async || shown(&clouds, proxy).await, |(state, _)| state == "behind").await;
-        assert!(
-            revision <= before + u64::from(proxy != "frontend"),
-            "{proxy} runs {revision}, before was {before}"
-        );
+        assert!(revision < lacks, "{proxy} is shown at {revision}, but lacks {lacks}");
     }
     let statistics = ursactl(&clouds, "inspect proxy backend-1 --type stats").await;
     expect(statistics, true, &["listener_manager.total_listeners_warming: 1"]);
@@ -181,7 +187,7 @@ async fn a_change_is_in_effect_only_where_envoy_runs_it() {
     );
     let is_well = |(_, text): &(bool, String)| text.contains("All 3 proxies are connected and ready") && !text.contains("refused a");
     wait::for_state("check names no proxy", async || ursactl(&clouds, "check").await, is_well).await;
-    assert!(shown(&clouds, "frontend").await.1 > before + 2);
+    assert!(shown(&clouds, "frontend").await.1 > with_extra);
     wait::for_state(
         "the events end",
         async || events("ProxyCaughtUp").await,

@@ -89,6 +89,10 @@ impl Delete {
                     print_step(&format!("{title} deleted\n"))?;
                 }
                 Err(error) if error.exit() == Exit::NotFound && self.ignore_not_found => print_step(&format!("{title} is not there\n"))?,
+                Err(error) if error.exit() == Exit::NotFound => {
+                    let message = format!("there is no {title}; --ignore-not-found accepts that");
+                    return Err(Error::new(Exit::NotFound, message));
+                }
                 Err(error) => return Err(error.about(title)),
             }
         }

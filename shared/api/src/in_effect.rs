@@ -1,7 +1,7 @@
 //! The response that shows which proxies run a revision, and the sentences in which every client reports it.
 use serde::{Deserialize, Serialize};
 use ursa_model::kind::dataplane_insight::LagCause;
-use ursa_state::in_effect::{Revisions, ZoneProxies};
+use ursa_state::in_effect::{Lagging, Revisions, ZoneProxies};
 use ursa_traffic::picture::Missing;
 
 /// Maximum number of proxies that [`InEffect::problems`] names.
@@ -38,6 +38,35 @@ impl InEffect {
         !self.waiting_for.is_empty() || lagging.any(|proxy| proxy.cause != LagCause::Refused)
     }
 
+    /// Keeps waiting for each zone and proxy that was late in an `earlier` answer, and has disconnected since. Otherwise a wait would end
+    /// with success just because a frozen peer has lost its connection.
+    pub fn keep_waiting(&mut self, earlier: &Self) {
+        for Missing { zone, .. } in &self.unknown {
+            let lagged = earlier.zones.iter().any(|other| other.zone == *zone && other.lagging_count > 0);
+            if (lagged || earlier.waiting_for.contains(zone)) && !self.waiting_for.contains(zone) {
+                self.waiting_for.push(zone.clone());
+            }
+        }
+        for zone in &mut self.zones {
+            let before = earlier
+                .zones
+                .iter()
+                .filter(|other| other.zone == zone.zone)
+                .flat_map(|other| &other.lagging);
+            let gone =
+                before.filter(|proxy| proxy.cause == LagCause::NoAnswer && proxy.seconds > 0 && zone.offline.names.contains(&proxy.name));
+            let gone = Vec::from_iter(gone.map(|proxy| Lagging {
+                message: "it disconnected before it answered".to_owned(),
+                ..proxy.clone()
+            }));
+            self.affected += gone.len();
+            zone.affected += gone.len();
+            zone.lagging_count += gone.len();
+            zone.lagging.extend(gone);
+        }
+        self.in_effect &= !self.is_late();
+    }
+
     /// Returns a sentence such as `In effect at 41 of 41 proxies`.
     pub fn summary(&self) -> String {
         match self.affected {
@@ -60,7 +89,13 @@ impl InEffect {
             .iter()
             .flat_map(|zone| zone.lagging.iter().map(move |proxy| (&zone.zone, proxy)));
         let named = lagging.take(MAX_NAMED);
-        problems.extend(named.map(|(zone, proxy)| format!("{} in {zone} does not run the change: {}", proxy.name, proxy.message)));
+        problems.extend(named.map(|(zone, proxy)| {
+            let (name, why) = (&proxy.name, &proxy.message);
+            match proxy.runs.zone_revision.is_some() && !proxy.began_with_change {
+                true => format!("{name} in {zone} still lacks an earlier change, so it may run this one only in part: {why}"),
+                false => format!("{name} in {zone} does not run the change: {why}"),
+            }
+        }));
         let more = self.affected.saturating_sub(self.running).saturating_sub(MAX_NAMED);
         problems.extend((more > 0).then(|| format!("{more} more proxies do not run the change")));
         problems
@@ -87,6 +122,33 @@ impl InEffect {
         match zone.lagging.iter().find(|proxy| proxy.name == name && proxy.mesh == mesh) {
             Some(proxy) => Some(proxy.runs),
             None => (zone.lagging.len() == zone.lagging_count).then_some(zone.runs),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_peer_that_disconnects_while_it_is_late_is_still_waited_for() {
+        let read = |answer: Value| serde_json::from_value::<InEffect>(answer).unwrap();
+        let lagging = json!([{"name": "web-1", "cause": "noAnswer", "seconds": 2}]);
+        let late = read(json!({"affected": 1, "zones": [{"zone": "east", "lagging": lagging, "laggingCount": 1}]}));
+        let with_offline = |name: &str| json!({"inEffect": true, "zones": [{"zone": "east", "offline": {"count": 1, "names": [name]}}]});
+        let without = |zone: &str| json!({"unknown": [{"zone": zone, "reason": "it is offline"}]});
+        for (now, is_pending) in [
+            (with_offline("web-1"), true),
+            (with_offline("db-1"), false),
+            (without("east"), true),
+            (without("west"), false),
+        ] {
+            let (mut second, mut third) = (read(now.clone()), read(now.clone()));
+            second.keep_waiting(&late);
+            third.keep_waiting(&second);
+            assert_eq!((third.is_pending(), third.in_effect && is_pending), (is_pending, false), "{now}");
         }
     }
 }

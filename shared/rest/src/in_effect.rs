@@ -16,7 +16,7 @@ use ursa_state::{
 };
 use ursa_traffic::picture::Missing;
 
-use crate::{call::Call, wait};
+use crate::{call::Call, stored::until_stored};
 
 /// The response header of a write that waited for proxies. It is `true` if all affected proxies run the change, and `false` if one does
 /// not. It is `unknown` if none is known to lag, but a zone cannot say.
@@ -37,16 +37,19 @@ pub(crate) enum Changes {
 pub(crate) async fn until_run(call: &Call, changes: Changes, time: Duration) -> InEffect {
     let (Changes::Of(wanted) | Changes::UpTo(wanted)) = changes;
     let (deadline, mut pause) = (Deadline::after(time), Backoff::new(PAUSE.0, PAUSE.1));
+    let mut earlier = InEffect::default();
     loop {
         // Ask a zone only after it has stored the revision. Before that, it would answer for an earlier one.
         let stored = match call.api().site.is_global() {
-            true => wait::until_stored(call, wanted, deadline.remaining()).await,
+            true => until_stored(call, wanted, deadline.remaining()).await,
             false => Vec::new(),
         };
-        let answer = ask(call, changes, &stored, deadline.remaining()).await;
+        let mut answer = ask(call, changes, &stored, deadline.remaining()).await;
+        answer.keep_waiting(&earlier);
         if !answer.is_pending() || deadline.has_passed() || !pause.wait(&call.ending.0).await {
             return answer;
         }
+        earlier = answer;
     }
 }
 

@@ -54,6 +54,7 @@ mod rollout_guard;
 mod routes;
 mod rules;
 mod shared;
+mod stored;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

@@ -114,8 +114,13 @@ impl Proxies {
     const NAMED: usize = 5;
 
     pub fn of<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
+        Self::at_most(Self::NAMED, names)
+    }
+
+    /// Counts the proxies, and keeps the names of the first `limit`.
+    pub fn at_most<'a>(limit: usize, names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut all = names.into_iter();
-        let names: Vec<String> = all.by_ref().take(Self::NAMED).map(str::to_owned).collect();
+        let names: Vec<String> = all.by_ref().take(limit).map(str::to_owned).collect();
         let count = names.len() + all.count();
         Self { count, names }
     }
@@ -123,8 +128,9 @@ impl Proxies {
 
 impl std::fmt::Display for Proxies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.names.join(", "))?;
-        match self.count.saturating_sub(self.names.len()) {
+        let named = self.names.get(..Self::NAMED).unwrap_or(&self.names);
+        f.write_str(&named.join(", "))?;
+        match self.count.saturating_sub(named.len()) {
             0 => Ok(()),
             more => write!(f, " and {more} more"),
         }

@@ -9,7 +9,7 @@ use super::Answer;
 use crate::{
     call::{Call, json},
     error::Error,
-    wait,
+    stored, wait,
 };
 
 const TITLE: &str = "Could not retrieve resources";
@@ -46,7 +46,7 @@ pub(super) async fn get(call: Call) -> Answer {
     let wanted = revision(&call)?;
     let time = wait::time(&call, wait::WAIT_HEADER, "wait")?;
     let _place = time.map(|_| wait::permit(&call)).transpose()?;
-    let zones = wait::until_stored(&call, wanted, time.unwrap_or_default()).await;
+    let zones = stored::until_stored(&call, wanted, time.unwrap_or_default()).await;
     let body = Applied {
         history: wanted.history.to_string(),
         revision: wanted.revision,

@@ -12,7 +12,7 @@ use ursa_model::{
 use super::Answer;
 use crate::{
     call::{Call, json},
-    wait,
+    stored,
     warnings::StoredWarnings,
 };
 
@@ -46,7 +46,7 @@ pub(super) async fn get(call: Call) -> Answer {
         revision: newest.revision,
         resources: resources.collect(),
         rollouts: rollouts.collect(),
-        zones: wait::zones(&call.catalog, &observed, newest),
+        zones: stored::zones(&call.catalog, &observed, newest),
     };
     Ok(json(StatusCode::OK, &body))
 }

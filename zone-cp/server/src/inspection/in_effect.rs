@@ -55,7 +55,7 @@ pub(super) async fn answer(
         affected,
         lagging: listed.collect(),
         lagging_count: lagging.len(),
-        offline: Proxies::of(offline.map(|proxy| proxy.resource.name())),
+        offline: Proxies::at_most(MAX_LISTED, offline.map(|proxy| proxy.resource.name())),
     }
 }
 
