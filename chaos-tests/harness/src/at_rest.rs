@@ -6,7 +6,6 @@ use serde_json::Value;
 use ursa_test_kit::at_rest::{self, ControlPlane};
 
 use crate::client::{Api, Mode};
-use crate::clouds::HostApi;
 
 const IN_EFFECT: &str = "/_in-effect";
 const CLUSTER: &str = "/cluster";
@@ -20,12 +19,6 @@ pub trait Client: Sync {
 impl Client for Api {
     async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
         Ok(self.clone().with_mode(Mode::NewConnection).get_json(path).await?)
-    }
-}
-
-impl Client for HostApi {
-    async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
-        self.get(path).await
     }
 }
 

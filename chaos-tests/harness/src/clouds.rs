@@ -77,6 +77,12 @@ impl HostApi {
     }
 }
 
+impl crate::at_rest::Client for HostApi {
+    async fn fetch(&self, path: &str) -> anyhow::Result<Value> {
+        self.get(path).await
+    }
+}
+
 /// Repeats `check` until it succeeds, and returns its value.
 ///
 /// # Errors
