@@ -137,6 +137,8 @@ async fn a_change_is_in_effect_only_where_envoy_runs_it() {
     ];
     expect(apply(&clouds, &patch("zero", "frontend", zero), "").await, false, &refused);
     let with_zero = newest().await;
+    let (_, why) = ursactl(&clouds, "why frontend 127.0.0.1:20080").await;
+    assert!(why.contains("its newest configuration") && !why.contains("should work"), "{why}");
     let later = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "8m"}}]});
     let doubt = ["frontend in east still lacks an earlier change"];
     expect(

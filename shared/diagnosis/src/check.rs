@@ -22,6 +22,7 @@ use crate::{
     incident::{self, Incident},
     listed, service_calls,
     services::Services,
+    why::calls::{describe_rollout, rollout_advice},
 };
 
 mod identities;
@@ -298,22 +299,6 @@ fn calls(evidence: &Evidence, incidents: &[Incident], services: &Services) -> Ve
     };
     found.extend(evidence.missing.iter().map(unknown));
     found
-}
-
-/// Returns the advice for a finding about a running rollout: the commands that show its status and abort it.
-pub(crate) fn rollout_advice(rollout: &Active) -> String {
-    let (name, mesh) = (rollout.resource.name(), rollout.resource.mesh());
-    format!("`ursactl rollout status {name} --mesh {mesh}` shows its calls; `ursactl rollout abort` undoes it")
-}
-
-/// Describes what a rollout changes, and its progress.
-pub(crate) fn describe_rollout(rollout: &Active) -> String {
-    let changes = listed(rollout.spec.changes.iter().map(|change| format!("{} {}", change.kind, change.name)));
-    format!(
-        "Rollout {} is changing {changes}: {}",
-        rollout.resource.name(),
-        rollout.status.message
-    )
 }
 
 fn rollouts(evidence: &Evidence) -> Vec<Finding> {

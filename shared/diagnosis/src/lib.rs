@@ -8,6 +8,7 @@
 //! [`hazards`] finds policies that do not protect what they select. [`inspect`] shows which policies apply to a proxy, and [`suggest`] proposes
 //! policies. The types that the API returns can be deserialized.
 
+pub mod call_results;
 pub mod check;
 pub mod connected;
 mod evidence;

@@ -54,7 +54,7 @@ async fn a_caller_may_make_only_the_requests_that_are_allowed() {
     for (wanted, requests) in [
         (
             200,
-            "GET /metrics?a=/b,DELETE /api,PUT /api/a/b,GET /api?a,GET /%61pi/a,POST /shop.v1.Cart/List,POST /grpc.health.v1.Health/Check",
+            "GET /metrics?a=/b,DELETE /api,PUT /api/a/b,GET /api?a,GET /%61pi/a,GET /other/..;/api/a,POST /shop.v1.Cart/List,POST /grpc.health.v1.Health/Check",
         ),
         (
             403,

@@ -213,7 +213,8 @@ fn sets(fields: &Fields, field: &str, reason: Reason) -> bool {
     statuses.any(|(_, status)| status.parse().map(Reason::Status) == Ok(reason))
 }
 
-/// Whether a gRPC caller sees an injected HTTP status as `reason`. Source: gRPC, `doc/http-grpc-status-mapping.md`.
+/// Whether a gRPC caller sees an injected HTTP status as `reason`.
+/// Source: <https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md>.
 fn injects_grpc(fields: &Fields, reason: Reason) -> bool {
     let mut statuses = fields.iter().filter(|(path, _)| path.ends_with("/httpStatus"));
     statuses.any(|(_, status)| {

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use ursa_model::{Kind, kind::dataplane::Dataplane};
+use ursa_model::{Kind, Resource, kind::dataplane::Dataplane, labels};
 use ursa_policy::Parsed;
 
 use super::{
-    Finding, Step,
+    Finding, Step, ZoneReports,
     called::{ServingProxy, Target},
     mesh::{Connection, MeshState, listed},
 };
@@ -17,8 +17,8 @@ use crate::{Verdict, hidden_zones};
 const OF_CALLED: [Step; 3] = [Step::Permission, Step::Authorization, Step::Limits];
 
 /// Adds the findings about the caller's configuration. It decides where the call goes, so every later step depends on it.
-pub(super) fn of_caller(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, findings: &mut Vec<Finding>) {
-    if let Some(finding) = lagging(state, [caller]) {
+pub(super) fn of_caller(state: &MeshState<'_>, reports: &ZoneReports, caller: &Arc<Parsed<Dataplane>>, findings: &mut Vec<Finding>) {
+    if let Some(finding) = lagging(state, reports, [caller]) {
         doubt(findings, |_| true);
         findings.insert(0, finding);
     }
@@ -26,20 +26,26 @@ pub(super) fn of_caller(state: &MeshState<'_>, caller: &Arc<Parsed<Dataplane>>, 
 }
 
 /// Adds the findings about the configuration of the called proxies, and of the ingresses and the relay in front of them.
-pub(super) fn of_target(state: &MeshState<'_>, target: &Target<'_>, served: &[ServingProxy], findings: &mut Vec<Finding>) {
+pub(super) fn of_target(
+    state: &MeshState<'_>,
+    reports: &ZoneReports,
+    target: &Target<'_>,
+    served: &[ServingProxy],
+    findings: &mut Vec<Finding>,
+) {
     if target.is_other_zone {
         let hidden = hidden_zones::of_mesh(state.catalog, state.mesh);
         let relay = hidden.iter().find(|one| one.zone == target.zone).map(|one| one.relay.as_str());
         let is_on_path = |zone: &str| zone == target.zone || Some(zone) == relay;
         let ingresses = state.proxies.iter();
         let ingresses = ingresses.filter(|proxy| proxy.spec.zone_listeners().0 && is_on_path(state.zone(&proxy.resource)));
-        if let Some(finding) = lagging(state, ingresses) {
+        if let Some(finding) = lagging(state, reports, ingresses) {
             // An ingress with old endpoints can send the call to other proxies than those that were checked.
             doubt(findings, |step| OF_CALLED.contains(&step) || step == Step::Port);
             findings.push(finding);
         }
     }
-    if let Some(finding) = lagging(state, served.iter().map(|served| &served.proxy)) {
+    if let Some(finding) = lagging(state, reports, served.iter().map(|served| &served.proxy)) {
         doubt(findings, |step| OF_CALLED.contains(&step));
         findings.push(finding);
     }
@@ -47,18 +53,42 @@ pub(super) fn of_target(state: &MeshState<'_>, target: &Target<'_>, served: &[Se
 }
 
 /// Returns a finding if some of these proxies do not run their newest configuration.
-fn lagging<'p>(state: &MeshState<'_>, proxies: impl IntoIterator<Item = &'p Arc<Parsed<Dataplane>>>) -> Option<Finding> {
+fn lagging<'p>(
+    state: &MeshState<'_>,
+    reports: &ZoneReports,
+    proxies: impl IntoIterator<Item = &'p Arc<Parsed<Dataplane>>>,
+) -> Option<Finding> {
     let connected = proxies.into_iter().map(|proxy| &proxy.resource);
     let connected = connected.filter(|proxy| state.connection(proxy) == Connection::Online);
-    let mut behind = connected.filter_map(|proxy| Some((proxy.display_name(), state.insight(proxy)?.behind?)));
-    let (name, lag) = behind.next()?;
-    let mut message = format!("{name} has not run its newest configuration since {}: {}", lag.since, lag.message);
-    let others = listed(behind.map(|(name, _)| name));
+    let lag = |proxy: &Resource| match state.insight(proxy)?.behind {
+        Some(lag) => Some(format!("has not run its newest configuration since {}: {}", lag.since, lag.message)),
+        None => {
+            let name = name_in_zone(proxy);
+            let mut of_zone = reports.lagging.iter().filter(|(zone, _)| zone == state.zone(proxy));
+            let (_, lag) = of_zone.find(|(_, lag)| lag.mesh == proxy.mesh() && (lag.name == name || lag.name == proxy.name()))?;
+            Some(format!("does not run its newest configuration: {}", lag.message))
+        }
+    };
+    let mut behind = connected.filter_map(|proxy| Some((proxy, lag(proxy)?)));
+    let (first, lag) = behind.next()?;
+    let mut message = format!("{} {lag}", first.display_name());
+    let others = listed(behind.map(|(proxy, _)| proxy.display_name()));
     if !others.is_empty() {
         message += &format!(". Also behind: {others}");
     }
-    let advice = format!("`ursactl inspect proxy {name} --type config-dump` shows what its Envoy runs");
+    let advice = format!(
+        "`ursactl inspect proxy {} --type config-dump` shows what its Envoy runs",
+        first.name()
+    );
     Some(Finding::unknown(Step::Configuration, message, advice))
+}
+
+/// Returns the name that a proxy has in its zone. In Kubernetes, it ends with the namespace.
+fn name_in_zone(proxy: &Resource) -> String {
+    match proxy.label(labels::K8S_NAMESPACE) {
+        Some(namespace) => format!("{}.{namespace}", proxy.display_name()),
+        None => proxy.display_name().to_owned(),
+    }
 }
 
 /// Returns a finding if a MeshProxyPatch edits a proxy's configuration.

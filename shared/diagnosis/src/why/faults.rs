@@ -110,7 +110,14 @@ fn at(call: &Call<'_>, target: &Target<'_>, served: &ServingProxy, request: &Req
     }
     if let Some((policy, conf)) = applying::<mesh_fault_injection::Conf>(&rules(Kind::MeshFaultInjection), &caller, "/http") {
         let faults = conf.http.iter().flatten().take(mesh_fault_injection::MAX_FAULTS);
-        findings.extend(faults.flat_map(|fault| injected(&policy, fault, request)));
+        // The faults act one after the other, so a later one gets only the requests that an earlier one has not answered.
+        let mut requests = "every request";
+        for fault in faults {
+            findings.extend(injected(&policy, fault, request, requests));
+            if fault.abort.as_ref().is_some_and(|abort| abort.percentage.millionths() > Some(0)) {
+                requests = "all other requests";
+            }
+        }
     }
     findings
 }
@@ -127,12 +134,13 @@ fn limit(kind: Kind, policy: &str, rate: Rate, effect: &str) -> Finding {
     Finding::may_fail(Step::Limits, message, "If calls are refused, raise the limit")
 }
 
-fn injected(policy: &str, fault: &Fault, request: &Request) -> Vec<Finding> {
+/// Returns the findings for one fault. `all` names the requests that reach it.
+fn injected(policy: &str, fault: &Fault, request: &Request, all: &str) -> Vec<Finding> {
     let advice = format!("If the test is over, delete it: `ursactl delete meshfaultinjection {policy}`");
     let finding = |percentage: &IntOrString, verb: &str, rest: String, is_error: bool| {
         let share = percentage.millionths().filter(|share| *share > 0)?;
         let requests = match share {
-            ALL.. => "every request".to_owned(),
+            ALL.. => all.to_owned(),
             ..1_000_000 => "less than 1% of the requests".to_owned(),
             _ => format!("{}% of the requests", share / 1_000_000),
         };

@@ -61,7 +61,7 @@ impl Call<'_> {
             findings.extend(asked.iter().flat_map(|one| authorizers::follow(self, first, one)));
         }
         findings.extend(faults::check(self, target, &served, request));
-        behind::of_target(state, target, &served, &mut findings);
+        behind::of_target(state, self.reports, target, &served, &mut findings);
         let called = first.map(|first| CalledEnd {
             proxy: first.proxy.resource.clone(),
             inbound: first.statistics.clone(),

@@ -10,8 +10,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use ursa_model::kind::dataplane_insight::LagCause;
 use ursa_model::{Kri, Resource, Timestamp};
-use ursa_state::Catalog;
+use ursa_state::{
+    Catalog,
+    in_effect::{Lagging, ZoneProxies},
+};
 use ursa_traffic::Edge;
 
 use crate::{Verdict, evidence, hazards::Survey};
@@ -23,7 +27,7 @@ mod branches;
 mod call_path;
 mod called;
 mod caller;
-pub mod calls;
+pub(crate) mod calls;
 pub mod counters;
 mod faults;
 mod follow;
@@ -110,7 +114,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn new(step: Step, verdict: Verdict, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn new(step: Step, verdict: Verdict, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             step,
             verdict,
@@ -122,15 +126,15 @@ impl Finding {
         }
     }
 
-    fn ok(step: Step, message: impl Into<String>) -> Self {
+    pub(crate) fn ok(step: Step, message: impl Into<String>) -> Self {
         Self::new(step, Verdict::Ok, message, "")
     }
 
-    fn warning(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn warning(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self::new(step, Verdict::Warning, message, advice)
     }
 
-    fn failed(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn failed(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self::new(step, Verdict::Failed, message, advice)
     }
 
@@ -139,7 +143,7 @@ impl Finding {
     }
 
     /// Creates a warning that some of the calls fail.
-    fn may_fail(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn may_fail(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             decides: true,
             ..Self::warning(step, message, advice)
@@ -147,14 +151,14 @@ impl Finding {
     }
 
     /// Creates an unknown result that the verdict does not depend on.
-    fn unchecked(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
+    pub(crate) fn unchecked(step: Step, message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             decides: false,
             ..Self::unknown(step, message, advice)
         }
     }
 
-    fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.verdict == Verdict::Failed
     }
 }
@@ -213,23 +217,37 @@ impl Explanation {
     }
 }
 
+/// Seconds after which a proxy that has not answered an update makes the verdict uncertain.
+const LATE_AFTER: u64 = 2;
+
 /// Facts about zones that the catalog does not have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ZoneReports {
     /// Pairs of a zone and a zone whose ingresses do not answer its probes. A hidden zone without a tunnel cannot reach itself.
     pub unreachable: Vec<(String, String)>,
+    /// The proxies that refuse their newest configuration or are late with it, each with its zone. Their insights say so only after ten
+    /// seconds.
+    pub lagging: Vec<(String, Lagging)>,
 }
 
 impl ZoneReports {
-    /// Reads the reports from the zones' traffic findings.
-    pub fn of(evidence: &crate::Evidence) -> Self {
+    /// Reads the reports from the zones' traffic findings, and from their answers about what their proxies run.
+    pub fn of(evidence: &crate::Evidence, proxies: &[ZoneProxies]) -> Self {
         let mut unreachable = Vec::new();
         for window in &evidence.findings {
             let zones = window.findings.iter().flat_map(|findings| &findings.unreachable_zones);
             let zones = zones.filter(|(mesh, _)| evidence.mesh.as_ref().is_none_or(|own| own == mesh));
             unreachable.extend(zones.map(|(_, zone)| (window.zone.clone(), zone.clone())));
         }
-        Self { unreachable }
+        let lagging = proxies
+            .iter()
+            .flat_map(|zone| zone.lagging.iter().map(|proxy| (zone.zone.clone(), proxy.clone())));
+        // An update that has just been sent is no reason for doubt.
+        let lagging = lagging.filter(|(_, proxy)| proxy.cause == LagCause::Refused || proxy.seconds >= LATE_AFTER);
+        Self {
+            unreachable,
+            lagging: lagging.collect(),
+        }
     }
 
     fn cannot_reach(&self, from: &str, to: &str) -> bool {
@@ -276,7 +294,7 @@ pub fn explain(asked: &CallQuery<'_>) -> Explanation {
     let request = request::Request::parse(asked.service);
     let mut trail = routes::follow(&call, &found.backend, &request);
     trail.findings.insert(0, call_path::outbound(&state, &caller, &found));
-    behind::of_caller(&state, &caller, &mut trail.findings);
+    behind::of_caller(&state, asked.reports, &caller, &mut trail.findings);
     steps.extend(trail.findings);
     let (kri, matched) = (found.backend.kri(), state.matched(&caller));
     let edge = Edge {

@@ -52,7 +52,8 @@ pub(super) fn normalize(path: &str) -> String {
     for segment in decoded.split('/').skip(1) {
         match segment {
             "." => {}
-            ".." => drop(segments.pop()),
+            // Envoy ignores the parameters of this segment, as Java servers do.
+            segment if segment == ".." || segment.starts_with("..;") => drop(segments.pop()),
             segment => segments.push(segment),
         }
     }
@@ -68,6 +69,9 @@ pub(super) fn normalize(path: &str) -> String {
 /// The proxy refuses this path whatever the permissions say. The error describes the path.
 pub(super) fn protect(path: &str) -> Result<String, &'static str> {
     let lowercase = path.to_ascii_lowercase();
+    if lowercase.contains("%00") {
+        return Err("a path with a null character");
+    }
     if lowercase.contains("%2f") || lowercase.contains("%5c") {
         return Err("a path with an escaped slash");
     }
@@ -76,7 +80,7 @@ pub(super) fn protect(path: &str) -> Result<String, &'static str> {
         path = path.replace("//", "/");
     }
     let folders = path.rsplit_once('/').map_or("", |(folders, _)| folders);
-    if path.contains("/.;") || path.contains("/..;") || folders.contains("/;") {
+    if path.contains("/.;") || folders.contains("/;") {
         return Err("a path that servers read in different ways");
     }
     Ok(path)

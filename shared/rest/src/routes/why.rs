@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
-use futures::future::{OptionFuture, join};
+use futures::future::{OptionFuture, join, join3};
 use http::StatusCode;
 use ursa_backend::Backend;
+use ursa_diagnosis::call_results;
 use ursa_diagnosis::why::{
-    self, CallEndpoints, CallQuery, CalledEnd, Explanation, Finding, ZoneReports, calls,
+    self, CallEndpoints, CallQuery, CalledEnd, Explanation, Finding, ZoneReports,
     counters::{Answered, Reading, refusals},
 };
 use ursa_model::{
@@ -24,6 +25,7 @@ use super::{Answer, health, held, traffic};
 use crate::{
     call::{Call, json},
     error::Error,
+    in_effect::{self, Changes},
 };
 
 /// The pauses between the readings of a called proxy's counters. Their growth shows what goes wrong now.
@@ -41,13 +43,19 @@ pub(super) async fn get(call: Call) -> Answer {
         ..Query::default()
     };
     let latest = Query {
-        window: calls::LATEST,
+        window: call_results::LATEST,
         ..minute.clone()
     };
-    let (evidence, latest) = join(health::gather(&call, Some(&mesh), Some(minute)), traffic::asked(&call, latest)).await;
+    let all_changes = Changes::UpTo(call.catalog.durable.at_global());
+    let (evidence, latest, proxies) = join3(
+        health::gather(&call, Some(&mesh), Some(minute)),
+        traffic::asked(&call, latest),
+        Box::pin(in_effect::until_run(&call, all_changes, Duration::ZERO)),
+    )
+    .await;
     // The request for the newest calls fails only at a control plane without proxies, which has no calls.
     let (evidence, (latest, _)) = (evidence?, latest.unwrap_or_default());
-    let reports = ZoneReports::of(&evidence);
+    let reports = ZoneReports::of(&evidence, &proxies.zones);
     if reports != ZoneReports::default() {
         explanation = explain(&call, reports).await?;
     }
@@ -55,11 +63,11 @@ pub(super) async fn get(call: Call) -> Answer {
         if let Some(loaded) = loaded(&call, &ends.caller).await {
             why::add_loading(&mut explanation.steps, &ends, &loaded);
         }
-        let minute = calls::counted(&ends, &evidence.calls);
+        let minute = call_results::counted(&ends, &evidence.calls);
         if minute.failed() + minute.refused() > 0 {
             explanation.steps.extend(counted(&call, &ends, &minute).await);
         }
-        let findings = health::judge(move || calls::findings(&ends, &evidence, &latest));
+        let findings = health::judge(move || call_results::findings(&ends, &evidence, &latest));
         explanation.steps.extend(findings.await?);
     }
     answer(&call, explanation).await

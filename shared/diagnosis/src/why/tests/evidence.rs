@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     Evidence,
     why::{
-        Answer, CallEndpoints, Outcome, calls,
+        Answer, CallEndpoints, Outcome,
         counters::{Answered, Reading, refusals},
     },
 };
@@ -49,7 +49,7 @@ fn no_call_should_work_while_most_calls_go_wrong() {
         };
         let mut evidence = Evidence::new(mesh.catalog(), None, None, NOW);
         evidence.calls = vec![window(minute)];
-        let answer = Answer::of(calls::findings(&ends, &evidence, &[window(latest)]));
+        let answer = Answer::of(crate::call_results::findings(&ends, &evidence, &[window(latest)]));
         assert_eq!(answer.outcome, outcome, "{minute:?} {latest:?}: {answer:#?}");
         assert_eq!(answer.headline.contains("should work"), outcome == Outcome::Works);
     }

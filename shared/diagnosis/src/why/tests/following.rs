@@ -176,13 +176,22 @@ fn permissions_see_the_path_after_normalization_and_rewrites() {
     let deny = json!({"deny": [{"path": {"type": "Prefix", "value": "/admin"}}]});
     mesh.inbound(Kind::MeshTrafficPermission, "no-admin", &WEST[..1], deny);
     let url = |path: &str| format!("http://backend:8080{path}");
-    for path in ["/admin", "/public/../admin", "//admin", "/%61dmin", "/admin;a/b", "/a/%2e%2e/admin"] {
+    for path in [
+        "/admin",
+        "/public/../admin",
+        "//admin",
+        "/%61dmin",
+        "/admin;a/b",
+        "/a/%2e%2e/admin",
+        "/public/..;/admin",
+    ] {
         mesh.expect(&url(path), Outcome::Fails, "no-admin denies");
     }
-    for path in ["/public/..;/admin", "/;/admin", "/public%2Fa"] {
+    for path in ["/;/admin", "/public%2Fa", "/a%00"] {
         mesh.expect(&url(path), Outcome::Fails, "checks paths, and refuses");
     }
     mesh.expect(&url("/admin/../public"), Outcome::Works, "");
+    mesh.expect(&url("/admin/..;/public"), Outcome::Works, "");
     let rewrite = |from: &str, to: &str| {
         let path = json!({"type": "ReplacePrefixMatch", "replacePrefixMatch": to});
         json!({"matches": [{"path": {"type": "PathPrefix", "value": from}}], "default": {"filters": [{"type": "URLRewrite", "urlRewrite": {"path": path}}]}})
