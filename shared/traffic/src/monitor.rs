@@ -63,14 +63,6 @@ impl Change {
     fn touches(&self) -> usize {
         self.edges.len() + self.workloads.len()
     }
-
-    /// Returns when each caller got new outbound configuration. The key is the mesh and the caller.
-    fn callers(&self) -> BTreeMap<(&str, &Caller), u64> {
-        self.edges
-            .iter()
-            .map(|(edge, at)| ((edge.mesh.as_str(), &edge.from), *at))
-            .collect()
-    }
 }
 
 /// The parts of one proxy's configuration that an update changed.
@@ -300,18 +292,6 @@ impl Monitor {
                         .for_each(|watch| touched.others.count(&watch.health(), *at)),
                 }
             }
-            // A route can send calls to a service that their caller never used. That edge had no calls when the change came.
-            let new = troubled
-                .iter()
-                .enumerate()
-                .filter(|(_, (edge, watch))| watch.is_new() && !change.edges.contains_key(*edge));
-            let mut callers = None;
-            for (place, (edge, _)) in new {
-                let callers = callers.get_or_insert_with(|| change.callers());
-                touched
-                    .edges
-                    .extend(callers.get(&(edge.mesh.as_str(), &edge.from)).map(|at| (place, *at)));
-            }
             touched.edges.sort_unstable();
             for ((mesh, workload), at) in &change.workloads {
                 touched
@@ -378,27 +358,6 @@ mod tests {
         assert!(matches!(troubled[..], [..=166, .., ..=624]), "{troubled:?}");
         let watch = lookout.watches.values().next().unwrap();
         assert!(watch.usual(Kind::Failed).unwrap() < 0.01 && watch.usual_p95().unwrap() >= 50.0);
-    }
-
-    #[test]
-    fn a_new_edge_that_fails_belongs_to_the_change_of_its_callers_outbounds() {
-        let (mut monitor, _) = play(40, |_| 20);
-        let failing = monitor.watches.keys().next().unwrap().as_ref().clone();
-        let mut earlier = failing.clone();
-        earlier.to.name = "earlier".to_owned();
-        let mut of_others = earlier.clone();
-        of_others.from.workload = "other".to_owned();
-        for (edge, blamed) in [(of_others, vec![]), (earlier, vec![(0, START)])] {
-            monitor.changes = [Change {
-                revision: Revision::default(),
-                began: START,
-                edges: [(Arc::new(edge), START)].into(),
-                workloads: BTreeMap::new(),
-            }]
-            .into();
-            let findings = monitor.findings(START + 40, &Ledger::default(), |_| true, |_, _| Vec::new());
-            assert_eq!(Vec::from_iter(findings.changes.into_iter().flat_map(|change| change.edges)), blamed);
-        }
     }
 
     #[test]
