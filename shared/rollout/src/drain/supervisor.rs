@@ -113,7 +113,7 @@ impl Supervisor {
             (Phase::Paused, ..) => None,
             (Phase::Drained, Some(time), _) => seconds(record.step_started(), now).checked_sub(time.0.as_secs()),
             (_, _, Some(since)) => seconds(since, now).checked_sub(bake),
-            (_, _, None) => (seconds(self.step.first_look, now) >= patience).then_some(patience),
+            (_, _, None) => Some(seconds(self.step.first_look, now)).filter(|waited| *waited >= patience),
         };
         if overdue.is_none() && seconds(self.step.last_look, now) < (bake / 30).min(LONGEST_PAUSE) {
             return None;
@@ -182,9 +182,12 @@ impl Supervisor {
     /// forced drain needs no calls, and neither does the way back of a drill that has failed.
     fn lacks_calls(&self, check: &Check<'_>, sample: &Sample) -> Option<String> {
         let Drain { zone, record, .. } = check.drain;
+        // In the last step no call goes to the zone any more, and the calls before the drain may be too recent for its baseline.
+        let had_calls = record.report.iter().any(|period| period.zones.get(zone) > Some(&0));
         let is_concerned = |edge: &Edge, counts: &Counts| {
             let mut periods = self.baseline.wave.edges.get(edge).into_iter().chain([counts]);
-            let could_go_there = edge.from.zone == *zone || periods.any(|counts| counts.zones.contains_key(zone));
+            let has_left = had_calls && record.shift.percent == DRAINED;
+            let could_go_there = has_left || edge.from.zone == *zone || periods.any(|counts| counts.zones.contains_key(zone));
             (could_go_there && check.services.index_of(edge).is_some()) || check.services.gateway_callers.contains(&edge.from)
         };
         let concerned = sample.edges.iter().filter(|(edge, counts)| is_concerned(edge, counts));
