@@ -50,6 +50,8 @@ const EXPECT_FUNCTION: &str = r#"expect() {
     sleep 0.1
   done
 }"#;
+/// The command by which pages ask whether the demo's first call works.
+const WHY: &str = "ursactl why frontend backend";
 /// The command by which the manual loads the demo's environment.
 const ENV: &str = "source target/demo/env";
 
@@ -85,6 +87,15 @@ async fn act(demo: &mut Demo, folder: &Path, options: &Options) -> anyhow::Resul
             continue;
         }
         demo.report.step(&path.strip_prefix(&folder)?.to_string_lossy());
+        if commands.contains(WHY) {
+            // `why` reports the calls of the last ten seconds, which an earlier page may have made fail.
+            let problem = terminal.types("recovery", &format!("until {WHY}; do sleep 0.2; done")).await?;
+            anyhow::ensure!(
+                problem.is_none(),
+                "the mesh is not well before {name}.md: {}",
+                problem.unwrap_or_default()
+            );
+        }
         if !commands.is_empty() {
             let before = demo.global()?.get_json("/cluster").await?["revision"].to_string();
             let problem = terminal.types(&name, commands).await?;

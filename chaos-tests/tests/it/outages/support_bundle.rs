@@ -116,4 +116,5 @@ async fn a_support_bundle_has_the_proxys_configuration_and_no_secret() {
     for secret in signatures.chain(ENCODED).chain([SECRET, "PRIVATE KEY"]) {
         assert!(!text.contains(secret), "{secret}");
     }
+    mesh.clouds.ending.not_at_rest("Envoy still refuses the patch");
 }
