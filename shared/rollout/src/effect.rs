@@ -16,7 +16,7 @@ use crate::waves::some_of;
 /// Seconds for which a proxy may lag before it pauses a rollout. Envoy waits up to 15 s for the endpoints of a new cluster.
 pub(crate) const STAYS_BEHIND: u64 = 30;
 
-/// What the zones know about one revision.
+/// The zones' answers about which proxies run one revision.
 #[derive(Debug, Default)]
 pub(crate) struct Effect {
     zones: Vec<ZoneProxies>,

@@ -72,7 +72,7 @@ pub enum Question {
     },
 }
 
-/// What a zone does with the resources that it holds although the global control plane lacks them.
+/// An action on the resources that a zone holds although the global control plane lacks them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum HeldAction {

@@ -34,7 +34,7 @@ const NOT_ENDED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 /// The namespace and the name of a Pod.
 type Name = (String, String);
 
-/// What the checks know about the cluster. Clones share it.
+/// The facts that the cluster's health checks read. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct Checks(Arc<Mutex<Facts>>);
 

@@ -29,7 +29,7 @@ const CALLS_AT_ONCE: usize = 8;
 const CONFIRMATIONS: usize = 20;
 const POLL: Duration = Duration::from_millis(50);
 
-/// What a step may do to the calls that run during it.
+/// The guarantee that a step gives to the calls that run during it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Promise {
     /// No call fails that works before and after the step, and no connection closes.

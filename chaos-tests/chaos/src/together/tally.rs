@@ -36,7 +36,7 @@ pub enum Judge {
     Programs,
 }
 
-/// What a judge has found: `None` if both sides agree.
+/// A judge's description of a disagreement, or `None` if both sides agree.
 pub type Problem = Option<String>;
 
 #[derive(Clone, Copy, Debug, Default)]

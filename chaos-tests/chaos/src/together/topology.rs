@@ -258,7 +258,7 @@ impl fmt::Display for Call {
     }
 }
 
-/// What happens to a call.
+/// The result of a call, as the model predicts it or a caller sees it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     /// The application of this instance answered, and it saw this path.

@@ -21,7 +21,7 @@ const LOW_DISK: u64 = 32 * MIB;
 /// Warn this many seconds before a certificate expires, which leaves time to get a new one.
 pub const CERTIFICATE_NOTICE: i64 = 30 * 86_400;
 
-/// What a control plane knows about itself.
+/// The input of the checks that a control plane runs on itself.
 #[derive(Clone, Debug, Default)]
 pub struct PlaneState {
     pub cluster: Option<ClusterView>,

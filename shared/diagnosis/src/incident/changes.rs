@@ -46,7 +46,7 @@ pub struct History<'a> {
     pub now: Timestamp,
 }
 
-/// What the examination says about the changes before an alarm.
+/// The result of examining the changes before an alarm.
 pub struct Judgement {
     pub blame: Blame,
     /// The change and its role, as the start of a sentence.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::{Finding, Step};
 use crate::Verdict;
 
-/// What the findings say about a call as a whole.
+/// The overall verdict on a call, derived from all findings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Outcome {

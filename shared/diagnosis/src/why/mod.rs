@@ -265,7 +265,7 @@ pub struct CallQuery<'a> {
     pub caller: &'a str,
     /// The called service: its KRI, or an address such as `backend`, `backend:8080`, `http://backend.svc.mesh.local/` or `127.0.0.1:10001`.
     pub service: &'a str,
-    /// What the zones have reported about each other. It is empty if they were not asked.
+    /// The zones' reports of unreachable zones and lagging proxies. It is empty if they were not asked.
     pub reports: &'a ZoneReports,
     pub now: Timestamp,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 
-/// What is known of a request. Its method and headers never are.
+/// A request's path, query and timeout. Its method and headers are never known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Request {
     /// The path without the query. `None` if the user named no path.

@@ -70,7 +70,7 @@ impl Lag {
     }
 }
 
-/// What one proxy runs.
+/// The revisions of one proxy's configuration, and its lag.
 #[derive(Debug)]
 pub(super) struct Running {
     /// Whether a published change still waits for the build of the proxy's configuration.

@@ -13,7 +13,7 @@ use ursa_zone_cp::inspection::Inspection;
 
 use crate::common::MemoryStore;
 
-/// What the zone and its proxies share for the assertions.
+/// The state that the zone and its proxies share for the assertions at the end of a test.
 #[derive(Default)]
 pub struct ZoneEnding {
     pub ending: Ending,

@@ -8,7 +8,7 @@
 use super::Machine;
 use crate::snapshot::{Name, ProxySnapshot, XdsType};
 
-/// What keeps a client from running its newest snapshot.
+/// The reason why a client does not run its newest snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Pending {
     /// There is no snapshot yet.

@@ -21,7 +21,7 @@ const GRPC: usize = 1;
 const POOLED: usize = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a rollout should do, whether it did, and its last message.
+/// The result of one situation: the expected behaviour, whether the rollout showed it, and its last message.
 type Verdict = (&'static str, bool, String);
 
 struct Bench<'a> {
