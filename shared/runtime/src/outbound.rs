@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use http::Uri;
 use http::uri::Scheme;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::connect::{HttpConnector, proxy::Tunnel};
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::ClientConfig;
@@ -22,12 +22,13 @@ use tower::{Service, ServiceExt, util::BoxCloneService};
 use tracing::warn;
 
 use crate::error::Chain;
+use crate::lease::within;
 use crate::progress::{MeteredStream, Progress};
 
-/// Total timeout for opening a TCP connection. If a host name resolves to several addresses, the time is divided among them.
+mod addresses;
+
+/// Timeout for opening a connection, after the lookup of the host name.
 const CONNECT: Duration = Duration::from_secs(10);
-/// Idle time before the first TCP keep-alive probe. Azure's load balancers forget a connection after 240 s, AWS's after 350 s.
-const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// An HTTP/1.1 client for requests with bodies of type `B`. Create it with [`client`].
 pub type Client<B> = hyper_util::client::legacy::Client<HttpsConnector<Connector>, B>;
@@ -88,9 +89,18 @@ impl Connector {
     /// # Errors
     /// The server or the proxy is unreachable, the proxy refuses the tunnel, or `HTTPS_PROXY` is invalid.
     pub async fn connect_to(&self, address: &str) -> io::Result<TcpStream> {
+        self.connect_in_turn(address, 0, CONNECT).await
+    }
+
+    /// Connects to `host:port`, for TLS. If the host has several addresses, `turn` is a counter that selects the one to try first.
+    /// `timeout` begins after the lookup of the name, which takes seconds if the first nameserver is down.
+    ///
+    /// # Errors
+    /// The server or the proxy is unreachable, the proxy refuses the tunnel, or `HTTPS_PROXY` is invalid.
+    pub async fn connect_in_turn(&self, address: &str, turn: usize, timeout: Duration) -> io::Result<TcpStream> {
         let server = format!("https://{address}").parse();
         let server = server.map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        self.connect(server).await.map(TokioIo::into_inner)
+        self.connect(server, turn, timeout).await.map(TokioIo::into_inner)
     }
 
     /// Returns a connector whose connections record in `progress` the time at which they last transferred data.
@@ -98,23 +108,25 @@ impl Connector {
         BoxCloneService::new(self.map_response(move |stream| TokioIo::new(MeteredStream::new(stream.into_inner(), progress))))
     }
 
-    async fn connect(&self, server: Uri) -> io::Result<TokioIo<TcpStream>> {
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_keepalive(Some(KEEPALIVE));
-        tcp.set_connect_timeout(Some(CONNECT));
+    async fn connect(&self, server: Uri, turn: usize, timeout: Duration) -> io::Result<TokioIo<TcpStream>> {
+        let timed_out = |expired| io::Error::new(io::ErrorKind::TimedOut, expired);
         let Some(proxy) = self.proxy_for(&server)? else {
-            return tcp.oneshot(server).await.map_err(|error| io_cause(&error));
+            let addresses = addresses::resolve(&server, turn).await?;
+            return within(timeout, addresses::connect(addresses)).await.map_err(timed_out)?;
         };
-        let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
-        if let Some(credentials) = proxy.basic_auth() {
-            tunnel = tunnel.with_auth(credentials.clone());
-        }
         let host = server.host().unwrap_or_default().to_owned();
-        tunnel.oneshot(server).await.map_err(|error| {
-            let (at, why) = (proxy.uri().authority().map_or("", |at| at.as_str()), Chain(&error));
-            let advice = self.advice(&host);
+        let through_proxy = async {
+            let addresses = addresses::resolve(proxy.uri(), turn).await?;
+            let tcp = tower::service_fn(move |_: Uri| addresses::connect(addresses.clone()));
+            let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);
+            if let Some(credentials) = proxy.basic_auth() {
+                tunnel = tunnel.with_auth(credentials.clone());
+            }
+            let answer = within(timeout, tunnel.oneshot(server)).await.map_err(timed_out)?;
+            answer.map_err(|error| io::Error::other(Chain(&error).to_string()))
+        };
+        through_proxy.await.map_err(|why| {
+            let (at, advice) = (proxy.uri().authority().map_or("", |at| at.as_str()), self.advice(&host));
             io::Error::other(format!("the proxy {at} in HTTPS_PROXY made no connection ({why}); {advice}"))
         })
     }
@@ -234,14 +246,6 @@ fn is_exception(entry: &str) -> bool {
     entry == "*" || entry.parse::<IpAddr>().is_ok() || is_host_and_port(entry.strip_prefix("*.").unwrap_or(entry))
 }
 
-/// Returns the I/O error behind hyper's error, which says only "tcp connect error".
-fn io_cause(error: &(dyn std::error::Error + 'static)) -> io::Error {
-    match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
-        Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
-        None => io::Error::other(Chain(error).to_string()),
-    }
-}
-
 impl Service<Uri> for Connector {
     type Response = TokioIo<TcpStream>;
     type Error = io::Error;
@@ -253,7 +257,7 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, server: Uri) -> Self::Future {
         let connector = self.clone();
-        Box::pin(async move { connector.connect(server).await })
+        Box::pin(async move { connector.connect(server, 0, CONNECT).await })
     }
 }
 

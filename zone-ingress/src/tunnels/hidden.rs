@@ -133,7 +133,7 @@ impl Dialer {
         let Some(address) = addresses.get(turn % addresses.len().max(1)) else {
             return Err(settings.problem.clone().map_or(DialError::NoSettings, DialError::Zone));
         };
-        let remote = connect_out(&self.context, address).await;
+        let remote = connect_out(&self.context, address, turn / addresses.len()).await;
         let mut remote = remote.map_err(|error| DialError::Connect(address.clone(), error))?;
         let (plain, mut encrypted) = self.through_envoy().await.map_err(DialError::Envoy)?;
         let has_ended = CancellationToken::new();

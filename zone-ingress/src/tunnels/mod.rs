@@ -255,7 +255,7 @@ async fn serve(mut socket: UnixStream, relay: &Relay) {
 
 /// Passes a call from this zone to the ingress of another, through the HTTP proxy.
 async fn forward(context: &Context, address: &str, mut socket: UnixStream) -> Result<(), Error> {
-    let mut remote = connect_out(context, address).await.inspect_err(|error| {
+    let mut remote = connect_out(context, address, 0).await.inspect_err(|error| {
         if let Some(repeated) = context.log_limit.pass(address) {
             warn!(address, repeated, error = %Chain(error), "cannot reach the ingress of another zone");
         }
@@ -264,11 +264,12 @@ async fn forward(context: &Context, address: &str, mut socket: UnixStream) -> Re
     Ok(())
 }
 
-/// Connects to the ingress of another zone, through the proxy in `HTTPS_PROXY` if there is one.
-async fn connect_out(context: &Context, address: &str) -> Result<TcpStream, Error> {
+/// Connects to the ingress of another zone, through the proxy in `HTTPS_PROXY` if there is one. If the name in `address` has
+/// several addresses, `turn` selects the one to try first.
+async fn connect_out(context: &Context, address: &str, turn: usize) -> Result<TcpStream, Error> {
     /// Connect timeout. It is long enough for one SYN retransmission, and short enough to leave time for another address.
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-    let remote = within(CONNECT_TIMEOUT, Box::pin(context.connector.connect_to(address))).await??;
+    let remote = Box::pin(context.connector.connect_in_turn(address, turn, CONNECT_TIMEOUT)).await?;
     SockRef::from(&remote).set_tcp_notsent_lowat(QUEUE)?;
     Ok(remote)
 }
