@@ -184,3 +184,11 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn a_stream_may_have_as_many_documents_as_a_changeset_has_resources() {
+    let stream = |count: usize| all_from_yaml(&"---\nname: a\n".repeat(count));
+    assert_eq!(stream(5_001).unwrap().len(), 5_001);
+    let refused = stream(20_001).unwrap_err();
+    assert!(refused.starts_with("more than 20000 documents"), "{refused}");
+}

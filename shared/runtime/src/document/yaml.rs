@@ -8,12 +8,15 @@ use super::{CUT, MAX_DEPTH, SEVERAL, is_deeper, is_twice, too_deep, unfilled};
 
 /// Maximum number of YAML nodes in a document. The largest JSON document has about as many.
 const MAX_NODES: usize = 1_000_000;
+/// Maximum number of documents in a text, including empty ones. It is far above the resources of a changeset, so that limit applies first.
+const MAX_DOCUMENTS: usize = 20_000;
 
 fn options() -> serde_saphyr::Options {
     serde_saphyr::options! {
         budget: serde_saphyr::budget! {
             max_depth: MAX_DEPTH,
             flow_nesting_limit: MAX_DEPTH,
+            max_documents: MAX_DOCUMENTS,
             max_nodes: MAX_NODES,
             max_events: 2 * MAX_NODES,
             max_anchors: 100,
@@ -143,7 +146,7 @@ fn what(error: &Error) -> String {
         Error::Budget { breach, .. } => match breach {
             BudgetBreach::Depth { .. } => return too_deep(MAX_DEPTH),
             BudgetBreach::Nodes { .. } | BudgetBreach::Events { .. } => return format!("more than {MAX_NODES} values"),
-            BudgetBreach::Documents { .. } => SEVERAL,
+            BudgetBreach::Documents { .. } => return format!("more than {MAX_DOCUMENTS} documents"),
             BudgetBreach::Anchors { .. } | BudgetBreach::Aliases { .. } | BudgetBreach::AliasAnchorRatio { .. } => {
                 "too many anchors and aliases"
             }
