@@ -1,5 +1,7 @@
 //! Redeems an enrolment token at its control plane, to get this machine's credentials. Nothing is sent until the server's certificate has been
 //! verified with the CA in the token.
+use std::time::Duration;
+
 use hyper::Method;
 use serde::Deserialize;
 use serde_json::json;
@@ -7,9 +9,14 @@ use ursa_ctl_client::addresses;
 use ursa_ctl_client::client::Client;
 use ursa_ctl_client::contexts::Context;
 use ursa_ctl_client::error::{Error, Exit};
+use ursa_runtime::Backoff;
 
 use crate::stop::{InstallError, Result};
 use crate::token::Token;
+
+/// Maximum number of times that a token is redeemed again, and the shortest and longest pause before that. cloud-init runs the installer once.
+const MAX_RETRIES: u32 = 5;
+const PAUSE: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(5));
 
 /// The control plane's response to an enrolment: this machine's credentials and the addresses to use.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -62,7 +69,14 @@ impl Issuer {
     pub(crate) fn enter(&mut self, token: &Token, installation: &str) -> Result<Admission> {
         let shown = json!({"secret": token.secret, "installation": installation});
         let path = format!("/enrolments/{}/redeem", token.id);
-        let answer = self.client.call(Method::POST, &path, Some(&shown)).map_err(|why| refusal(&why))?;
+        let mut backoff = Backoff::new(PAUSE.0, PAUSE.1);
+        let answer = loop {
+            match self.client.call(Method::POST, &path, Some(&shown)) {
+                // This includes 409: other machines of a fleet have just taken the slots that this one tried.
+                Err(why) if why.exit() == Exit::Failed && backoff.attempts() < MAX_RETRIES => std::thread::sleep(backoff.next_delay()),
+                answer => break answer.map_err(|why| refusal(&why))?,
+            }
+        };
         serde_json::from_value(answer.body)
             .map_err(|error| InstallError::refused(format!("{} answers something unknown: {error}", self.address)))
     }

@@ -84,6 +84,9 @@ impl Token {
             .map(str::trim)
             .filter(|line| !line.is_empty() && !line.starts_with('#'));
         let text: String = lines.collect();
+        if text.is_empty() {
+            return Err("it is empty: check the command that wrote it".to_owned());
+        }
         let encoded = text
             .strip_prefix(PREFIX)
             .ok_or_else(|| format!("it does not begin with {PREFIX}"))?;
@@ -178,6 +181,7 @@ mod tests {
         for wrong in ["", "eyJhbGciOiJ9", "ursa1.", "ursa1.%", &ZONE[..120], "ursa1.e30"] {
             assert!(Token::parse(wrong).is_err(), "{wrong}");
         }
+        assert!(Token::parse("\n").unwrap_err().starts_with("it is empty"));
     }
 
     #[test]

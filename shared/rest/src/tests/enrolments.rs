@@ -262,6 +262,21 @@ async fn a_machine_that_has_vanished_gives_its_place_to_a_new_one() {
 }
 
 #[tokio::test]
+async fn more_machines_than_one_has_tries_replace_vanished_ones_at_once() {
+    let (server, token) = fleet(100).await;
+    let join = async |generation: &str, count: u32| {
+        let machines = Vec::from_iter((0..count).map(|n| format!("{generation}-{n}")));
+        for answer in futures::future::join_all(machines.iter().map(|machine| redeem(&server, &token, machine))).await {
+            answer.is(200);
+        }
+    };
+    join("first", 50).await;
+    join("second", 50).await;
+    upkeep(&server, 61);
+    join("new", 70).await;
+}
+
+#[tokio::test]
 async fn the_place_of_a_machine_that_stays_away_is_deleted() {
     const DAY: u64 = 24 * 60;
     let (server, token) = fleet(2).await;

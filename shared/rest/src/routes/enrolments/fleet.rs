@@ -48,13 +48,13 @@ fn candidates(view: &View, id: &str, limit: u32, installation: &str) -> Vec<(Str
         .filter(|name| !taken.contains_key(name.as_str()))
         .map(|name| (name, Expect::Absent))
         .collect();
-    free.sort_by_cached_key(|_| Uuid::new_v4());
     let now = Timestamp::now();
-    let mut vanished: Vec<&Resource> = absent()
-        .filter(|place| fleet::absent_for(place, now) >= Some(REPLACED_AFTER))
-        .collect();
-    vanished.sort_by_key(|place| std::cmp::Reverse(fleet::absent_for(place, now)));
-    free.into_iter().chain(vanished.into_iter().map(take_over)).take(TRIES).collect()
+    let vanished = absent().filter(|place| fleet::absent_for(place, now) >= Some(REPLACED_AFTER));
+    let mut vanished: Vec<_> = vanished.map(take_over).collect();
+    // Shuffle, so that machines that join together try different slots.
+    free.sort_by_cached_key(|_| Uuid::new_v4());
+    vanished.sort_by_cached_key(|_| Uuid::new_v4());
+    free.into_iter().chain(vanished).take(TRIES).collect()
 }
 
 /// Assigns one of the `limit` slots of the token `id` to a machine, and responds with the machine's credential. Any earlier credential for
@@ -102,7 +102,5 @@ pub(super) async fn admit(call: &Call, id: &str, limit: u32, token: &Enrolment, 
             _ => return Ok(response),
         }
     }
-    Err(Error::not_enrolled(
-        "other machines have just taken the token's free places; try again",
-    ))
+    Err(Error::conflict("other machines have just taken the token's free places; try again"))
 }
