@@ -15,6 +15,7 @@ use crate::kinds::{Kind, Kinds};
 use crate::terminal::warn;
 
 mod kubernetes;
+mod kustomization;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -114,10 +115,17 @@ impl Files {
         Ok(Input { documents, skipped })
     }
 
-    /// Returns the resources of `sources` in the order of [`Files::in_order`], and a message for each empty text and each broken link.
+    /// Returns the resources of `sources` in the order of [`Files::in_order`], and a message for each empty text, each broken link and each
+    /// Kustomization that would give other resources.
     fn read(&self, sources: &Sources, kinds: &Kinds, mesh: &str) -> Result<(Vec<Document>, Vec<String>)> {
         let variables = variables(&self.variables)?;
         let (mut all, mut gaps): (Vec<Document>, _) = (Vec::new(), sources.broken_links.clone());
+        gaps.extend(
+            sources
+                .kustomizations
+                .iter()
+                .filter_map(|file| kustomization::gap(file, &sources.files)),
+        );
         for file in sources.other_files.iter().filter(|file| sources::has_second_ending(file)) {
             warn(&format!(
                 "{} is not read: its name does not end with .yaml, .yml or .json",
@@ -224,7 +232,7 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
     };
     let mut parts: Vec<(usize, String)> = vec![(0, String::new())];
     for (number, line) in text.lines().enumerate() {
-        let line = if line.trim_end() == "..." && !line.starts_with(' ') {
+        let line = if line.trim_end() == "..." || line.starts_with("%YAML ") {
             ""
         } else {
             line
@@ -253,6 +261,7 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
         };
         match value {
             Value::Null => {}
+            Value::Array(items) => found.extend(numbered(&place, items)),
             // Unpack a list of resources, such as the output of `get -o json`.
             Value::Object(mut list)
                 if !list.keys().any(|key| key.eq_ignore_ascii_case("type")) && list.get("items").is_some_and(Value::is_array) =>
@@ -263,7 +272,7 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
                     )));
                 }
                 if let Some(Value::Array(items)) = list.remove("items") {
-                    found.extend((1..).zip(items).map(|(number, item)| (format!("{place}, item {number}"), item)));
+                    found.extend(numbered(&place, items));
                 }
             }
             value => found.push((place, value)),
@@ -272,11 +281,18 @@ fn values(origin: &str, text: &str) -> Result<Vec<(String, Value)>> {
     Ok(found)
 }
 
+/// Pairs each item of a list with its position, for messages.
+fn numbered(place: &str, items: Vec<Value>) -> impl Iterator<Item = (String, Value)> {
+    (1..)
+        .zip(items)
+        .map(move |(number, item)| (format!("{place}, item {number}"), item))
+}
+
 fn parse(text: &str) -> std::result::Result<Value, String> {
-    if !text.trim_start().starts_with('{') {
+    if !text.trim_start().starts_with(['{', '[']) {
         return document::from_yaml(text);
     }
-    // The text is probably JSON, but YAML can also begin with a brace.
+    // The text is probably JSON, but YAML can also begin with a brace or a bracket.
     document::from_json(text).or_else(|reason| document::from_yaml(text).map_err(|_| reason))
 }
 
@@ -305,7 +321,10 @@ fn identify(value: Value, origin: &str, kinds: &Kinds, mesh: &str) -> Result<Doc
     };
     let (word, name, own_mesh) = (text(&map, "type")?, text(&map, "name")?, text(&map, "mesh")?);
     if word.is_empty() {
-        return Err(Error::usage("`type` is missing, such as `type: MeshTimeout`"));
+        let cause = kubernetes::misspelt_type(&map);
+        return Err(Error::usage(
+            cause.as_deref().unwrap_or("`type` is missing, such as `type: MeshTimeout`"),
+        ));
     }
     let kind = kinds.find(&word)?.clone();
     if name.is_empty() {

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_model::{Kind, kind::Encoding, labels, read::unknown_field};
-use ursa_runtime::document;
 
 use super::{IDENTITY, ROLLOUT, ROLLOUT_ANNOTATIONS};
 
 /// The namespaces in which a control plane usually runs. A policy in such a namespace applies to the whole mesh, like a policy in the REST
 /// API.
 const SYSTEM: [&str; 2] = ["ursa-system", "kuma-system"];
+const API_VERSION: &str = "kuma.io/v1alpha1";
 /// The top-level fields of an object. Kuma's older kinds name their mesh in the field `mesh`.
 const FIELDS: [&str; 6] = ["apiVersion", "kind", "metadata", "spec", "status", "mesh"];
 /// The fields of `metadata`. Source: <https://kubernetes.io/docs/reference/kubernetes-api/common-definitions/object-meta/>.
@@ -41,6 +41,17 @@ pub(super) struct Converted {
     pub rollout: BTreeMap<String, String>,
 }
 
+/// Names the mistake in a document that seems to be a Kubernetes object, but lacks `apiVersion` or `kind` in this spelling.
+pub(super) fn misspelt_type(document: &Map<String, Value>) -> Option<String> {
+    let written = |field: &str| document.keys().find(|key| key.eq_ignore_ascii_case(field));
+    written("apiVersion").or(written("metadata"))?;
+    let missing = ["apiVersion", "kind"].into_iter().find(|field| !document.contains_key(*field))?;
+    Some(match written(missing) {
+        Some(key) => format!("`{key}`: unknown field; write `{missing}`"),
+        None => format!("`{missing}` is missing in this Kubernetes object"),
+    })
+}
+
 /// Converts a Kubernetes object into the equivalent REST API resource.
 ///
 /// # Errors
@@ -48,9 +59,10 @@ pub(super) struct Converted {
 /// object has a namespace that is not in `SYSTEM`: Kubernetes limits such an object to its namespace, but the converted resource would
 /// apply to the whole mesh.
 pub(super) fn to_resource(mut object: Map<String, Value>) -> Result<Converted> {
-    if object.get("apiVersion").is_none_or(|version| version != "kuma.io/v1alpha1") {
-        let told = document::for_kubernetes("`type`, `mesh`, `name`", "`spec` stays as it is");
-        return Err(Error::usage(format!("{told}; or use kubectl")));
+    if let Some(version) = object.get("apiVersion").filter(|version| *version != API_VERSION) {
+        return Err(Error::usage(format!(
+            "apiVersion {version} is not supported: ursactl reads only `{API_VERSION}`; apply other objects with kubectl"
+        )));
     }
     check_fields(&object, "", &FIELDS)?;
     let mut metadata = take_map(&mut object, "", "metadata")?;

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use ursa_ctl_client::error::{Error, Result};
 use ursa_runtime::text;
 
+use super::kustomization;
+
 /// Maximum size of an input file. A control plane accepts at most 2 MiB for one resource.
 pub(super) const MAX_FILE: u64 = 64 * 1024 * 1024;
 /// Maximum folder depth, which stops symbolic link loops.
@@ -23,11 +25,13 @@ pub(super) struct Sources {
     pub broken_links: Vec<String>,
     /// The files that were skipped because of their names.
     pub other_files: Vec<PathBuf>,
+    /// The Kustomizations of the folders. They are not resources.
+    pub kustomizations: Vec<PathBuf>,
     /// The subfolders that were skipped for lack of `-R`.
     skipped_folders: Vec<PathBuf>,
     empty_folders: Vec<PathBuf>,
     /// The files that were read from folders, or will be.
-    files: Vec<PathBuf>,
+    pub files: Vec<PathBuf>,
 }
 
 impl Sources {
@@ -94,6 +98,7 @@ impl Sources {
                 Ok(found) if found.is_dir() && is_hidden => {}
                 Ok(found) if found.is_dir() && recursive => self.walk(&entry, recursive, depth + 1)?,
                 Ok(found) if found.is_dir() => self.skipped_folders.push(entry),
+                Ok(_) if kustomization::NAMES.contains(&name.as_str()) => self.kustomizations.push(entry),
                 _ if !is_hidden && ENDINGS.iter().any(|ending| name.ends_with(ending)) => self.files.push(entry),
                 Ok(_) => self.other_files.push(entry),
                 // Emacs locks a file with a hidden link that leads nowhere.

@@ -31,6 +31,13 @@ fn several_documents_of_every_form_are_read() {
     assert_eq!(all[2].value, json!({"type": "MeshTimeout", "mesh": "here", "name": "b"}));
     let list = read("{\"total\": 1, \"items\": [{\"type\": \"Zone\", \"name\": \"c\"}]}", &[]).unwrap();
     assert_eq!(paths(&list), ["/zones/c"]);
+    for text in [
+        "[{\"type\": \"Zone\", \"name\": \"c\"}]",
+        "- type: Zone\n  name: c\n",
+        "%YAML 1.2\n---\ntype: Zone\nname: c\n",
+    ] {
+        assert_eq!(paths(&read(text, &[]).unwrap()), ["/zones/c"], "{text}");
+    }
 }
 
 #[test]
@@ -53,6 +60,13 @@ fn mistakes_are_named_with_file_and_line() {
         ("type: Mesh\nname: x\n---\ntype: Mesh\nname: x\n", "is there twice: in"),
         ("type: Mesh\nname: x\n---\ntype: Mesh\nname: [\n", "line 5"),
         ("apiVersion: v1\nkind: Secret\n", "kubectl"),
+        (
+            "apiVersion: kuma.io/v1alpha2\nkind: Mesh\n",
+            "\"kuma.io/v1alpha2\" is not supported",
+        ),
+        ("apiversion: kuma.io/v1alpha1\nkind: Mesh\n", "write `apiVersion`"),
+        ("apiVersion: kuma.io/v1alpha1\nKind: Mesh\n", "write `kind`"),
+        ("kind: Mesh\nmetadata: {name: a}\n", "`apiVersion` is missing"),
         (
             "apiVersion: kuma.io/v1alpha1\nkind: MeshTimeout\nmetadata: {name: a, namespace: shop}\n",
             "whole mesh",
@@ -281,5 +295,20 @@ fn no_field_of_a_spec_is_taken_for_a_misplaced_key() {
             ..Kind::default()
         };
         check_keys(model.schema()["properties"].as_object().unwrap(), &kind).unwrap();
+    }
+}
+
+#[test]
+fn pruning_skips_a_kustomization_only_if_it_lists_what_was_read() {
+    let with = |text: &str| whole(&["."], true, |mesh| std::fs::write(mesh.join("kustomization.yaml"), text).unwrap());
+    let plain = "apiVersion: kustomize.config.k8s.io/v1beta1\nkind: Kustomization\nresources: [a.yaml, ./b.yaml, sub]\n";
+    assert_eq!(names(&with(plain).unwrap().documents), "abc");
+    for (text, wanted) in [
+        ("resources: [a.yaml, ../base]\n", "lists \"../base\""),
+        ("namePrefix: x\n", "has `namePrefix`"),
+        ("resources: [\n", "cannot be read"),
+    ] {
+        let error = with(text).unwrap_err().to_string();
+        assert!(error.contains(wanted) && error.contains("kubectl kustomize"), "{error}");
     }
 }
