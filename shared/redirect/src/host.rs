@@ -27,6 +27,11 @@ pub enum Error {
     Absent,
     #[error("the redirection was uninstalled on this machine: run `dataplane transparent-proxy install` to restore it")]
     Off,
+    /// The rules are in force, and only their checksum is missing.
+    #[error(
+        "the redirection is installed, but its checksum could not be stored: run the command again, or `dataplane transparent-proxy uninstall`"
+    )]
+    Checksum(#[source] tools::Error),
 }
 
 /// The result of an `uninstall`.
@@ -103,7 +108,7 @@ impl Host {
         self.check_rights()?;
         let (settings, steps) = self.plan(config, program)?;
         self.run(&steps)?;
-        self.note()?;
+        self.note().map_err(Error::Checksum)?;
         Ok(settings)
     }
 
@@ -123,7 +128,7 @@ impl Host {
     }
 
     /// Computes the checksum of the nftables table and stores it inside that table. [`Table::is_altered`] uses it to detect changes.
-    fn note(&self) -> Result<(), Error> {
+    fn note(&self) -> Result<(), tools::Error> {
         if let Some(table) = self.table()? {
             self.tools.apply(&ruleset::add_notes(&table.notes()))?;
         }
