@@ -153,6 +153,8 @@ async fn fifty_first_calls_succeed_and_each_policy_sees_them_once() {
     let web = Web::start(&mut mesh, 1).await;
     web.expect_services(&mesh, &["named permitted"]).await;
     assert_eq!(web.resolve(&mesh, "nobody").await, Err("NXDOMAIN"));
+    let parent = mesh.clouds.east.run(resolve(web.port(15_300), "svc.west.mesh.local".into()));
+    assert_eq!(parent.await, Err("no address"));
     let (_, why) = mesh.clouds.ursactl(&["why", "web", "b:81"]).await.unwrap();
     assert!(why.contains("at the first call"), "{why}");
 

@@ -3,7 +3,7 @@
 //! - A name that exists never gets NXDOMAIN, for any record type. Otherwise musl's resolver would give up on a name that has only an IPv4
 //!   or only an IPv6 address.
 //! - Names below `mesh.local` are never forwarded, so that no client caches another server's NXDOMAIN. If the table is partial, missing
-//!   names are looked up at the zone control plane.
+//!   names are looked up at the zone control plane, unless they have an underscore.
 //! - Queries for all other names go to the nameservers of this machine.
 //!
 //! Sources: RFC 1035, RFC 2308 (negative answers), RFC 6891 (EDNS), RFC 8020 (NXDOMAIN covers the names below).
@@ -124,7 +124,7 @@ pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) 
     if found.is_none() && !in_zone {
         return Reply::PassOn;
     }
-    if found.is_none() && table.is_some_and(|table| table.is_partial) {
+    if found.is_none() && table.is_some_and(|table| table.is_partial) && can_be_generated(question.name()) {
         return Reply::LookUp(question.name().to_lowercase().to_ascii().trim_end_matches('.').to_owned());
     }
     let mut response = response_to(&header.metadata, &question);
@@ -153,6 +153,12 @@ pub(crate) fn answer(table: Option<&Table>, query: &[u8], transport: Transport) 
         response.add_authority(start_of(if in_zone { &ZONE } else { question.name() }));
     }
     encode(&response, limit)
+}
+
+/// Whether a HostnameGenerator can produce this name. Its names have no underscore, so queries such as `_grpc_config.NAME` and
+/// `_mongodb._tcp.NAME` need no zone control plane. gRPC clients in Go wait for the answers to such queries before they connect.
+fn can_be_generated(name: &Name) -> bool {
+    !name.iter().any(|label| label.contains(&b'_'))
 }
 
 /// Answers a query with SERVFAIL.

@@ -112,6 +112,8 @@ pub struct Directory {
     addresses: RedBlackTreeMapSync<Kri, Ipv4Addr>,
     taken: RedBlackTreeMapSync<Ipv4Addr, Kri>,
     claims: RedBlackTreeMapSync<Arc<str>, BTreeSet<Claim>>,
+    /// For each parent domain of a hostname, the number of hostnames below it.
+    parents: RedBlackTreeMapSync<Arc<str>, usize>,
     /// The addresses in `taken` that are those of Pods.
     pods: RedBlackTreeSetSync<Ipv4Addr>,
     /// The hostnames outside of [`DOMAIN`].
@@ -155,6 +157,9 @@ impl Directory {
                 } else {
                     claims.remove(&claim);
                 }
+                if claims.is_empty() == self.claims.contains_key(hostname.as_str()) {
+                    self.count_in_parents(&hostname, if is_there { 1 } else { -1 });
+                }
                 if !hostname.ends_with(DOMAIN) {
                     self.custom_changes += 1;
                     match claims.is_empty() {
@@ -179,6 +184,22 @@ impl Directory {
         let is_changed = |claim: &&Claim| before.into_iter().chain(after).any(|resource| claim.is_of(resource));
         let others = moved.flatten().filter(|claim| !is_changed(claim));
         others.map(|claim| claim.display_name.as_ref().to_owned()).collect()
+    }
+
+    /// Adds `change` to the count of each parent domain of `hostname`.
+    fn count_in_parents(&mut self, mut hostname: &str, change: isize) {
+        while let Some((_, parent)) = hostname.split_once('.') {
+            match self.parents.get(parent).copied().unwrap_or(0).saturating_add_signed(change) {
+                0 => drop(self.parents.remove_mut(parent)),
+                count => self.parents.insert_mut(parent.into(), count),
+            }
+            hostname = parent;
+        }
+    }
+
+    /// Whether a hostname lies below `domain`, which must be in lower case.
+    pub fn has_names_below(&self, domain: &str) -> bool {
+        self.parents.contains_key(domain)
     }
 
     /// Returns the claim that owns a hostname.

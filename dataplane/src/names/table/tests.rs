@@ -239,3 +239,18 @@ fn a_partial_table_asks_the_zone_for_the_parent_of_a_name() {
         Reply::LookUp("etcd.svc.mesh.local".into())
     );
 }
+
+#[test]
+fn a_partial_table_denies_service_records_without_the_zone() {
+    let table = Table::new(&Names {
+        partial: true,
+        ..names(&[("backend.svc.mesh.local", &["241.0.0.1"])])
+    });
+    for (prefix, kind) in [("_grpclb._tcp", RecordType::SRV), ("_grpc_config", RecordType::TXT)] {
+        let asked = query(&format!("{prefix}.{BACKEND}"), kind).to_vec().unwrap();
+        let Reply::Answer(bytes) = answer(Some(&table), &asked, Transport::Udp) else {
+            panic!("{prefix} waits for the zone");
+        };
+        assert_eq!(Message::from_vec(&bytes).unwrap().metadata.response_code, ResponseCode::NXDomain);
+    }
+}

@@ -282,8 +282,8 @@ impl NamesFeed {
     /// Records whether the zone control plane is unreachable. Only the long poll for MeshMetric settings updates this flag, because every
     /// proxy runs that poll.
     fn note_away(&self, topic: &Topic, is_away: bool) {
-        if topic.path == METRICS.path {
-            self.is_away.send_if_modified(|known| std::mem::replace(known, is_away) != is_away);
+        if topic.path == METRICS.path && self.is_away.send_if_modified(|known| std::mem::replace(known, is_away) != is_away) {
+            self.lookups.note_away(is_away);
         }
     }
 

@@ -5,6 +5,7 @@
 //! {"mesh": "default", "name": "web-1", "dataplaneToken": "ey..", "hostname": "backend.svc.mesh.local", "missed": []}
 //! 200 {"version": "9f..", "ttl": 30, "records": [{"name": "backend.svc.mesh.local", "ips": ["241.7.9.4"]}]}      no record: no such name
 //! ```
+//! A parent domain of hostnames, such as `svc.mesh.local`, gets a record without addresses. NXDOMAIN would deny all names below it (RFC 8020).
 //! `missed` lists the hostnames that the sidecar could not resolve while the zone was unreachable. A lookup does not add the service to the
 //! proxy's configuration.
 
@@ -19,6 +20,7 @@ use axum::{
     routing::post,
 };
 use serde::Deserialize;
+use serde_json::json;
 use time::OffsetDateTime;
 use tokio::sync::watch;
 use ursa_diagnosis::listed;
@@ -88,6 +90,11 @@ async fn answer(State(lookup): State<Lookup>, body: Bytes) -> Response {
         lookup.events.record(report);
     }
     let found = mesh.directory.resolve(&request.hostname);
+    if found.is_none() && mesh.directory.has_names_below(&request.hostname) {
+        let mut answer = Records::default().json();
+        answer["records"] = json!([{"name": request.hostname, "ips": []}]);
+        return Json(answer).into_response();
+    }
     let record = found.map(|address| (request.hostname.into(), address));
     Json(Records::new(record.into_iter(), false).json()).into_response()
 }

@@ -148,3 +148,20 @@ proptest! {
         prop_assert_eq!(addresses.len(), there.len());
     }
 }
+
+#[test]
+fn a_domain_exists_as_long_as_a_hostname_lies_below_it() {
+    let mut directory = directory(vec![generator("local", 1, "meshService", "{{ .DisplayName }}.svc.mesh.local")]);
+    let (a, b) = (service("a", 1), service("b", 2));
+    for (before, after, exists) in [
+        (None, Some(&*a), true),
+        (None, Some(&*b), true),
+        (Some(&*a), Some(&*a), true),
+        (Some(&*a), None, true),
+        (Some(&*b), None, false),
+    ] {
+        directory.change(before, after);
+        let found = ["svc.mesh.local", "mesh.local", "vc.mesh.local", "b.svc.mesh.local"].map(|name| directory.has_names_below(name));
+        assert_eq!(found, [exists, exists, false, false]);
+    }
+}

@@ -20,6 +20,9 @@ use crate::readiness::Phase;
 const ZONE_UNREACHABLE: &str = "ursa.zone_is_away";
 /// Time limit of a lookup. glibc and musl wait 5 s for an answer.
 const LOOKUP: Duration = Duration::from_secs(3);
+/// Time limit of a lookup once the zone has been unreachable for [`LOOKUP`]. A resolver with a search list asks for names of the mesh before
+/// every other short name, so a long wait would delay calls that do not need the zone.
+const LOOKUP_IN_OUTAGE: Duration = Duration::from_millis(250);
 /// Timeout of one request on an open connection. It detects a connection that a firewall has dropped silently.
 const REQUEST: Duration = Duration::from_secs(1);
 /// Shortest and longest pause after all control planes have failed.
@@ -39,6 +42,15 @@ pub(super) struct Lookups {
     turn: Mutex<Turn>,
     /// The hostnames whose lookups have failed since the zone last answered one.
     missed: parking_lot::Mutex<BTreeSet<String>>,
+    /// While the zone is unreachable: the time until which lookups wait for it to return, as it does in a restart or a failover.
+    return_by: parking_lot::Mutex<Option<Deadline>>,
+}
+
+impl Lookups {
+    /// Records that the zone has just become unreachable, or reachable again.
+    pub(super) fn note_away(&self, is_away: bool) {
+        *self.return_by.lock() = is_away.then(|| Deadline::after(LOOKUP));
+    }
 }
 
 #[derive(Default)]
@@ -51,7 +63,9 @@ impl NamesFeed {
     /// Asks the zone to resolve a lower-case hostname. The result has no record if the name does not exist. Returns `None` if the zone does not
     /// respond in time.
     pub async fn look_up(&self, hostname: &str) -> Option<Names> {
-        let answer = within(LOOKUP, Box::pin(self.look_up_until_answered(hostname))).await.ok();
+        let retry_until = self.lookups.return_by.lock().unwrap_or_else(|| Deadline::after(LOOKUP));
+        let limit = retry_until.remaining().max(LOOKUP_IN_OUTAGE);
+        let answer = within(limit, Box::pin(self.ask_until(retry_until, hostname))).await.ok().flatten();
         let mut missed = self.lookups.missed.lock();
         if answer.is_none() && missed.len() < MAX_MISSED {
             missed.insert(hostname.to_owned());
@@ -59,10 +73,11 @@ impl NamesFeed {
         answer
     }
 
-    async fn look_up_until_answered(&self, hostname: &str) -> Names {
+    /// Asks each control plane once, and then again until one answers or `retry_until` has passed.
+    async fn ask_until(&self, retry_until: Deadline, hostname: &str) -> Option<Names> {
         let mut turn = self.lookups.turn.lock().await;
         if let Some((_, names)) = turn.answers.get(hostname).filter(|(end, _)| !end.has_passed()) {
-            return names.clone();
+            return Some(names.clone());
         }
         let (mut pause, never) = (Backoff::new(PAUSE.0, PAUSE.1), CancellationToken::new());
         let mut answer = match turn.session.take() {
@@ -79,6 +94,7 @@ impl NamesFeed {
             }
             match answer.take() {
                 Some(answer) => break answer,
+                None if retry_until.has_passed() => return None,
                 None => drop(pause.wait(&never).await),
             }
         };
@@ -87,7 +103,7 @@ impl NamesFeed {
             turn.answers.clear();
         }
         turn.answers.insert(hostname.to_owned(), (Deadline::after(CACHED), names.clone()));
-        names
+        Some(names)
     }
 
     /// Sends one request. Returns the connection too, because it is usable only after a success.
@@ -116,6 +132,37 @@ impl NamesFeed {
             if let Some(hostname) = missed {
                 cancel.run_until_cancelled(self.look_up(&hostname)).await;
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prometheus_client::metrics::counter::Counter;
+    use tokio::time::Instant;
+    use ursa_runtime::tls::ServerTls;
+
+    use super::*;
+    use crate::bootstrap::names::METRICS;
+    use crate::bootstrap::{Client, Retry};
+    use crate::token::Token;
+
+    #[tokio::test(start_paused = true)]
+    async fn lookups_wait_for_the_zone_only_at_the_start_of_an_outage() {
+        let folder = tempfile::tempdir().unwrap();
+        let tls = ServerTls::load_or_create(folder.path(), &["localhost".to_owned()]).unwrap();
+        let retry = Retry {
+            backoff: LOOKUP,
+            max_duration: LOOKUP,
+        };
+        // Without a control plane, each attempt fails as if its connection were refused.
+        let client = Client::new(Vec::new(), tls.ca_pem().as_bytes(), retry, Counter::default()).unwrap();
+        let feed = NamesFeed::new(client, "default", "web-1", Token::new(None));
+        for (is_away, waits) in [(true, LOOKUP), (true, Duration::ZERO), (false, LOOKUP)] {
+            feed.note_away(&METRICS, is_away);
+            let began = Instant::now();
+            assert_eq!(feed.look_up("a.svc.mesh.local").await, None);
+            assert_eq!(began.elapsed().as_secs(), waits.as_secs());
         }
     }
 }
