@@ -29,6 +29,7 @@ mod token;
 mod uninstall;
 mod units;
 mod upgrade;
+mod wait;
 mod workload;
 
 const EXITS: &str = "\
@@ -52,6 +53,8 @@ pub enum Command {
     InviteNode(node::InviteNode),
     /// Renew tokens before they expire, and discover new control plane nodes; a timer runs this daily
     Renew(renew::Renew),
+    /// Wait up to a minute until the sidecars of this machine are ready, or exit with 4; the unit ursa-ready runs this
+    Wait,
     /// Diagnose problems on this machine, and suggest fixes
     Doctor(doctor::Doctor),
     /// Upgrade this machine from a bundle (the archive of a release), and roll back if the new version does not work
@@ -75,6 +78,7 @@ pub fn run(command: Command, check: Check) -> ExitCode {
         Command::Invite(arguments) => invite::invite(&arguments),
         Command::InviteNode(arguments) => node::invite(&arguments),
         Command::Renew(arguments) => renew::renew(&arguments),
+        Command::Wait => wait::wait(),
         Command::Doctor(arguments) => doctor::doctor(&arguments),
         Command::Upgrade(arguments) => upgrade::upgrade(&arguments),
         Command::Rollback => upgrade::rollback(),

@@ -122,8 +122,25 @@ check "which is not done before it is time" "^exit 0" on "$zone" ursactl vm rene
 
 # --- What happens to machines -------------------------------------------------------------------------------------------
 
-check "a reboot" "is running" reboot "$zone"
-check "brings the service back, behind its sidecar" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8080
+# A service that needs a name of the mesh to start, as nginx does.
+on "$zone" sh -c 'cat >/etc/systemd/system/early.service && systemctl enable --now --quiet early' <<'UNIT'
+[Unit]
+Wants=ursa-ready.service ursa-drained.service
+After=ursa-ready.service
+Before=ursa-drained.service
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=getent hosts db.svc.mesh.local
+ExecStop=-/bin/sh -c 'systemctl is-active ursa-sidecar@web >/root/sidecar-at-stop'
+[Install]
+WantedBy=multi-user.target
+UNIT
+WAIT=$((2 * PATIENCE)) check "a reboot" "is running" reboot "$zone"
+check "stops a service after its sidecar" "^(inactive|failed)" on "$zone" cat /root/sidecar-at-stop
+check "and starts it once names are resolved" "^active" on "$zone" systemctl is-active early
+on "$zone" sh -c 'systemctl disable --now --quiet early; rm /etc/systemd/system/early.service'
+check "it brings the service back, behind its sidecar" "called by 127.0.0.6.*exit 0" comes through_sidecar "$zone" 8080
 check "and the zone" "exit 0" comes online
 on "$zone" systemctl kill -s KILL ursa-zone-cp ursa-zone-ingress ursa-sidecar@web
 check "killed, all of it starts again" "exit 0" comes on "$zone" ursactl vm doctor

@@ -13,4 +13,5 @@ if [ -d /run/systemd/system ]; then
   for workload in /etc/ursa/workloads/*/; do
     [ ! -d "$workload" ] || systemctl disable --now --quiet "ursa-sidecar@$(basename "$workload").service" 2>/dev/null || true
   done
+  systemctl stop ursa-drained.service 2>/dev/null || true
 fi
