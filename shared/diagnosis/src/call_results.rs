@@ -12,6 +12,11 @@ pub const LATEST: u64 = 10;
 /// Minimum number of bad calls in the newest period from which the calls alone prove a failure.
 const MIN_BAD_CALLS: u64 = 3;
 
+/// The statuses that result if the caller or the application speaks another protocol than the port declares: TLS gives 400, and gRPC at an
+/// `http` port gives 404, 415, 502 or 505.
+const WRONG_PROTOCOL: [u16; 5] = [400, 404, 415, 502, 505];
+const PROTOCOL_ADVICE: &str = "Check the protocol that the port declares: TLS needs `tcp`, and gRPC needs `grpc`";
+
 /// Sums the calls between `ends` in the zones' windows.
 pub fn counted(ends: &CallEndpoints, windows: &[Window]) -> Counts {
     let mut sum = Counts::default();
@@ -71,7 +76,9 @@ fn of_calls(ends: &CallEndpoints, minute: &Counts, latest: &Counts) -> Finding {
     let mut message = message.trim_end_matches(": ").to_owned();
     let advice = [(Reason::Timeout, &ends.timeouts), (Reason::Overflow, &ends.limits)].into_iter();
     let advice = advice.filter(|(reason, text)| minute.reasons.contains_key(reason) && !text.is_empty());
-    let advice = Vec::from_iter(advice.map(|(_, text)| text.as_str())).join(". ");
+    let mismatched = minute.calls_with(|reason| matches!(reason, Reason::Status(status) if WRONG_PROTOCOL.contains(&status)));
+    let protocol = (mismatched * 10 >= minute.calls() * 9).then_some(PROTOCOL_ADVICE);
+    let advice = Vec::from_iter(advice.map(|(_, text)| text.as_str()).chain(protocol)).join(". ");
     if latest.calls() > 0 {
         message += &format!(
             ". In the last {LATEST} seconds, {} of {} calls went wrong",

@@ -28,6 +28,7 @@ use crate::{
 mod identities;
 mod of_zones;
 pub mod plane;
+mod reachable;
 mod rewrites;
 
 pub use identities::unready_identities;
@@ -127,6 +128,8 @@ pub fn of(evidence: &Evidence) -> Report {
         ("connections", connections(&proxy_healths)),
         ("lost-proxies", lost(evidence)),
         ("calls", calls(evidence, &incidents, &service_calls::of(evidence, &incidents))),
+        ("handshakes", crate::proxy_faults::findings(evidence)),
+        ("reachable-backends", reachable::findings(evidence)),
         ("objects", crate::objects::findings(evidence)),
         ("identities", identities::findings(evidence)),
         ("rewrites", rewrites::findings(evidence)),

@@ -12,7 +12,7 @@ use ursa_model::{
 };
 use ursa_state::Catalog;
 
-use crate::{Evidence, listed};
+use crate::{Evidence, listed, proxy_faults};
 
 /// Label in which a zone records that a proxy is `starting`, or `draining` with an optional suffix.
 const PHASE: &str = "ursa.io/phase";
@@ -169,7 +169,12 @@ pub fn of_proxy(catalog: &Catalog, here: Option<&str>, dataplane: &Resource, now
         return Health::in_disconnected_zone(zone);
     }
     let insight = insight_of(catalog, dataplane);
-    let health = of_connection(&dataplane.spec().unwrap_or_default(), insight.as_ref(), now);
+    let mut spec = dataplane.spec().unwrap_or_default();
+    let fault = proxy_faults::apply(dataplane, &mut spec);
+    let mut health = of_connection(&spec, insight.as_ref(), now);
+    if let Some(fault) = fault.filter(|_| health.since.is_none()) {
+        health.reason += &format!("; {}", proxy_faults::describe(fault).0);
+    }
     let is_recent = now.0 < dataplane.modified.0.saturating_add(PHASE_GRACE);
     let is_connected = insight.is_some_and(|insight| insight.is_online());
     match dataplane.label(PHASE).and_then(|phase| phase.split('.').next()) {

@@ -19,6 +19,7 @@ mod hidden_zones;
 pub mod incident;
 pub mod inspect;
 mod objects;
+pub mod proxy_faults;
 pub mod service_calls;
 pub mod services;
 pub mod suggest;

@@ -22,6 +22,7 @@ pub mod log_format;
 pub mod name;
 pub mod on_demand;
 pub mod ownership;
+pub mod proxy_faults;
 pub mod re2;
 pub mod read;
 pub mod relay;

@@ -20,7 +20,7 @@ pub use self::{
     guards::{Unresolved, guard_service, resolve_guard},
     references::{
         callable, labels_of_backend, name_of_outbound, names_of_callable, reachable, resolve_backend, resolve_backend_near,
-        resolve_outbound,
+        resolve_outbound, unmatched_backends,
     },
 };
 use crate::parsed::Parsed;

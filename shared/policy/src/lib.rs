@@ -50,7 +50,7 @@ extern crate self as ursa_policy;
 
 pub use destinations::{
     Backend, Destination, Destinations, Unresolved, callable, guard_service, labels_of_backend, name_of_outbound, names_of_callable,
-    reachable, resolve_backend, resolve_backend_near, resolve_guard, resolve_outbound,
+    reachable, resolve_backend, resolve_backend_near, resolve_guard, resolve_outbound, unmatched_backends,
 };
 pub use inbound::{CallerRules, InboundRule, InboundRules, callers};
 pub use matching::{Matched, Mesh, Shadow, match_proxy, match_proxy_with};

@@ -192,6 +192,12 @@ pub fn run(
         let questions = AdminRelay::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
         let traffic = Traffic::new(client.clone(), &spec.mesh, &spec.name, token.clone(), &spec.instance);
         start_reports(&beside, (questions, traffic), spec.transparent_proxy.is_some());
+        // In a Pod, the kubelet's probes decide about readiness.
+        if config.account_token_file.is_none() {
+            let (sender, phases) = ([&*spec.mesh, &spec.name, &spec.instance], beside.phases.clone());
+            let faults = bootstrap::Faults::new(client.clone(), sender, token.clone(), spec.transparent_proxy.is_some());
+            late.spawn("faults", OnExit::Ignore, |cancel| faults.run(phases, cancel));
+        }
         if let Some(start) = companion {
             start(beside).await?;
         }

@@ -256,7 +256,7 @@ fn about_dataplane(resource: &Resource) -> Vec<String> {
         ),
         (
             probed,
-            "networking.inbound[].serviceProbe is stored and has no effect: the state of an inbound tells whether it is ready",
+            "networking.inbound[].serviceProbe is stored and has no effect: the sidecar watches the application without it",
         ),
     ];
     let unused = unused.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text.to_owned());

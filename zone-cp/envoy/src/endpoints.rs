@@ -17,6 +17,7 @@ use ursa_model::{
         mesh_zone_address::MeshZoneAddress,
     },
     labels,
+    proxy_faults::{self, PortFault},
 };
 use ursa_policy::{
     Backend, Parsed,
@@ -195,10 +196,30 @@ impl SharedEndpoints {
 /// duplicates and give a stable order.
 type Groups = BTreeMap<(u32, String), BTreeMap<(Socket, Option<String>), Endpoint>>;
 
+/// This zone's instances, by what is known of their health.
+#[derive(Default)]
+struct Instances {
+    healthy: Groups,
+    /// The instances whose proxy has lost its connection to the control plane. They may still work.
+    disconnected: Groups,
+    /// The instances whose application takes no connections.
+    stopped: Groups,
+}
+
+impl Instances {
+    /// Returns the best instances. Stopped ones are kept if nobody else can take the calls, so that a service works as soon as its
+    /// application is back, even while the control plane is down.
+    fn best(self, has_other_zone: bool) -> Groups {
+        let stopped = (!has_other_zone).then_some(self.stopped);
+        let mut all = [self.healthy, self.disconnected].into_iter().chain(stopped);
+        all.find(|groups| !groups.is_empty()).unwrap_or_default()
+    }
+}
+
 impl CachedEndpoints {
     fn of(mesh: &MeshWorld, to: &Backend<'_>, reach: Reach, basis: Basis) -> Self {
         let (mut groups, mut warnings) = (Groups::new(), Vec::new());
-        let mut remote = RemoteEndpoints::default();
+        let (mut instances, mut remote) = (Instances::default(), RemoteEndpoints::default());
         let suffix = (reach == Reach::Lanes).then(|| lane_suffix(mesh, to)).flatten();
         if let Some(service) = to.destination.outside() {
             match egress_zone(mesh, service) {
@@ -215,12 +236,13 @@ impl CachedEndpoints {
                 .or_else(|| ports.iter().find(|p| p.port == to.port.port));
             match (own, is_local(&service.resource)) {
                 (Some(port), true) if reach != Reach::Tls || takes_tls(service) => {
-                    local(mesh, service, port, suffix.as_deref(), &mut groups, &mut warnings)
+                    local(mesh, service, port, suffix.as_deref(), &mut instances, &mut warnings)
                 }
                 (Some(_), false) if reach == Reach::Tls => remote.add_service(mesh, to, newest(mesh, service), &mut warnings),
                 _ => {}
             }
         }
+        groups.append(&mut instances.best(remote.is_usable()));
         remote.merge_into(&mut groups);
         let last_resorts = groups.range((SILENT_PRIORITY, String::new())..);
         let unusable = last_resorts.flat_map(|((_, zone), hosts)| hosts.values().map(|host| (zone.clone(), host.socket.clone())));
@@ -255,7 +277,7 @@ fn local(
     service: &Parsed<MeshService>,
     port: &Port,
     lane_suffix: Option<&str>,
-    groups: &mut Groups,
+    own: &mut Instances,
     warnings: &mut Vec<String>,
 ) {
     let target = port.target();
@@ -275,6 +297,11 @@ fn local(
             let mut tags = phase::shown(&dataplane.resource);
             tags.insert(PROTOCOL.into(), inbound.protocol().into());
             tags.extend(lanes.get(dataplane.resource.name()).map(|lane| (HASH_KEY.to_owned(), lane.clone())));
+            let groups = match PortFault::of(&dataplane.resource, inbound.port) {
+                Some(_) => &mut own.stopped,
+                None if proxy_faults::is_disconnected(&dataplane.resource) => &mut own.disconnected,
+                None => &mut own.healthy,
+            };
             let zone = dataplane.resource.zone().unwrap_or_default().to_owned();
             groups
                 .entry((LOCAL_PRIORITY, zone))

@@ -140,7 +140,7 @@ fn listen(builder: &mut Builder<'_>, backends: &mut Backends<'_>, port: &Port<'_
             source: Source::OwnSocket,
             direction: Direction::Inbound,
             tls_inspector: !is_plain,
-            crosses_zones: false,
+            crosses_zones: builder.has_edge_socket_options,
             first_bytes: None,
             pipe: None,
             public: Some(if has_header { Transport::ProxyProtocol } else { Transport::Tcp }),

@@ -170,6 +170,7 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
         ports: None,
         outbounds: redirected.outbounds(stream.is_some_and(|stream| stream.binds_outbounds)),
         has_socket_options: stream.is_some_and(|stream| stream.has_socket_options),
+        has_edge_socket_options: stream.is_some_and(|stream| stream.has_edge_socket_options),
         delays_tcp_routes: stream.is_some_and(|stream| stream.delays_tcp_routes),
         lacks_route_filters: stream.is_some_and(|stream| stream.lacks_route_filters),
         counts_outcomes: stream.is_some_and(|stream| stream.counts_outcomes),
@@ -232,6 +233,8 @@ struct Builder<'a> {
     outbounds: Option<Source>,
     /// Whether the proxy's listeners may get socket options.
     has_socket_options: bool,
+    /// Whether the listeners of a gateway or an egress get socket options too.
+    has_edge_socket_options: bool,
     /// Whether the proxy's listeners count the outcome of each call that it makes.
     counts_outcomes: bool,
     /// Whether the proxy's Envoy can choose the cluster of a TCP connection after the TLS handshake.

@@ -35,6 +35,7 @@ use super::{
 mod all;
 mod cross_zone;
 mod eds;
+mod own_zone;
 mod ports;
 mod shared;
 mod virtual_ips;
@@ -280,6 +281,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
     };
     cross_zone::set_defaults(builder.mesh, backend, &mut cluster);
     policy::cluster(builder.matched, backend, &mut cluster);
+    own_zone::set_defaults(builder.matched, backend, &mut cluster);
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
     builder.plan.clusters.insert(name.clone(), cluster);

@@ -102,7 +102,7 @@ fn build_one(builder: &mut Builder<'_>, model: &ModelListener, tls: &DownstreamT
         source: Source::OwnSocket,
         direction: Direction::Unspecified,
         tls_inspector: true,
-        crosses_zones: false,
+        crosses_zones: builder.has_edge_socket_options,
         first_bytes: None,
         pipe: None,
         public: None,

@@ -34,7 +34,13 @@ pub(super) fn parse(text: &str) -> Result<ReachableBackends, String> {
     let wrong =
         |why: &dyn std::fmt::Display| format!("annotation {ANNOTATION} must be like `refs: [{{kind: MeshService, name: backend}}]`: {why}");
     let options = serde_saphyr::options! { with_snippet: false };
-    let list: Option<List> = serde_saphyr::from_str_with_options(text, options).map_err(|why| wrong(&why))?;
+    let list: Option<List> = serde_saphyr::from_str_with_options(text, options).map_err(|why| {
+        // The parser's messages for a wrong port and for a repeated key speak of its own types and options.
+        match ursa_runtime::document::from_yaml(text) {
+            Err(why) => wrong(&why),
+            Ok(_) => wrong(&why.to_string().replace("invalid u32", "`port` must be a number")),
+        }
+    })?;
     let refs = list
         .and_then(|list| list.refs)
         .into_iter()
@@ -72,9 +78,11 @@ mod tests {
         for empty in ["", "{}", "refs: []", "refs:"] {
             assert_eq!(parse(empty), Ok(ReachableBackends::default()), "{empty:?}");
         }
+        assert!(!parse("refs: []\nrefs: []").unwrap_err().contains("DuplicateKeyPolicy"));
         for (text, word) in [
             ("backend", ANNOTATION),
             ("ref: []", "ref"),
+            ("refs: [{kind: MeshService, name: a, port: http}]", "`port` must be a number"),
             ("refs: [{kind: MeshService, nmae: a}]", "nmae"),
             ("refs: [{kind: Service, name: a}]", "kind"),
         ] {

@@ -328,6 +328,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         connections: connections.clone(),
         zone_acks,
     };
+    let faults = crate::dp::faults::router(registrar.clone(), connections.clone());
     let callable = Names {
         registrar: registrar.clone(),
         connections: connections.clone(),
@@ -398,6 +399,7 @@ async fn serve_proxies(host: &Host, zone: &ZoneName, address: SocketAddr, proxie
         .into_axum_router()
         .merge(more)
         .merge(drain::router(drain))
+        .merge(faults)
         .merge(names::router(callable))
         .merge(lookup::router(lookups))
         .merge(questions::router(questions))

@@ -33,6 +33,11 @@ pub const LEASE_OF_MANY: Duration = Duration::from_secs(600);
 /// zone's proxies, are disconnected.
 const MANY: usize = 10;
 
+/// Whether so many proxies are disconnected that [`LEASE_OF_MANY`] applies.
+pub(crate) fn are_many(away: usize, connected: usize) -> bool {
+    away > MANY && away * 5 > away + connected
+}
+
 /// Tracks the disconnected proxies, and decides when their Dataplanes are deleted.
 pub(crate) struct Leases {
     away: BTreeMap<ProxyId, Away>,
@@ -120,7 +125,7 @@ impl Leases {
             }
         }
         let nobody = connected.is_empty() || self.before.is_empty();
-        let many = self.away.len() > MANY && self.away.len() * 5 > self.away.len() + connected.size();
+        let many = are_many(self.away.len(), connected.size());
         if nobody || many || self.were_many {
             self.anew = now;
         }

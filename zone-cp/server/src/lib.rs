@@ -6,6 +6,7 @@
     allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests may wait and measure")
 )]
 
+mod absences;
 pub mod aging;
 pub mod app;
 pub mod ca_metrics;

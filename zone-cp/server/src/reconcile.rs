@@ -20,6 +20,7 @@ use ursa_zone_world::{
 };
 
 use crate::{
+    absences::Absences,
     aging::Aging,
     connections::{Connected, Connections},
     derive::{called, external_sources, pending::Pending},
@@ -82,6 +83,7 @@ impl Reconciler {
         Box::pin(async move {
             let mut issuer = Issuer::default();
             let mut leases = Leases::new(self.events.clone());
+            let mut absences = Absences::default();
             let mut aging = Aging::default();
             let mut pending = Pending::default();
             let mut connected = self.connections.subscribe();
@@ -147,6 +149,10 @@ impl Reconciler {
                 let mut ops = pending.ops(&world, &view, &now_connected, &mut problems);
                 ops.extend(signing.run_pass(&world, &view, OffsetDateTime::now_utc()));
                 ops.extend(leases.expired(&view, &now_connected, &touched));
+                let mut labelled = absences.ops(&view, &now_connected, &touched);
+                // A second write of the same Dataplane would be refused. The first one causes another pass.
+                labelled.retain(|op| ops.iter().all(|other| other.key() != op.key()));
+                ops.extend(labelled);
                 if checks_all || fleet::has_revoked_since(&view, places_checked) {
                     ops.extend(fleet::upkeep(&view, Timestamp::now()));
                 }
@@ -167,7 +173,7 @@ impl Reconciler {
                     .next_renewal(OffsetDateTime::now_utc())
                     .unwrap_or(GRACE_CHECK)
                     .min(GRACE_CHECK);
-                let wake = Deadline::after(leases.next().map_or(renewal, |l| l.min(renewal)));
+                let wake = Deadline::after(leases.next().into_iter().chain(absences.next()).fold(renewal, Duration::min));
                 tokio::select! {
                     biased;
                     () = cancel.cancelled() => return,

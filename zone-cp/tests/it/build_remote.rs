@@ -14,7 +14,7 @@ use crate::{
 const ALL_ZONES: &str = "kri_mzsvc_default___backend_http";
 
 /// Adds labels to a stored resource.
-fn add_labels(zone: &mut Zone, kind: Kind, name: &str, more: Labels) {
+pub fn add_labels(zone: &mut Zone, kind: Kind, name: &str, more: Labels) {
     let stored = zone
         .view()
         .iter()

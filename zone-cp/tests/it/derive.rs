@@ -196,6 +196,26 @@ fn instances_on_one_machine_need_a_port_each_and_are_found_by_name() {
 }
 
 #[test]
+fn a_service_that_a_user_wrote_gets_what_a_generated_one_has() {
+    let mut z = Zone::new();
+    let ports = json!([{"name": "web", "port": 80, "targetPort": 8080, "appProtocol": "http"}]);
+    let spec = json!({"selector": {"dataplaneLabels": {"matchLabels": {"kuma.io/workload": "backend"}}}, "ports": ports});
+    let own = put(Kind::MeshService, "shop", spec, &[("kuma.io/origin", "zone"), ("team", "a")]);
+    z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({})), own]);
+    z.settle(Timestamp(5));
+    let [own, generated] = ["shop", "backend"].map(|name| z.get(Kind::MeshService, name).unwrap());
+    for field in ["/spec/state", "/spec/identities", "/status/tls", "/status/dataplaneProxies"] {
+        assert_eq!(own.pointer(field).unwrap(), generated.pointer(field).unwrap(), "{field}");
+    }
+    assert_eq!((&own["spec"]["ports"], &own["labels"]["team"]), (&ports, &json!("a")));
+    z.apply(vec![Op::delete(key(Kind::Dataplane, "backend-1"))]);
+    z.settle(Timestamp(6));
+    z.settle(Timestamp(u64::from(u32::MAX)));
+    assert_eq!(z.get(Kind::MeshService, "backend"), None);
+    assert_eq!(z.get(Kind::MeshService, "shop").unwrap()["spec"]["state"], "Unavailable");
+}
+
+#[test]
 fn an_identity_gives_ca_trust_ids_and_tls() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);

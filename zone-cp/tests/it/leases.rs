@@ -335,6 +335,66 @@ async fn while_many_are_away_nobody_is_removed() {
     assert_eq!(names(&store).len(), 5);
 }
 
+fn labelled(store: &MemoryStore) -> Vec<String> {
+    let view = store.view();
+    let labelled = view.list(Kind::Dataplane).filter(|d| ursa_model::proxy_faults::is_disconnected(d));
+    labelled.map(|d| d.name().to_owned()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proxy_that_disconnects_alone_is_labelled_until_it_returns() {
+    let store = store();
+    let plane = start(&store);
+    let (_one, _two, three) = (plane.connect("dp-1"), plane.connect("dp-2"), plane.connect("dp-3"));
+    pass(STEP).await;
+    drop(three);
+    pass(STEP * 3).await;
+    assert!(labelled(&store).is_empty(), "it may reconnect at once");
+    pass(STEP * 5).await;
+    assert_eq!(labelled(&store), ["dp-3"]);
+    let _three = plane.connect("dp-3");
+    pass(STEP).await;
+    assert!(labelled(&store).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_control_plane_that_restarts_or_loses_most_proxies_labels_nobody() {
+    let store = store();
+    let plane = start(&store);
+    let _one = plane.connect("dp-1");
+    pass(LEASE / 2).await;
+    assert!(labelled(&store).is_empty(), "the others have not come back yet");
+    let (two, three) = (plane.connect("dp-2"), plane.connect("dp-3"));
+    pass(STEP).await;
+    drop(two);
+    pass(STEP * 8).await;
+    assert_eq!(labelled(&store), ["dp-2"]);
+    drop(three);
+    pass(LEASE / 2).await;
+    assert!(labelled(&store).is_empty(), "the fault is more likely at the control plane");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reported_fault_outlasts_a_reconnection_but_not_a_restart() {
+    let store = store();
+    let fault = ("faults.ursa.io/port-8080", "not-listening");
+    store.put(vec![put(
+        Kind::Dataplane,
+        MESH,
+        "dp-1",
+        &[LABELS[0], LABELS[1], LABELS[2], fault],
+        spec(1),
+    )]);
+    let has_fault = || store.view().list(Kind::Dataplane).any(|d| d.label(fault.0).is_some());
+    let plane = start(&store);
+    let _warm = plane.connect("dp-1");
+    pass(STEP).await;
+    assert!(has_fault());
+    let _cold = plane.connections.register(ProxyId::new(MESH, "dp-1"), NewStream::default());
+    pass(STEP).await;
+    assert!(!has_fault());
+}
+
 /// Maximum size of a changeset in the log.
 const ENTRY: usize = 3 << 20;
 

@@ -3,7 +3,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ursa_model::{Labels, instances::id, kind::dataplane::Dataplane};
+use ursa_model::{
+    Labels,
+    instances::id,
+    kind::dataplane::Dataplane,
+    proxy_faults::{self, PortFault},
+};
 use ursa_policy::Parsed;
 
 use crate::world::MeshWorld;
@@ -30,10 +35,16 @@ pub fn by_id<'a>(mesh: &'a MeshWorld, service: &str) -> BTreeMap<String, &'a Arc
     assign(proxies.map(|proxy| (proxy.resource.name(), proxy)))
 }
 
+/// Whether a proxy has a ready inbound whose application has no known fault.
+pub fn takes_calls(proxy: &Parsed<Dataplane>) -> bool {
+    let mut inbounds = proxy.spec.networking.inbound.iter();
+    inbounds.any(|inbound| inbound.is_ready() && PortFault::of(&proxy.resource, inbound.port).is_none())
+}
+
 /// Returns the labels that list the ready instances of a local service. A service with only one
 /// ready instance gets no labels.
 pub fn labels(mesh: &MeshWorld, service: &str) -> Labels {
-    let is_ready = |proxy: &Parsed<Dataplane>| proxy.spec.networking.inbound.iter().any(|inbound| inbound.is_ready());
+    let is_ready = |proxy: &Parsed<Dataplane>| takes_calls(proxy) && !proxy_faults::is_disconnected(&proxy.resource);
     let ready = by_id(mesh, service).into_iter().filter(|(_, proxy)| is_ready(proxy));
     let ids: Vec<String> = ready.map(|(id, _)| id).collect();
     ursa_model::instances::to_labels(&ids).filter(|_| ids.len() > 1).collect()

@@ -25,7 +25,7 @@
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use ursa_model::{Kind, Labels, Resource};
+use ursa_model::{Kind, Labels, Resource, proxy_faults};
 use ursa_state::{Expect, Op, Put};
 
 /// Label that stores the phase: `starting`, `draining` or `draining.<run>`. A Dataplane without this label is serving.
@@ -137,14 +137,14 @@ pub fn is_by_proxy(stored: &Resource) -> bool {
     stored.label(LIFECYCLE) == Some(BY_PROXY)
 }
 
-/// Returns the labels to put on listeners and endpoints: all except the phase label.
+/// Returns the labels to put on listeners and endpoints: all except the phase label and the fault labels.
 pub fn shown(stored: &Resource) -> Labels {
     without(&stored.labels)
 }
 
-/// Returns a copy of the labels without the phase label.
+/// Returns a copy of the labels without the phase label and the fault labels ([`proxy_faults`]).
 pub fn without(labels: &Labels) -> Labels {
-    let others = labels.iter().filter(|(key, _)| *key != LABEL);
+    let others = labels.iter().filter(|(key, _)| *key != LABEL && !proxy_faults::is_label(key));
     others.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
@@ -157,6 +157,20 @@ pub fn mark(stored: &Resource, phase: Phase, run: Option<&str>, spec: Value) -> 
         status: stored.status.clone(),
         owner: stored.owner.clone(),
         expect: Expect::Version(stored.version),
+    })
+}
+
+/// Returns the store operation that replaces the labels of a stored Dataplane, or `None` if it has these labels.
+pub fn relabel(stored: &Resource, labels: Labels) -> Option<Op> {
+    (labels != stored.labels).then(|| {
+        Op::Put(Put {
+            key: stored.key.clone(),
+            labels,
+            spec: stored.spec.to_value(),
+            status: stored.status.clone(),
+            owner: stored.owner.clone(),
+            expect: Expect::Version(stored.version),
+        })
     })
 }
 

@@ -130,6 +130,8 @@ pub struct NewStream {
     /// Whether the proxy's listeners get socket options. Envoy rejects a change to the socket options of a running listener, so this value
     /// is fixed when Envoy starts.
     pub has_socket_options: bool,
+    /// Whether the listeners of a gateway or an egress get socket options too. This value is also fixed when Envoy starts.
+    pub has_edge_socket_options: bool,
     /// Whether Envoy should count the outcomes of calls. It is true only if the sidecar process reads those counters and this zone counts
     /// calls. Counting changes the listeners, so it stays off for proxies that do not need it.
     pub counts_outcomes: bool,

@@ -1,13 +1,14 @@
 //! Outages that applications cause.
 use serde_json::json;
 use ursa_harness::clouds::proxies::resource;
+use ursa_test_kit::wait;
 use ursa_test_kit::workloads::{Code, Fault, Protocol};
 
 use super::mesh::{Mesh, instance, service_ref};
 use super::verdicts::{Expected, expect_alarms, expect_figures, expect_reports};
 
 const CLOSED: &str = "closed without an answer";
-const JUDGE: &str = "authorization service judge in west does not answer";
+const JUDGE: &str = "cannot answer, so every request gets 503: Port 80 is not ready at judge";
 
 /// Lets the service `authorizer` decide about the HTTP and gRPC requests to `service`.
 async fn protect(mesh: &Mesh, service: &str, authorizer: &str) {
@@ -65,9 +66,7 @@ async fn an_application_that_fails_hangs_or_dies_is_named() {
         // No alarm is expected for the two TCP protocols, because a truncated TCP response looks like a complete one.
         Expected::new("breaks", "application", ["broke off", "broke off", "", ""]),
         Expected::new("one-errs", "instance", [&errs; 4].map(String::as_str)),
-        // No alarm is expected for HTTP and gRPC, because retries hide the dead instance. For TCP, the alarm cannot name the instance,
-        // because a caller in another zone sees only the zone ingress.
-        Expected::new("one-dies", "application", ["", "", CLOSED, CLOSED]),
+        // No alarm is expected for `one-dies`, because its dead instance gets no more calls.
         Expected::new("last", "application", ["status 500", "gRPC status INTERNAL", CLOSED, CLOSED]),
         // No alarm is expected for the TCP protocol in which the server speaks first. The server's greeting arrives before the connection
         // is closed, and counts as a successful response.
@@ -77,6 +76,10 @@ async fn an_application_that_fails_hangs_or_dies_is_named() {
     ];
     expect_alarms(&mesh, &expected).await;
     expect_reports(&mesh, &expected).await;
+    for cell in mesh.cells_of("one-dies") {
+        let is_well = async || cell.outcomes().iter().rev().take(12).all(|outcome| outcome.is_ok());
+        wait::until(&format!("{cell} avoids the dead instance"), is_well).await;
+    }
     expect_figures(&mut mesh, |cell| match cell.service {
         "breaks" => cell.column.protocol.is_tcp(),
         "middle" => cell.column.protocol == Protocol::TcpServerFirst,

@@ -10,6 +10,7 @@ use ursa_model::{
         mesh_service::{MeshService, Port, ServiceState, TargetPort},
     },
     labels::Labels,
+    proxy_faults::PortFault,
 };
 use ursa_policy::{Backend, Parsed};
 
@@ -19,7 +20,7 @@ use super::{
     mesh::{Connection, MeshState, listed},
     name,
 };
-use crate::inspect::serves_port;
+use crate::{inspect::serves_port, proxy_faults};
 
 /// The destination of a call, after it has left the caller's proxy.
 pub(super) struct Target<'a> {
@@ -145,6 +146,8 @@ pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<Servin
     }
     let (served, finding) = ready(target, port, &present);
     findings.push(finding);
+    let refused = proxy_faults::handshakes(present.iter().map(|proxy| proxy.resource.as_ref()));
+    findings.extend(refused.map(|found| Finding::warning(Step::Refusals, found.message, found.advice)));
     (served, findings)
 }
 
@@ -227,10 +230,13 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
         )
     };
     let (mut served, mut closed, mut without) = (Vec::new(), Vec::new(), Vec::new());
+    let mut first_fault = None;
     for proxy in proxies {
-        let name = proxy.resource.display_name();
-        match inbound(proxy) {
-            Some(inbound) if inbound.is_ready() => served.push(ServingProxy {
+        let (name, inbound) = (proxy.resource.display_name(), inbound(proxy));
+        let fault = inbound.as_ref().and_then(|inbound| PortFault::of(&proxy.resource, inbound.port));
+        first_fault = first_fault.or(fault);
+        match inbound {
+            Some(inbound) if inbound.is_ready() && fault.is_none() => served.push(ServingProxy {
                 proxy: Arc::clone(proxy),
                 section: inbound.section(),
                 statistics: format!("self_inbound_dp_{}", inbound.section()),
@@ -240,6 +246,11 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
         }
     }
     let title = &target.title;
+    let unready = (
+        "the application does not take calls",
+        "Start the application, or see why its health check fails",
+    );
+    let (cause, advice) = first_fault.map_or(unready, proxy_faults::describe);
     let finding = match (served.as_slice(), closed.as_slice(), without.as_slice()) {
         ([], [], _) => Finding::failed(
             Step::Port,
@@ -248,13 +259,15 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
         ),
         ([], _, _) => Finding::failed(
             Step::Port,
-            format!(
-                "Port {shown} is not ready at {}: the application does not take calls",
-                listed(closed.into_iter())
-            ),
-            "Start the application, or see why its health check fails",
+            format!("Port {shown} is not ready at {}: {cause}", listed(closed.into_iter())),
+            advice,
         ),
         (_, [], []) => Finding::ok(Step::Port, format!("Port {shown} is ready")),
+        (_, _, []) if first_fault.is_some() => Finding::warning(
+            Step::Port,
+            format!("Port {shown} is not ready at {}: {cause}", listed(closed.into_iter())),
+            format!("Calls go to the others. {advice}"),
+        ),
         _ => Finding::warning(
             Step::Port,
             format!("Port {shown} is not ready at {}", listed(closed.into_iter().chain(without))),

@@ -140,7 +140,7 @@ impl Mesh {
         self.observe(Kind::DataplaneInsight, name, Labels::new(), insight());
     }
 
-    fn frontend(&self, more: Value) {
+    pub(crate) fn frontend(&self, more: Value) {
         let mut networking = json!({"address": "192.0.2.2", "inbound": [{"port": 80}]});
         networking.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         self.proxy("frontend-1", labels("east", &[("kuma.io/workload", "frontend")]), networking);

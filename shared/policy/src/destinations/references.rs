@@ -141,6 +141,13 @@ pub fn callable<'a>(dataplane: &Parsed<Dataplane>, destinations: &'a Destination
     backends.into_iter().map(|backend| (backend.kri(), backend)).collect()
 }
 
+/// Returns the entries of a Dataplane's `reachableBackends` that select no port.
+pub fn unmatched_backends<'a>(dataplane: &'a Parsed<Dataplane>, destinations: &Destinations) -> Vec<&'a ReachableBackendRef> {
+    let home = dataplane.resource.label(labels::K8S_NAMESPACE).unwrap_or_default();
+    let entries = listed(dataplane).into_iter().flat_map(|listed| &listed.refs);
+    entries.filter(|entry| listed_ports(entry, home, destinations).is_empty()).collect()
+}
+
 fn listed(dataplane: &Parsed<Dataplane>) -> Option<&ReachableBackends> {
     dataplane.spec.networking.transparent_proxying.as_ref()?.reachable_backends.as_ref()
 }

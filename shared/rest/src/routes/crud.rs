@@ -223,6 +223,10 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     if kind == Kind::Mesh {
         complete_labels(&mut labels, existing.as_ref().map(|stored| &stored.labels));
     }
+    let mut spec = document.spec.clone();
+    if let Some(stored) = existing.as_deref().filter(|_| kind == Kind::MeshService) {
+        keep_derived(stored, &mut spec, &mut labels);
+    }
     let subject = ResourceKey::new(kind, mesh, name).map_err(|why| Error::invalid_field(rules::PROCESS, "name", why.to_string()))?;
 
     let owner = (kind.descriptor().scope == Scope::Mesh)
@@ -238,7 +242,7 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
     let mut ops = vec![Op::Put(Put {
         key: subject.clone(),
         labels,
-        spec: document.spec.clone(),
+        spec,
         status: None,
         owner,
         expect,
@@ -259,6 +263,24 @@ pub(super) async fn plan_put(api: &Api, catalog: &Catalog, kind: Kind, mesh: &st
         ops,
         warnings,
     })
+}
+
+/// Keeps the parts of a MeshService that its zone derives from the proxies, unless the document has identities of its own. Otherwise calls
+/// would fail after each write, until the zone has derived these parts again.
+fn keep_derived(stored: &Resource, spec: &mut serde_json::Value, labels: &mut ursa_model::Labels) {
+    let (Some(spec), before) = (
+        spec.as_object_mut().filter(|spec| !spec.contains_key("identities")),
+        stored.spec.value(),
+    ) else {
+        return;
+    };
+    spec.extend(
+        ["state", "identities"]
+            .into_iter()
+            .filter_map(|field| Some((field.to_owned(), before.get(field)?.clone()))),
+    );
+    let instances = stored.labels.iter().filter(|(key, _)| ursa_model::instances::is_label(key));
+    labels.extend(instances.map(|(key, value)| (key.clone(), value.clone())));
 }
 
 /// Whether the document is an unchanged export of a resource that a zone owns. `kumactl export` omits the label `kuma.io/origin`.

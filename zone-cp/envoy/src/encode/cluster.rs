@@ -146,6 +146,8 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             }),
         ..Message::default()
     };
+    crossing::keep_alive(&mut message, cluster);
+    health_check::stop_at_proxy(&mut message, cluster);
     if let Some(leg) = cluster.leg {
         crossing::cluster(&mut message, leg);
     }

@@ -1,4 +1,4 @@
-//! Socket settings for calls between zones: TCP keep-alive, short queues, and the addresses of
+//! Socket settings: TCP keep-alive on every hop, and for calls between zones short queues and the addresses of
 //! lanes (routes to one instance behind an ingress).
 //!
 //! One HTTP/2 connection carries many calls. On a slow link, a small call waits behind the queued
@@ -33,7 +33,10 @@ use sha2::{Digest, Sha256};
 use ursa_zone_world::addresses::Socket;
 
 use super::common::{inline_text, uint};
-use crate::plan::cluster::Leg;
+use crate::plan::{
+    self,
+    cluster::{Leg, Members},
+};
 
 /// Maximum bytes that Envoy may queue for a connection. The kernel's queue of unsent bytes gets the same limit.
 const QUEUE: u32 = 64 * 1024;
@@ -65,6 +68,22 @@ fn option(((level, name), value): ((i64, i64), u32)) -> SocketOption {
     }
 }
 
+/// Adds TCP keep-alive to a cluster that makes TCP connections. The proxy answers the keep-alive probes of its application, so only its own
+/// probes can detect a peer that has vanished.
+pub(super) fn keep_alive(message: &mut Cluster, cluster: &plan::Cluster) {
+    if matches!(cluster.members, Members::Pipe(_) | Members::Nobody) {
+        return;
+    }
+    message.upstream_connection_options = Some(UpstreamConnectionOptions {
+        tcp_keepalive: Some(TcpKeepalive {
+            keepalive_time: Some(uint(KEEPALIVE_IDLE)),
+            keepalive_interval: Some(uint(KEEPALIVE_INTERVAL)),
+            keepalive_probes: Some(uint(KEEPALIVE_PROBES)),
+        }),
+        ..UpstreamConnectionOptions::default()
+    });
+}
+
 /// Adds the buffer and socket settings to a cluster, according to the hop (`leg`) that it serves.
 pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
     message.per_connection_buffer_limit_bytes = Some(uint(QUEUE));
@@ -78,17 +97,7 @@ pub(super) fn cluster(message: &mut Cluster, leg: Leg) {
             return;
         }
         Leg::FromIngress => &[(TCP_NOTSENT_LOWAT, QUEUE), (SO_RCVBUF, RECEIVE_BUFFER)],
-        Leg::ToIngress => {
-            message.upstream_connection_options = Some(UpstreamConnectionOptions {
-                tcp_keepalive: Some(TcpKeepalive {
-                    keepalive_time: Some(uint(KEEPALIVE_IDLE)),
-                    keepalive_interval: Some(uint(KEEPALIVE_INTERVAL)),
-                    keepalive_probes: Some(uint(KEEPALIVE_PROBES)),
-                }),
-                ..UpstreamConnectionOptions::default()
-            });
-            &[(TCP_NOTSENT_LOWAT, QUEUE)]
-        }
+        Leg::ToIngress => &[(TCP_NOTSENT_LOWAT, QUEUE)],
     };
     let bind = message.upstream_bind_config.get_or_insert_default();
     bind.socket_options.extend(options.iter().copied().map(option));

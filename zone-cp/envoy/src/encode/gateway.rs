@@ -48,6 +48,8 @@ pub(super) fn listener(mut message: Listener, transport: Transport) -> Listener 
         if let Some(Address::SocketAddress(socket)) = message.address.as_mut().and_then(|address| address.address.as_mut()) {
             socket.protocol = Protocol::Udp.into();
         }
+        // The listener's socket options are options of TCP.
+        message.socket_options.clear();
         // Each of Envoy's workers needs a socket of its own for UDP.
         message.enable_reuse_port = Some(boolean(true));
         message.udp_listener_config = Some(UdpListenerConfig {

@@ -1,25 +1,86 @@
 //! Encodes the health checks of clusters.
 
 use envoy_types::{
-    pb::envoy::{
-        config::core::v3::{
-            HealthCheck as Message, TypedExtensionConfig,
-            health_check::{GrpcHealthCheck, HealthChecker, HttpHealthCheck, Payload, TcpHealthCheck, payload},
+    pb::{
+        envoy::{
+            config::{
+                cluster::v3::{Cluster as ClusterMessage, cluster::TransportSocketMatch},
+                core::v3::{
+                    HealthCheck as Message, TransportSocket, TypedExtensionConfig,
+                    health_check::{GrpcHealthCheck, HealthChecker, HttpHealthCheck, Payload, TcpHealthCheck, payload},
+                    transport_socket::ConfigType,
+                },
+            },
+            extensions::{
+                health_check::event_sinks::file::v3::HealthCheckEventFileSink,
+                transport_sockets::{raw_buffer::v3::RawBuffer, tls::v3::UpstreamTlsContext},
+            },
+            r#type::v3::{CodecClientType, Int64Range},
         },
-        extensions::health_check::event_sinks::file::v3::HealthCheckEventFileSink,
-        r#type::v3::{CodecClientType, Int64Range},
+        google::protobuf::{Struct, Value, value::Kind},
     },
     util::pack_any,
 };
+use ursa_model::kind::mesh_external_service::TlsVersion;
 
 use super::{
-    common::{boolean, duration, uint},
+    cluster::ALPN,
+    common::{boolean, duration, mesh_tls, uint},
     route::header_options,
 };
 use crate::plan::{
-    cluster::HttpVersion,
+    Cluster, TextMatch,
+    cluster::{HttpVersion, Leg},
     health_check::{HealthCheck, Probe},
 };
+
+/// Name of the transport socket of checks that stop at the endpoint's proxy.
+const PROXY_ONLY: &str = "ursa.io/proxy-only";
+
+/// Keeps a TCP check without a payload away from the application. Some servers punish connections that never log in: MariaDB blocks the
+/// sidecar's address, and so all callers, after 100 of them.
+///
+/// An inbound connects to its application only after a complete TLS handshake, so the check presents no certificate. In TLS 1.3 the client
+/// finishes first (RFC 8446, section 2), so the check still verifies the proxy, also behind an ingress. If the mesh allows TLS 1.2, the
+/// check only opens a TCP connection.
+pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &Cluster) {
+    let is_bare = |check: &HealthCheck| matches!(&check.question, Probe::Tcp { send: None, receive } if receive.is_empty());
+    let Some(tls) = cluster.tls.as_ref().filter(|_| cluster.check.as_ref().is_some_and(is_bare)) else {
+        return;
+    };
+    let (name, config) = if tls.terms.oldest == TlsVersion::V13 {
+        let accept = tls.sans.iter().cloned().map(TextMatch::Exact);
+        let mut common = mesh_tls(&tls.identity, &tls.trust, &tls.terms, accept, &[ALPN]);
+        common.tls_certificate_sds_secret_configs.clear();
+        let context = UpstreamTlsContext {
+            sni: tls.sni.clone(),
+            auto_host_sni: cluster.leg == Some(Leg::ToIngress),
+            common_tls_context: Some(common),
+            ..UpstreamTlsContext::default()
+        };
+        ("envoy.transport_sockets.tls", pack_any(context))
+    } else {
+        ("envoy.transport_sockets.raw_buffer", pack_any(RawBuffer::default()))
+    };
+    // The metadata of endpoints has only strings, so no call can match a boolean and get this socket.
+    let kind = Some(Kind::BoolValue(true));
+    let criteria = Struct {
+        fields: [(PROXY_ONLY.to_owned(), Value { kind })].into(),
+    };
+    for check in &mut message.health_checks {
+        check.transport_socket_match_criteria = Some(criteria.clone());
+        // The proxy closes the connection, so each check needs a new one.
+        check.reuse_connection = Some(boolean(false));
+    }
+    message.transport_socket_matches.push(TransportSocketMatch {
+        name: PROXY_ONLY.into(),
+        r#match: Some(criteria),
+        transport_socket: Some(TransportSocket {
+            name: name.into(),
+            config_type: Some(ConfigType::TypedConfig(config)),
+        }),
+    });
+}
 
 /// Encodes a health check for hosts that speak this HTTP `version`.
 pub(super) fn encode(check: &HealthCheck, version: HttpVersion) -> Message {

@@ -103,6 +103,11 @@ impl RemoteEndpoints {
             .extend(ingresses.map(|(priority, ingress)| (priority, zone.to_owned(), ingress)));
     }
 
+    /// Whether another zone has a ready instance behind an ingress that responds.
+    pub(super) fn is_usable(&self) -> bool {
+        self.all.iter().any(|(priority, ..)| *priority < SILENT_PRIORITY)
+    }
+
     /// Adds the remote endpoints to `groups`, which already has the local ones. Every instance gets
     /// the same share of the traffic, however many ingresses its zone has.
     pub(super) fn merge_into(self, groups: &mut Groups) {

@@ -35,7 +35,7 @@ pub struct Listener {
     /// Ports whose redirected connections are inspected for TLS, its SNI, and HTTP. Connections to other ports do not wait for a first byte.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_bytes: Option<Ports>,
-    /// Whether connections may come from another zone. If so, the listener's sockets use small send queues and TCP keep-alive.
+    /// Whether connections may come from another zone or from outside. If so, the listener's sockets use small send queues and TCP keep-alive.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub crosses_zones: bool,
     /// The transport of a gateway's listener. It is `None` for all other listeners.

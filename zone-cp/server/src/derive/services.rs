@@ -1,5 +1,6 @@
 //! Derives this zone's MeshServices from its Dataplanes. Outside Kubernetes, each workload gets one MeshService. In Kubernetes,
-//! MeshServices are generated from Services, and this module adds only the fields that depend on their Dataplanes. This module does no I/O.
+//! MeshServices are generated from Services. To those, and to the MeshServices that users write, this module adds only the fields that depend
+//! on their Dataplanes. This module does no I/O.
 //! Source: Kuma, `pkg/core/resources/apis/meshservice/{generate/generator.go,status/updater.go}`.
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -16,6 +17,7 @@ use ursa_model::{
     },
     labels,
     name::is_dns1035_label,
+    proxy_faults::PortFault,
     service_labels,
 };
 use ursa_policy::Parsed;
@@ -23,6 +25,7 @@ use ursa_state::{Expect, Op, Put};
 use ursa_zone_world::{
     authority::Authority,
     identity,
+    instances::takes_calls,
     services::is_local,
     world::{MeshWorld, World},
 };
@@ -64,15 +67,14 @@ pub fn wanted_of(
         true => ursa_zone_world::instances::labels(mesh, name),
         false => Labels::new(),
     };
-    if let Some(stored) = stored.filter(|service| service.resource.label(labels::MANAGED_BY) == Some(labels::K8S_CONTROLLER)) {
-        return of_cluster(world, mesh, stored, instances);
+    if let Some(stored) = stored.filter(|service| service.resource.label(labels::MANAGED_BY) != Some(MANAGED_BY)) {
+        return completed(world, mesh, stored, instances);
     }
     let all = mesh.by_workload.get(name).into_iter().flat_map(|list| list.iter());
     let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = all
         .filter(|d| !d.spec.is_zone_proxy() && d.spec.networking.gateway.is_none())
         .filter(|d| d.resource.label(labels::MANAGED_BY) != Some(labels::K8S_CONTROLLER))
         .collect();
-    let is_derived = stored.is_none_or(|service| service.resource.label(labels::MANAGED_BY) == Some(MANAGED_BY));
     if !dataplanes.is_empty() && !is_dns1035_label(name) {
         problems.extend(dataplanes.iter().map(|dataplane| {
             let key = &dataplane.resource.key;
@@ -81,7 +83,6 @@ pub fn wanted_of(
         return None;
     }
     match stored {
-        _ if !is_derived => None,
         Some(stored) if dataplanes.is_empty() => without_proxies(stored, now),
         _ => service(world, mesh, name, &dataplanes, stored, instances, problems),
     }
@@ -285,8 +286,7 @@ fn identities(world: &World, mesh: &MeshWorld, dataplanes: &[&Arc<Parsed<Datapla
 }
 
 fn state<'a>(mut dataplanes: impl Iterator<Item = &'a Arc<Parsed<Dataplane>>>) -> ServiceState {
-    let is_ready =
-        |d: &Arc<Parsed<Dataplane>>| !d.spec.networking.inbound.is_empty() && d.spec.networking.inbound.iter().all(|i| i.is_ready());
+    let is_ready = |d: &Arc<Parsed<Dataplane>>| takes_calls(d) && d.spec.networking.inbound.iter().all(|i| i.is_ready());
     match dataplanes.any(is_ready) {
         true => ServiceState::Available,
         false => ServiceState::Unavailable,
@@ -302,7 +302,13 @@ fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<D
     // would be a write to the store's log.
     let ready = dataplanes
         .iter()
-        .filter(|d| d.spec.networking.inbound.iter().all(|i| i.is_ready()))
+        .filter(|d| {
+            d.spec
+                .networking
+                .inbound
+                .iter()
+                .all(|i| i.is_ready() && PortFault::of(&d.resource, i.port).is_none())
+        })
         .count();
     status.dataplane_proxies = ProxyCounts {
         connected: None,
@@ -317,8 +323,8 @@ fn status(mesh: &MeshWorld, old: &MeshServiceStatus, dataplanes: &[&Arc<Parsed<D
     status
 }
 
-/// Adds the fields that depend on the proxies to a MeshService that was generated from a Kubernetes Service.
-fn of_cluster(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, instances: Labels) -> Option<Op> {
+/// Adds the fields that depend on the proxies to a MeshService that a user wrote, or that was generated from a Kubernetes Service.
+fn completed(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, instances: Labels) -> Option<Op> {
     let dataplanes: Vec<&Arc<Parsed<Dataplane>>> = mesh.selection.behind(stored.resource.name())?.iter().collect();
     let old: MeshServiceStatus = stored.resource.status().unwrap_or_default();
     let mut spec = stored.spec.clone();

@@ -29,7 +29,7 @@ pub fn count(world: &World, mesh: &Arc<str>, name: &str, connected: &Connected) 
         let proxy = ProxyId::new(mesh, dataplane.resource.name());
         proxies.total += 1;
         proxies.connected += u32::from(connected.contains_key(&proxy));
-        proxies.healthy += u32::from(dataplane.spec.networking.inbound.iter().any(|inbound| inbound.is_ready()));
+        proxies.healthy += u32::from(ursa_zone_world::instances::takes_calls(dataplane));
     }
     Some(proxies)
 }

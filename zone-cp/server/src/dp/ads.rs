@@ -226,6 +226,7 @@ impl AdsServer {
             files: meta.files.clone(),
             binds_outbounds: meta.binds_outbounds,
             has_socket_options: meta.has_socket_options,
+            has_edge_socket_options: meta.has_edge_socket_options,
             delays_tcp_routes: meta.delays_tcp_routes,
             lacks_route_filters: meta.lacks_route_filters,
             has_ipv6: meta.has_ipv6,

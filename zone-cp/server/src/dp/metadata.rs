@@ -53,6 +53,8 @@ pub struct NodeMetadata {
     pub binds_outbounds: bool,
     /// Whether the proxy's bootstrap has [`SOCKET_OPTIONS`].
     pub has_socket_options: bool,
+    /// Whether the version in [`SOCKET_OPTIONS`] covers the listeners of gateways and egresses. Version 1 does not.
+    pub has_edge_socket_options: bool,
     /// Whether Envoy should count the outcomes of calls. The sidecar must read these counters, and its Envoy version must support them.
     pub counts_outcomes: bool,
     /// Whether the proxy's bootstrap has [`DELAYS_TCP_ROUTES`], and its Envoy knows that flag.
@@ -139,6 +141,7 @@ pub fn parse(node: &Node) -> Result<NodeMetadata, Error> {
         lacks_route_filters: !version.as_ref().is_some_and(is_envoy_1_40),
         is_on_demand: text(fields, ON_DEMAND).is_some() && version.as_ref().is_some_and(is_envoy_1_40),
         has_socket_options: text(fields, SOCKET_OPTIONS).is_some(),
+        has_edge_socket_options: text(fields, SOCKET_OPTIONS).is_some_and(|version| version != "1"),
         version,
         all: struct_to_json(fields, 0, &mut left),
     })

@@ -7,6 +7,7 @@ pub mod auth;
 pub mod bootstrap;
 pub(crate) mod clocks;
 pub mod drain;
+pub mod faults;
 pub mod hds;
 pub mod insight;
 pub mod load;

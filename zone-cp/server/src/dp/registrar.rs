@@ -14,6 +14,7 @@ use ursa_model::{
         mesh_service::MeshService,
     },
     labels::{self, Site, computed},
+    proxy_faults,
 };
 use ursa_policy::resolve_outbound;
 use ursa_runtime::document;
@@ -214,8 +215,8 @@ impl Registrar {
             .map_err(|e| Unregistered::Syntax(e.to_string()))?
             .unwrap_or_default();
         let key = ResourceKey::new(Kind::Dataplane, &mesh, &name)?;
-        // A phase label that was copied from a stored Dataplane is out of date.
-        given.remove(phase::LABEL);
+        // Phase and fault labels that were copied from a stored Dataplane are out of date.
+        given.retain(|key, _| key != phase::LABEL && !proxy_faults::is_label(key));
         let mut found = ursa_model::Violations::default();
         if let Err(err) = ursa_model::name::check_resource_name(&name) {
             found.add("name", err.to_string());
@@ -258,6 +259,13 @@ impl Registrar {
         if let (Phase::Draining, Some(asked)) = (phase, stored.and_then(|s| s.label(phase::LABEL))) {
             labels.insert(phase::LABEL.into(), asked.to_owned());
         }
+        // A reconnection says nothing about the application, so the fault labels stay until the sidecar restarts.
+        let before = stored.filter(|_| phase != Phase::Starting).into_iter().flat_map(|s| &s.labels);
+        labels.extend(
+            before
+                .filter(|(key, _)| proxy_faults::is_label(key))
+                .map(|(key, value)| (key.clone(), value.clone())),
+        );
         if stored.is_some_and(|r| r.spec == spec && r.labels == labels) {
             return Ok(());
         }
@@ -326,7 +334,7 @@ impl Registrar {
         }
     }
 
-    async fn store_atomic(&self, ops: Vec<Op>) -> Result<Result<u64, OpError>, Status> {
+    pub(super) async fn store_atomic(&self, ops: Vec<Op>) -> Result<Result<u64, OpError>, Status> {
         let set = Changeset::atomic(RequestId(rand::random()), Timestamp::now(), ops);
         let applied = self.store.propose(set).await.map_err(Status::unavailable)?;
         Ok(match applied.rejected {

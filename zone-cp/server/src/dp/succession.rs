@@ -5,6 +5,7 @@
 use ursa_model::{
     Kind, Labels, Origin, Resource, ResourceKey,
     kind::{dataplane::Dataplane, mesh_multi_zone_service::MeshMultiZoneService},
+    proxy_faults::PortFault,
 };
 use ursa_state::View;
 use ursa_zone_world::{phase::Phase, proxy::ProxyId};
@@ -41,7 +42,7 @@ pub(super) fn has_other(view: &View, connected: &Connected, proxy: &ProxyId, sto
     if services.is_empty() {
         return true;
     }
-    if others.any(|other| services.iter().any(|service| selects(service, other))) {
+    if others.any(|other| services.iter().any(|service| selects(service, other)) && !has_stopped(other)) {
         return true;
     }
     let stand_ins = view
@@ -52,6 +53,15 @@ pub(super) fn has_other(view: &View, connected: &Connected, proxy: &ProxyId, sto
         services.iter().any(|service| service.matches_labels(&wanted))
             && of_mesh().any(|service| !is_ours(&service) && service.matches_labels(&wanted) && service.spec["state"] == "Available")
     })
+}
+
+/// Whether the sidecar reports a fault of the application at every inbound.
+fn has_stopped(dataplane: &Resource) -> bool {
+    let inbounds = dataplane
+        .spec::<Dataplane>()
+        .map(|spec| spec.networking.inbound)
+        .unwrap_or_default();
+    !inbounds.is_empty() && inbounds.iter().all(|inbound| PortFault::of(dataplane, inbound.port).is_some())
 }
 
 /// Like [`Dataplane::is_zone_proxy`], but quick for the many Dataplanes that are not zone proxies.

@@ -98,3 +98,45 @@ fn an_authorization_service_whose_application_is_dead_is_the_cause() {
     let wanted = "The authorization service opa in east does not answer backend-east, so requests get 503";
     assert_eq!(found, [(Verdict::Failed, wanted.to_owned())]);
 }
+
+#[test]
+fn calls_that_all_get_400_point_at_the_protocol() {
+    let mesh = Mesh::new();
+    let ends = mesh.why("frontend", "backend").ends.unwrap();
+    for (bad, status, is_named) in [(20, 400, true), (5, 400, false), (20, 500, false)] {
+        let flow = Flow {
+            edge: ends.edge.clone(),
+            counts: counts(20, bad, Reason::Status(status)),
+            ..Flow::default()
+        };
+        let mut evidence = Evidence::new(mesh.catalog(), None, None, NOW);
+        evidence.calls = vec![Window {
+            flows: vec![flow],
+            ..Window::default()
+        }];
+        let found = crate::call_results::findings(&ends, &evidence, &[]);
+        assert_eq!(found[0].advice.contains("protocol"), is_named, "{found:?}");
+    }
+}
+
+#[test]
+fn the_faults_that_a_sidecar_reports_are_named() {
+    let with = |fault: (&str, &str)| {
+        let mesh = Mesh::new();
+        let networking = json!({"address": "192.0.2.1", "inbound": [{"port": 8080, "name": "http", "protocol": "http"}]});
+        mesh.proxy(
+            "backend-east",
+            labels("east", &[("kuma.io/workload", "backend"), fault]),
+            networking,
+        );
+        let report = crate::check::of(&Evidence::new(mesh.catalog(), None, None, NOW));
+        (mesh.why("frontend", "backend"), format!("{:?}", report.checks))
+    };
+    let (why, check) = with(("faults.ursa.io/port-8080", "loopback-only"));
+    ends(&why, Step::Port, "only on a loopback address", "serviceAddress");
+    assert!(check.contains("are offline: backend-east"), "{check}");
+    let (why, check) = with(("faults.ursa.io/handshakes-8080", "failing"));
+    let refused = "without the mesh's TLS at backend-east:8080";
+    assert!(why.steps.iter().any(|step| step.message.contains(refused)), "{why:?}");
+    assert!(check.contains(refused) && !check.contains("are offline"), "{check}");
+}

@@ -83,7 +83,7 @@ fn node_metadata(request: &Request, registered: &Registered, socket: &str) -> Va
         "dataplane.admin.socketPath": socket,
         "dynamicMetadata": request.dynamic_metadata,
         "ipv6Enabled": request.ipv6_enabled,
-        crate::dp::metadata::SOCKET_OPTIONS: "1",
+        crate::dp::metadata::SOCKET_OPTIONS: "2",
         crate::dp::metadata::DELAYS_TCP_ROUTES: "1",
         PROXY: about(registered),
     });

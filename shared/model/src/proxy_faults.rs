@@ -1,0 +1,78 @@
+//! The labels in which a zone control plane records what is wrong with an instance on a machine. Endpoints and diagnoses read them.
+//!
+//! | label | value | source |
+//! |---|---|---|
+//! | `faults.ursa.io/proxy` | `disconnected` | the zone control plane |
+//! | `faults.ursa.io/port-8080` | a [`PortFault`] | the sidecar |
+//! | `faults.ursa.io/handshakes-8080` | `failing` | the sidecar |
+//!
+//! They are labels and not fields of the spec, so the user's own readiness fields stay as written, and earlier versions accept them.
+
+use serde::Deserialize;
+
+use crate::Resource;
+
+const PREFIX: &str = "faults.ursa.io/";
+const PORT: &str = "faults.ursa.io/port-";
+const HANDSHAKES: &str = "faults.ursa.io/handshakes-";
+/// The label of a proxy that has lost its connection to the zone control plane, and its value.
+pub const DISCONNECTED: (&str, &str) = ("faults.ursa.io/proxy", "disconnected");
+
+/// Why the application behind an inbound takes no connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PortFault {
+    NotListening,
+    /// The application listens only on a loopback address, and its sidecar calls another address.
+    LoopbackOnly,
+    /// Connections wait in the application's accept queue.
+    NotAccepting,
+}
+
+impl PortFault {
+    const ALL: [Self; 3] = [Self::NotListening, Self::LoopbackOnly, Self::NotAccepting];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::NotListening => "not-listening",
+            Self::LoopbackOnly => "loopback-only",
+            Self::NotAccepting => "not-accepting",
+        }
+    }
+
+    /// Returns the label that records this fault for the inbound at `port`.
+    pub fn label(self, port: u32) -> (String, String) {
+        (format!("{PORT}{port}"), self.name().to_owned())
+    }
+
+    /// Returns the fault that a Dataplane records for its inbound at `port`.
+    pub fn of(dataplane: &Resource, port: u32) -> Option<Self> {
+        let (_, value) = of_ports(dataplane, PORT).find(|(own, _)| *own == port)?;
+        Self::ALL.into_iter().find(|fault| fault.name() == value)
+    }
+}
+
+fn of_ports<'a>(dataplane: &'a Resource, prefix: &'a str) -> impl Iterator<Item = (u32, &'a str)> {
+    let labels = dataplane.labels.iter();
+    labels.filter_map(move |(key, value)| Some((key.strip_prefix(prefix)?.parse().ok()?, value.as_str())))
+}
+
+/// Whether `key` is the key of a fault label.
+pub fn is_label(key: &str) -> bool {
+    key.starts_with(PREFIX)
+}
+
+/// Whether a Dataplane has the label [`DISCONNECTED`].
+pub fn is_disconnected(dataplane: &Resource) -> bool {
+    dataplane.label(DISCONNECTED.0).is_some()
+}
+
+/// Returns the label which records that callers keep failing the TLS handshake at the inbound at `port`.
+pub fn handshakes_label(port: u32) -> (String, String) {
+    (format!("{HANDSHAKES}{port}"), "failing".to_owned())
+}
+
+/// Returns the ports of a Dataplane at which callers keep failing the TLS handshake.
+pub fn failing_handshakes(dataplane: &Resource) -> impl Iterator<Item = u32> {
+    of_ports(dataplane, HANDSHAKES).map(|(port, _)| port)
+}

@@ -1,0 +1,128 @@
+//! Judges the application behind one inbound, from the kernel's listening sockets and Envoy's failed connections. This module does no I/O.
+//!
+//! Invariant: nobody connects to an application that is seen listening, because some servers block a host that connects without logging in.
+//! A missing socket alone proves nothing, because the application may be on another machine or behind NAT. So a connection confirms it.
+use std::net::SocketAddr;
+
+use serde::Serialize;
+
+use super::sockets::Listener;
+
+/// Number of consecutive checks at which connections wait and the accept queue has not shrunk, from which an application counts as hung.
+const STALLED_CHECKS: u32 = 5;
+
+/// Why an application takes no connections. The names are those of `ursa_model::proxy_faults::PortFault`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Fault {
+    NotListening,
+    LoopbackOnly,
+    NotAccepting,
+}
+
+/// What is known of the application behind one inbound.
+#[derive(Debug)]
+pub(super) struct Application {
+    pub(super) address: SocketAddr,
+    pub(super) fault: Option<Fault>,
+    /// Length of the accept queue at the last check. `None` if no listening socket was seen.
+    waiting: Option<u32>,
+    stalled_checks: u32,
+    /// Envoy's count of failed connections to the application.
+    failures: u64,
+    has_new_failures: bool,
+}
+
+impl Application {
+    pub(super) fn new(address: SocketAddr) -> Self {
+        Self {
+            address,
+            fault: None,
+            waiting: None,
+            stalled_checks: 0,
+            failures: 0,
+            has_new_failures: false,
+        }
+    }
+
+    /// Whether only Envoy's failed connections can reveal a fault.
+    pub(super) fn is_unseen(&self) -> bool {
+        self.waiting.is_none() && self.fault.is_none()
+    }
+
+    /// Records Envoy's count of failed connections.
+    pub(super) fn count_failures(&mut self, failures: u64) {
+        self.has_new_failures |= failures > std::mem::replace(&mut self.failures, failures);
+    }
+
+    /// Updates the state from the listening sockets. Returns a suspected fault, which the caller must confirm by connecting.
+    pub(super) fn check(&mut self, listeners: &[Listener]) -> Option<Fault> {
+        let (ip, port) = (self.address.ip(), self.address.port());
+        let at_port = || listeners.iter().filter(|one| one.address.port() == port);
+        // The IPv6 wildcard usually accepts IPv4 too.
+        let covers = |own: SocketAddr| own.ip() == ip || (own.ip().is_unspecified() && (own.is_ipv6() || ip.is_ipv4()));
+        let queues = at_port().filter(|one| covers(one.address)).map(|one| one.waiting);
+        let before = std::mem::replace(&mut self.waiting, queues.reduce(u32::saturating_add));
+        let has_new_failures = std::mem::take(&mut self.has_new_failures);
+        let is_stalled = self.waiting.is_some_and(|now| now > 0 && now >= before.unwrap_or(0));
+        self.stalled_checks = if is_stalled { self.stalled_checks.saturating_add(1) } else { 0 };
+        if self.waiting.is_some() {
+            self.fault = (self.stalled_checks >= STALLED_CHECKS).then_some(Fault::NotAccepting);
+            return None;
+        }
+        let is_on_loopback = !ip.is_loopback() && at_port().any(|one| one.address.ip().is_loopback());
+        let fault = if is_on_loopback { Fault::LoopbackOnly } else { Fault::NotListening };
+        (before.is_some() || has_new_failures || self.fault.is_some()).then_some(fault)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn application() -> Application {
+        Application::new("192.0.2.1:80".parse().unwrap())
+    }
+
+    fn at(address: &str, waiting: u32) -> [Listener; 1] {
+        let address = address.parse().unwrap();
+        [Listener { address, waiting }]
+    }
+
+    #[test]
+    fn an_application_that_listens_gets_no_connection_and_one_that_stops_is_suspected() {
+        for address in ["192.0.2.1:80", "0.0.0.0:80", "[::]:80"] {
+            let mut application = application();
+            application.count_failures(3);
+            assert_eq!(application.check(&at(address, 0)), None);
+            application.fault = application.check(&at("0.0.0.0:81", 0));
+            assert_eq!(application.fault, Some(Fault::NotListening));
+            assert_eq!(application.check(&at("127.0.0.1:80", 0)), Some(Fault::LoopbackOnly));
+            assert_eq!((application.check(&at(address, 0)), application.fault), (None, None));
+        }
+    }
+
+    #[test]
+    fn an_application_that_was_never_seen_is_suspected_once_for_new_failures() {
+        let mut application = application();
+        let suspected = [0, 2, 2].map(|failures| {
+            application.count_failures(failures);
+            application.check(&[])
+        });
+        assert_eq!(suspected, [None, Some(Fault::NotListening), None]);
+    }
+
+    #[test]
+    fn an_application_hangs_while_its_queue_does_not_shrink() {
+        let mut application = application();
+        let mut hangs = |waiting| {
+            assert_eq!(application.check(&at("0.0.0.0:80", waiting)), None);
+            application.fault == Some(Fault::NotAccepting)
+        };
+        assert_eq!([3, 9, 9, 4, 8, 8, 9, 0].map(&mut hangs), [false; 8], "it is only busy");
+        assert_eq!(
+            [1, 1, 2, 2, 2, 2, 0].map(&mut hangs),
+            [false, false, false, false, true, true, false]
+        );
+    }
+}
