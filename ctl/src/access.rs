@@ -52,7 +52,7 @@ pub struct Access {
 #[derive(Args, Clone, Debug, Default)]
 pub struct InMesh {
     /// The mesh [default: the context's mesh, or `default`]
-    #[arg(short, long, value_name = "NAME", env = "URSACTL_MESH", hide_env_values = true)]
+    #[arg(short, long, value_name = "NAME", env = "URSACTL_MESH", hide_env_values = true, help_heading = None)]
     pub mesh: Option<String>,
     #[command(flatten)]
     pub access: Access,

@@ -259,7 +259,7 @@ impl Apply {
             print_step(&format!("{title} {deleted} with its owner\n"))?;
         }
         if shows_plan && changes.first_mesh().is_some() {
-            show_plan(&mut client, &changes, self.waves.force)?;
+            show_plan(&mut client, &changes.body(), self.waves.force)?;
         }
         if !is_dry && (last.revision > 0 || failed.is_empty()) {
             let writes = if is_written { 1 } else { new.len() };
@@ -287,7 +287,7 @@ impl Apply {
             _ if changes.first_mesh().is_none() => return Ok(None),
             None if changes.put.len() == 1 && only_puts => return Ok(None),
             None => format!("/changesets{}", self.waves.query()),
-            Some(hash) => format!("/changesets?plan={}&force={}", part(hash), self.waves.force),
+            Some(hash) => if_planned(hash, self.waves.force),
         };
         match client.call(Method::POST, &path, Some(&changes.body())) {
             Ok(answer) => {
@@ -329,9 +329,15 @@ impl Changes<'_> {
     }
 }
 
-fn show_plan(client: &mut Client, changes: &Changes<'_>, force: bool) -> Result<()> {
+/// Returns the path that writes a changeset only if its plan still has this hash.
+pub(super) fn if_planned(hash: &str, force: bool) -> String {
+    format!("/changesets?plan={}&force={force}", part(hash))
+}
+
+/// Prints the plan of a changeset, and its hash.
+pub(super) fn show_plan(client: &mut Client, changeset: &Value, force: bool) -> Result<()> {
     let path = format!("/changesets?plan=true{}", and_force(force));
-    let answer = client.call(Method::POST, &path, Some(&changes.body()))?.body;
+    let answer = client.call(Method::POST, &path, Some(changeset))?.body;
     let hash = safe(text(&answer, "/plan/hash"));
     print(&format!(
         "{}\nPlan: {hash}\n",

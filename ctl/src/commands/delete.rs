@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use ursa_ctl_client::client::{Answer, Client};
 use ursa_ctl_client::error::{Error, Exit, Result};
 
-use super::apply::warnings;
+use super::apply::{if_planned, show_plan, warnings};
 use super::rollout::InWaves;
 use crate::access::InMesh;
 use crate::documents::Files;
@@ -33,6 +33,10 @@ pub struct Delete {
     /// Do not ask for confirmation, even if other resources are deleted too
     #[arg(short, long)]
     yes: bool,
+    /// Only print a plan and its hash: which proxies would change, and which connections would close. With that HASH: delete if the plan is
+    /// still the same
+    #[arg(long, num_args = 0..=1, default_missing_value = "", value_name = "HASH", conflicts_with_all = ["rollout", "ignore_not_found"])]
+    plan: Option<String>,
     #[command(flatten)]
     wait: Wait,
     #[command(flatten)]
@@ -61,22 +65,34 @@ impl Delete {
         if let Some(Target { kind, .. }) = targets.iter().find(|target| target.name.is_none()) {
             return Err(Error::usage(format!("name what to delete: `ursactl delete {} NAME`", kind.path)));
         }
+        let reference =
+            |target: &Target| json!({"type": target.kind.name, "mesh": target.mesh, "name": target.name.as_deref().unwrap_or_default()});
+        let changeset = json!({"delete": Value::from_iter(targets.iter().map(reference))});
+        if self.plan.as_deref() == Some("") {
+            return show_plan(&mut client, &changeset, self.waves.force);
+        }
         if self.waves.rollout.is_some() {
-            let references = targets
-                .iter()
-                .map(|target| json!({"type": target.kind.name, "mesh": target.mesh, "name": target.name.as_deref().unwrap_or_default()}));
             let mesh = targets
                 .iter()
                 .map(|target| &target.mesh)
                 .find(|mesh| !mesh.is_empty())
                 .unwrap_or(&mesh);
-            return self
-                .waves
-                .start(&mut client, mesh, json!({"delete": references.collect::<Vec<_>>()}));
+            return self.waves.start(&mut client, mesh, changeset);
         }
         if !self.may_go_on(&mut client, &targets)? {
             note("Nothing was deleted.");
             return Ok(());
+        }
+        if let Some(hash) = &self.plan {
+            let answer = client.call(Method::POST, &if_planned(hash, self.waves.force), Some(&changeset))?;
+            warnings(&answer.body);
+            for Target { kind, mesh, name } in &targets {
+                print_step(&format!(
+                    "{} deleted\n",
+                    safe(&kind.title(mesh, name.as_deref().unwrap_or_default()))
+                ))?;
+            }
+            return self.wait.after_writes(&mut client, 1, &answer);
         }
         let (mut last, mut writes) = (Answer::default(), 0);
         for Target { kind, mesh, name } in &targets {
