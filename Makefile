@@ -21,7 +21,7 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 # it dynamically.
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
-.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
+.PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
 help:
@@ -96,12 +96,18 @@ test: prerequisites envoy ## first: run all tests except those of make nightly |
 	  $(CARGO) test --locked --quiet --no-fail-fast --doc -p ursa-features -p ursa-runtime -p ursa-store || failed=1; \
 	  exit $$failed
 
+# .config/nextest.toml names them.
+test-long: prerequisites envoy ## test: run the few tests that take minutes each, which make test leaves out
+	@.ci/tools cargo-nextest
+	ENVOY_BIN="$(envoy_bin)" $(CARGO) nextest run --locked --ignore-default-filter -E 'not default()'
+
 check: lint-tools envoy ## first: format, lint and test the crates that have changed | BASE=commit to compare with, or CRATES="ursa-policy ursactl"
 	$(CARGO) fmt --all --check
 	@$(MAKE) --no-print-directory lint-scripts lint-dependencies
 	@ENVOY_BIN="$(envoy_bin)" .ci/check
 
-nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzing, renewals, test-install, conformance, demo-kubernetes
+nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzing, renewals, test-install, test-apps, conformance, demo-kubernetes
+	@$(MAKE) --no-print-directory test-long
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory together DURATION=1h
 	@$(MAKE) --no-print-directory simulate SEEDS=$(or $(SEEDS),3000)
@@ -111,6 +117,7 @@ nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzin
 	@$(MAKE) --no-print-directory test-install
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
 	@$(MAKE) --no-print-directory test-edge
+	@$(MAKE) --no-print-directory test-apps
 	@$(MAKE) --no-print-directory test-gateway-api
 	@$(MAKE) --no-print-directory test-gateway-api MESH=1
 	@$(MAKE) --no-print-directory demo-kubernetes CHECK=1
@@ -255,6 +262,10 @@ test-providers: prerequisites envoy ## test: get certificates from Vault and SPI
 
 test-edge: envoy demo-programs ## test: log in at a gateway in Chromium, with a real OpenID provider and oauth2-proxy; needs root, node and go
 	@deploy/test-bed/edge/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-edge
+
+test-apps: envoy demo-programs ## test: hold sessions of PostgreSQL, Redis, nginx and gRPC open while the mesh changes; needs root | SLACK=n
+	@.ci/prerequisites apps
+	@deploy/test-bed/apps/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-apps
 
 test-monitoring: ## test: run the queries of alerts and dashboards in a real Prometheus, beside a demo
 	@.ci/prerequisites monitoring

@@ -1,0 +1,22 @@
+# One policy of each kind, which still allows all calls of the test. test.sh writes and deletes them one by one, so each is on one line.
+- {type: MeshTrafficPermission, name: test, spec: {rules: [{default: {allow: [{spiffeID: {type: Exact, value: "spiffe://default.east.mesh.local/workload/audit"}}]}}]}}
+- {type: MeshTimeout, name: a-test, spec: {to: [{targetRef: {kind: Mesh}, default: {connectionTimeout: 7s, idleTimeout: 2h, http: {streamIdleTimeout: 1h}}}]}}
+- {type: MeshTimeout, name: a-test, spec: {rules: [{default: {connectionTimeout: 7s, idleTimeout: 3h, http: {streamIdleTimeout: 2h}}}]}}
+- {type: MeshRetry, name: a-test, spec: {to: [{targetRef: {kind: Mesh}, default: {tcp: {maxConnectAttempt: 2}, http: {numRetries: 2}, grpc: {numRetries: 2}}}]}}
+- {type: MeshCircuitBreaker, name: a-test, spec: {to: [{targetRef: {kind: Mesh}, default: {connectionLimits: {maxConnections: 500}}}]}}
+- {type: MeshHealthCheck, name: test, spec: {to: [{targetRef: {kind: Mesh}, default: {interval: 1s, tcp: {}}}]}}
+- {type: MeshLoadBalancingStrategy, name: a-test, spec: {to: [{targetRef: {kind: Mesh}, default: {loadBalancer: {type: Random}}}]}}
+- {type: MeshHTTPRoute, name: test, spec: {to: [{targetRef: {kind: MeshService, labels: {kuma.io/display-name: web}}, rules: [{matches: [{path: {type: PathPrefix, value: /}}], default: {filters: [{type: RequestHeaderModifier, requestHeaderModifier: {set: [{name: x-test, value: one}]}}]}}]}]}}
+- {type: MeshTCPRoute, name: test, spec: {to: [{targetRef: {kind: MeshService, labels: {kuma.io/display-name: db}}, rules: [{default: {backendRefs: [{kind: MeshService, labels: {kuma.io/display-name: db}, port: 5432, weight: 10}]}}]}]}}
+- {type: MeshFaultInjection, name: test, spec: {targetRef: {kind: Dataplane}, rules: [{default: {http: [{delay: {value: 10ms, percentage: 50}}]}}]}}
+- {type: MeshRateLimit, name: test, spec: {targetRef: {kind: Dataplane}, rules: [{default: {local: {http: {requestRate: {num: 1000, interval: 1s}}, tcp: {connectionRate: {num: 1000, interval: 1s}}}}}]}}
+- {type: MeshGlobalRateLimit, name: test, spec: {targetRef: {kind: Dataplane, labels: {kuma.io/workload: web}}, rules: [{default: {http: {requestRate: {num: 100000, interval: 1m}}}}]}}
+- {type: MeshJWT, name: test, spec: {targetRef: {kind: Dataplane, labels: {kuma.io/workload: web}}, rules: [{default: {providers: [{name: test, issuer: test, jwks: {inline: '{"keys": [{"kty": "EC", "crv": "P-256", "x": "yxudpolziPAZBuZXz4nP_g-UTa29L6OTa4NqAlu6ITE", "y": "sJy1sAX4SWO9Y3uEA1GmlEb_J-KAe6H_HJZ_wtFyCYA"}]}'}}], requirements: [{matches: [{path: {type: PathPrefix, value: /}}], token: Optional}]}}]}}
+- {type: MeshAccessLog, name: test, spec: {to: [{targetRef: {kind: Mesh}, default: {backends: [{type: File, file: {path: /dev/null}}]}}]}}
+- {type: MeshAccessLog, name: test, spec: {rules: [{default: {backends: [{type: File, file: {path: /dev/null}}]}}]}}
+- {type: MeshTrace, name: test, spec: {default: {backends: [{type: Zipkin, zipkin: {url: "http://127.0.0.1:9411/api/v2/spans"}}]}}}
+- {type: MeshMetric, name: test, spec: {targetRef: {kind: Dataplane, labels: {kuma.io/workload: db}}, default: {backends: [{type: Prometheus, prometheus: {port: 5670, path: /metrics}}]}}}
+- {type: MeshPassthrough, name: test, spec: {default: {passthroughMode: Matched, appendMatch: [{type: CIDR, value: 198.18.78.0/24}]}}}
+- {type: MeshTLS, name: test, spec: {rules: [{default: {mode: Permissive}}]}}
+- {type: MeshProxyPatch, name: test, spec: {default: {appendModifications: [{cluster: {operation: Patch, match: {origin: outbound}, jsonPatches: [{op: replace, path: /connectTimeout, value: 8s}]}}]}}}
+- {type: MeshGateway, name: test, spec: {targetRef: {kind: Dataplane, labels: {kuma.io/workload: edge}}, listeners: [{name: http, port: 8000, protocol: HTTP}]}}
