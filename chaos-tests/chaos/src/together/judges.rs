@@ -48,6 +48,13 @@ pub struct Watch {
     connections: Vec<(Connection, Option<Proxy>)>,
 }
 
+/// The configurations of some Envoys before a step.
+pub struct Dumps {
+    /// The zones that the open rollout had reached. If it skips a wave during the step, the dumps prove nothing.
+    reached: Vec<&'static str>,
+    of_proxies: Vec<(Proxy, Dump)>,
+}
+
 impl Tester {
     /// Opens connections and starts the load, with the calls that work now and that `include` accepts.
     pub async fn watch(&mut self, include: impl Fn(Call) -> bool) -> Watch {
@@ -266,9 +273,9 @@ impl Tester {
         if clear.len() > WHY_CALLS {
             clear.drain(WHY_CALLS / 2..clear.len() - WHY_CALLS / 2);
         }
-        let patience = Patience::new();
         for call in clear {
-            self.insist(Judge::Why, call, &patience, async |tester| tester.why_problem(call).await)
+            // Each call gets the whole time, because `why` may need the proxy's report of just these calls.
+            self.insist(Judge::Why, call, &Patience::new(), async |tester| tester.why_problem(call).await)
                 .await?;
         }
         Ok(())
@@ -308,15 +315,18 @@ impl Tester {
     }
 
     /// Reads the configurations of `proxies`.
-    pub async fn dumps(&self, proxies: impl IntoIterator<Item = Proxy>) -> anyhow::Result<Vec<(Proxy, Dump)>> {
+    pub async fn dumps(&self, proxies: impl IntoIterator<Item = Proxy>) -> anyhow::Result<Dumps> {
         let dump = async |proxy| anyhow::Ok((proxy, Dump::of(&self.mesh.admin(proxy)).await?));
-        futures::future::try_join_all(proxies.into_iter().map(dump)).await
+        Ok(Dumps {
+            reached: self.model.reached.clone(),
+            of_proxies: futures::future::try_join_all(proxies.into_iter().map(dump)).await?,
+        })
     }
 
     /// Compares the plan of a change with what has changed in the Envoys since the dumps `before`.
-    pub async fn judge_plan(&mut self, plan: &Value, before: Vec<(Proxy, Dump)>) -> anyhow::Result<()> {
+    pub async fn judge_plan(&mut self, plan: &Value, Dumps { reached, of_proxies }: Dumps) -> anyhow::Result<()> {
         let patience = Patience::new();
-        for (proxy, before) in before {
+        for (proxy, before) in of_proxies {
             let group = planned_for(plan, proxy).unwrap_or(&Value::Null);
             let name = |resource: &Value| (text(&resource["type"]).to_owned(), text(&resource["name"]).to_owned());
             let planned: BTreeSet<_> = list(&group["resources"]).iter().map(name).collect();
@@ -329,7 +339,8 @@ impl Tester {
                 // The plan of a sidecar with destinations on demand also has the services that it has not loaded.
                 let unchanged = planned.difference(&changed).next().filter(|_| proxy != ROAM);
                 let unplanned = unplanned.map(|name| format!("not in the plan: {}", before.difference(&after, name)));
-                Ok(unplanned.or(unchanged.map(|name| format!("in the plan, but unchanged: {name:?}"))))
+                let problem = unplanned.or(unchanged.map(|name| format!("in the plan, but unchanged: {name:?}")));
+                Ok(problem.filter(|_| tester.model.reached == reached))
             };
             self.insist(Judge::Plan, proxy.name, &patience, problem).await?;
         }
@@ -337,12 +348,13 @@ impl Tester {
     }
 
     /// Compares the Envoys with their dumps from before a restart.
-    pub async fn judge_restart(&mut self, before: Vec<(Proxy, Dump)>) -> anyhow::Result<()> {
+    pub async fn judge_restart(&mut self, Dumps { reached, of_proxies }: Dumps) -> anyhow::Result<()> {
         let patience = Patience::new();
-        for (proxy, before) in before {
+        for (proxy, before) in of_proxies {
             let problem = async |tester: &mut Self| {
                 let after = Dump::of(&tester.mesh.admin(proxy)).await?;
-                Ok(before.changed(&after).first().map(|name| before.difference(&after, name)))
+                let problem = before.changed(&after).first().map(|name| before.difference(&after, name));
+                Ok(problem.filter(|_| tester.model.reached == reached))
             };
             self.insist(Judge::Restart, proxy.name, &patience, problem).await?;
         }

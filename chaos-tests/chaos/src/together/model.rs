@@ -135,6 +135,11 @@ impl Model {
 
     /// Returns whether the call has the request timeout [`SHORT_TIMEOUT`].
     pub fn has_short_timeout(&self, call: Call) -> bool {
+        // Under a MeshTCPRoute, the caller's proxy does not read requests.
+        let has = |kind| !self.outbound(kind, call, call.service).is_empty();
+        if call.caller != EDGE && has("MeshTCPRoute") && !has("MeshHTTPRoute") {
+            return false;
+        }
         // A gateway takes the settings of the route's backend.
         let routed = (call.caller == EDGE).then(|| self.route(call).0.first().copied()).flatten();
         let timeouts = self.outbound("MeshTimeout", call, routed.unwrap_or(call.service));

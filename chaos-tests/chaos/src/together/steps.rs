@@ -317,7 +317,10 @@ impl Tester {
                 "rollout {} {name}",
                 pick(&mut self.rng, &["promote", "promote", "promote --all", "abort"])
             );
-            self.run(GLOBAL, &command, &[]).await?;
+            // A rollout ends by itself once an earlier step has left its remaining waves nothing to change.
+            let problem = self.attempt(GLOBAL, &command, &[]).await?;
+            let problem = problem.filter(|problem| !problem.contains("changes no proxy"));
+            self.tally.record(Judge::Programs, format!("`ursactl {command}`"), problem);
         } else {
             let changes = [random_change(&mut self.rng, &self.model, &[GLOBAL])].into();
             let waves = ZONES.sample(&mut self.rng, 2).copied().collect();
