@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { after, test } from 'node:test';
 import puppeteer from 'puppeteer-core';
-import { ISSUER, startAll, until } from './servers.mjs';
+import { ISSUER, isAtRest, startAll, until } from './servers.mjs';
 
 const { provider, oauth2Proxy } = await startAll();
 const browser = await puppeteer.launch({
@@ -97,3 +97,5 @@ test('oauth2-proxy logs a user in, cannot be deceived, and closes the route when
   await once(oauth2Proxy, 'exit');
   assert.equal((await fetched(page, '/reports'))[0], 503);
 });
+
+test('the gateway runs what was built for it, and the revision stands still', () => until('the zone is at rest', isAtRest));

@@ -99,6 +99,13 @@ async function configure() {
   });
 }
 
+/** Whether the gateway runs what was built for it, and the zone's revision stands still for a second. */
+export async function isAtRest() {
+  const read = async () => JSON.parse(await call('GET', '/_in-effect'));
+  const [before, , after] = [await read(), await pause(1000), await read()];
+  return before.inEffect && after.inEffect && before.revision === after.revision;
+}
+
 /** Starts all servers. Returns the provider, and the process of oauth2-proxy. */
 export async function startAll() {
   const provider = startProvider();
