@@ -5,8 +5,8 @@
 //! ```text
 //! World ── match policies ──> Plan (our model, hashed) ── encode ──> ProxySnapshot (Envoy's messages)
 //! ```
-//! Routes and HTTP guards travel over RDS, so a change of them closes no connection. Kuma inlines them in the listener. Each policy kind has
-//! one file in [`policy`]. [`ursa_zone_xds`] delivers snapshots to Envoy.
+//! Routes and HTTP guards travel over RDS, and network filters over ECDS, so a change of them closes no connection. Kuma inlines them in the
+//! listener. Each policy kind has one file in [`policy`]. [`ursa_zone_xds`] delivers snapshots to Envoy.
 //!
 //! Modules depend on each other in one direction: `encoder`, the builders of listeners (`inbound`, `outbound`, `gateway` and others), `guard`,
 //! `policy`, `encode`, [`plan`].
@@ -191,6 +191,8 @@ fn plan_with(world: &World, proxy: &ProxyId, demand: Option<&Demand>, shadow: Sh
     outbound::build(&mut builder, chosen);
     builder.observe();
     builder.plan.patches = policy::proxy_patch::of(&matched);
+    let patched = policy::proxy_patch::listeners(&builder.plan);
+    builder.plan.whole_listeners.extend(patched);
     for warning in &matched.warnings {
         builder.plan.warn(warning.clone());
     }
@@ -313,6 +315,7 @@ impl Builder<'_> {
         let is_free = self.take(name, &listener.socket, listener.source);
         if is_free {
             self.plan.listeners.insert(name.into(), listener);
+            self.plan.whole_listeners.extend(self.lacks_route_filters.then(|| name.to_owned()));
         }
         is_free
     }

@@ -216,7 +216,7 @@ impl Traffic {
         sent: impl Iterator<Item = &'a str>,
     ) {
         // Ignore endpoints and certificates, because they change even when the configuration does not.
-        if !matches!(kind, XdsType::Cluster | XdsType::Listener | XdsType::Route) {
+        if !matches!(kind, XdsType::Cluster | XdsType::Listener | XdsType::Filter | XdsType::Route) {
             return;
         }
         let mut touch = Touch {
@@ -225,7 +225,7 @@ impl Traffic {
             ..Touch::default()
         };
         for (number, name) in sent.enumerate() {
-            // If a destination has a second listener, that listener is named `<destination>@<address>`. Remove the suffix.
+            // If a destination has a second listener, that listener is named `<destination>@<address>`. A filter has such a suffix too.
             let destination = name.split_once('@').map_or(name, |(destination, _)| destination);
             touch.inbound |= name.starts_with(names::INBOUND);
             touch.services.extend(service(destination, &proxy.mesh));

@@ -10,8 +10,9 @@ use envoy_types::pb::{
                 Cluster,
                 cluster::{ClusterDiscoveryType, DiscoveryType},
             },
+            core::v3::TypedExtensionConfig,
             endpoint::v3::ClusterLoadAssignment,
-            listener::v3::{Listener, filter},
+            listener::v3::{Filter, Listener, filter},
             route::v3::{Route, RouteConfiguration, VirtualHost, route::Action},
         },
         extensions::filters::{
@@ -78,11 +79,14 @@ fn handlers(snapshot: &ProxySnapshot) -> Vec<Any> {
     let filters = listeners
         .flat_map(|listener| listener.filter_chains)
         .flat_map(|chain| chain.filters);
-    let config = |config| match config {
+    let config = |filter: Filter| match filter.config_type.unwrap() {
         filter::ConfigType::TypedConfig(any) => any,
-        other => panic!("{other:?}"),
+        filter::ConfigType::ConfigDiscovery(_) => {
+            let discovered = decoded::<TypedExtensionConfig>(snapshot, XdsType::Filter, &filter.name);
+            discovered.unwrap().typed_config.unwrap()
+        }
     };
-    filters.map(|filter| config(filter.config_type.unwrap())).collect()
+    filters.map(config).collect()
 }
 
 /// Returns the names and settings of the HTTP filters that Envoy runs for a request on this route.

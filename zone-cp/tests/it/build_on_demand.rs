@@ -139,11 +139,9 @@ fn in_a_closed_mesh_a_sidecar_calls_only_what_it_lists() {
     put_service(&mut zone, "cart", "10.96.3.7", false);
     let reaches = |world: &World| {
         let (snapshot, _) = build(world, &["10.96.3.7"]);
-        let listener = without_keys(XdsType::Listener, &snapshot.of(XdsType::Listener)[OUTBOUND]).unwrap();
-        (
-            services(&snapshot).join(" "),
-            listener.to_string().contains(&format!("\"cluster\":\"{OUTBOUND}\"")),
-        )
+        let mut filters = snapshot.of(XdsType::Filter).values();
+        let passes = filters.any(|filter| without_keys(XdsType::Filter, filter).unwrap()["typedConfig"]["cluster"] == OUTBOUND);
+        (services(&snapshot).join(" "), passes)
     };
     let open = zone.world();
     assert_eq!(reaches(&open), ("cart".into(), true));

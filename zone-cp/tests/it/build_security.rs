@@ -448,7 +448,12 @@ fn equal_worlds_give_equal_versions_and_share_bytes() {
             "{name} is encoded once"
         );
     }
-    assert!(a.resources.values().flat_map(Resources::values).all(|r| r.version.len() == 16));
+    assert!(
+        a.resources
+            .values()
+            .flat_map(Resources::values)
+            .all(|r| r.version.split(' ').next().unwrap().len() == 16)
+    );
     let world = east_a.world();
     assert!(build(&world, &ProxyId::new("default", "nobody"), &encoder).is_none());
     assert!(build(&world, &ProxyId::new("other", "frontend-1"), &encoder).is_none());

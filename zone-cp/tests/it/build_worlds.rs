@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
 };
 
@@ -13,7 +13,13 @@ use crate::{
     support::{MESH, Zone, labels as label_map},
 };
 use envoy_types::pb::envoy::{
-    config::{cluster::v3::Cluster, endpoint::v3::ClusterLoadAssignment, listener::v3::Listener, route::v3::RouteConfiguration},
+    config::{
+        cluster::v3::Cluster,
+        core::v3::TypedExtensionConfig,
+        endpoint::v3::ClusterLoadAssignment,
+        listener::v3::{FilterChain, Listener, filter::ConfigType},
+        route::v3::RouteConfiguration,
+    },
     extensions::transport_sockets::tls::v3::Secret,
 };
 use proptest::prelude::*;
@@ -33,7 +39,7 @@ use ursa_zone_world::{
     services::{is_local, selects},
     world::World,
 };
-use ursa_zone_xds::Generator;
+use ursa_zone_xds::{Generator, names};
 
 fn any_zone() -> impl Strategy<Value = Zone> {
     static ADDRESSES: OnceLock<Vec<String>> = OnceLock::new();
@@ -88,8 +94,37 @@ fn encoded_name(kind: XdsType, bytes: &[u8]) -> Result<String, prost::DecodeErro
         XdsType::Cluster => Cluster::decode(bytes)?.name,
         XdsType::Endpoint => ClusterLoadAssignment::decode(bytes)?.cluster_name,
         XdsType::Listener => Listener::decode(bytes)?.name,
+        XdsType::Filter => TypedExtensionConfig::decode(bytes)?.name,
         XdsType::Route => RouteConfiguration::decode(bytes)?.name,
     })
+}
+
+/// Asserts that the listeners refer to exactly the snapshot's filters, each once, and that Envoy replaces all chains of a listener
+/// together if one of them discovers its HTTP connection manager. Otherwise Envoy may crash.
+fn assert_filters_fit_their_listeners(snapshot: &ProxySnapshot) {
+    let mut all = Vec::new();
+    for resource in snapshot.of(XdsType::Listener).values() {
+        let chains = Listener::decode(resource.bytes.clone()).unwrap().filter_chains;
+        let discovered = |chain: &FilterChain| -> Vec<String> {
+            let filters = chain.filters.iter();
+            let filters = filters.filter(|filter| matches!(filter.config_type, Some(ConfigType::ConfigDiscovery(_))));
+            filters.map(|filter| filter.name.clone()).collect()
+        };
+        let own: Vec<String> = chains.iter().flat_map(discovered).collect();
+        assert!(own.iter().all(|name| names::listener_of(name) == &*resource.name), "{own:?}");
+        if let Some(manager) = own.iter().find(|name| name.ends_with("/http")) {
+            let belongs = |chain| {
+                discovered(chain)
+                    .iter()
+                    .any(|name| names::chain_of(name) == names::chain_of(manager))
+            };
+            assert!(chains.iter().all(belongs), "{own:?}");
+        }
+        all.extend(own);
+    }
+    all.sort();
+    let served: BTreeSet<&str> = snapshot.of(XdsType::Filter).keys().map(|name| &**name).collect();
+    assert_eq!(all, Vec::from_iter(served));
 }
 
 proptest! {
@@ -110,6 +145,7 @@ proptest! {
                     prop_assert_eq!(encoded_name(*kind, &resource.bytes).unwrap(), &**name);
                 }
             }
+            assert_filters_fit_their_listeners(&snapshot);
         }
     }
 

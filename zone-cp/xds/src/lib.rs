@@ -2,6 +2,7 @@
 //! messages of Envoy's other services. A [`Generator`] builds each [`snapshot::ProxySnapshot`]. The crate `zone-cp/envoy` decides what a
 //! snapshot contains.
 
+pub mod admission;
 mod fallbacks;
 mod generator;
 pub mod hds;

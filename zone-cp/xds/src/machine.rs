@@ -4,7 +4,8 @@
 //! - each resource type has at most one response that awaits an ACK or NACK. A subscription is served even while a response of another type
 //!   awaits its ACK, because Envoy subscribes to endpoints before it ACKs their clusters;
 //! - make before break: a snapshot's listeners and routes are sent only after the client has accepted its clusters and endpoints. A cluster
-//!   is removed only after the listeners and routes that refer to it are gone;
+//!   is removed only after the listeners, filters and routes that refer to it are gone;
+//! - filters are sent only after the client has answered the snapshot's listeners, on which [`closing`] relies;
 //! - one invalid resource does not block the others. The resources of a NACKed response are resent in smaller and smaller groups, until the
 //!   invalid resource is the only one in its response. Each resource version is therefore NACKed at most a logarithmic number of times;
 //! - a resource that was NACKed as the only resource in a response is not sent again until its content changes. The exception is a listener
@@ -23,13 +24,17 @@ use ursa_proto::discovery::{DeltaDiscoveryRequest, DeltaDiscoveryResponse};
 use ursa_state::GlobalRevision;
 
 pub use self::pending::Pending;
-use self::state::{InFlight, TypeState};
+use self::{
+    closing::Closing,
+    state::{InFlight, TypeState},
+};
 use super::{
     fallbacks::Refusals,
     response::{Response, Sent},
 };
 use crate::snapshot::{Name, ProxySnapshot, XdsType};
 
+mod closing;
 mod pending;
 mod state;
 
@@ -42,6 +47,9 @@ const MAX_MESSAGE: usize = 2_048;
 /// Text that Envoy's NACK contains if a listener's socket is in use, as in `cannot bind '127.0.0.1:80': Address already in use`. Only such
 /// listeners are retried. A listener that was rejected for another reason is not sent again until it changes.
 const CANNOT_BIND: &str = "cannot bind";
+
+/// The types that make up listeners.
+const OF_LISTENERS: [XdsType; 3] = [XdsType::Listener, XdsType::Filter, XdsType::Route];
 
 /// An input of the machine.
 #[allow(clippy::large_enum_variant, reason = "events are handled at once and never kept")]
@@ -90,10 +98,12 @@ pub enum Report {
 #[derive(Debug, Default)]
 pub struct Machine {
     types: BTreeMap<XdsType, Box<TypeState>>,
-    /// The snapshot that the client should run: the newest one, with fallbacks in place of rejected resources.
+    /// The snapshot that the client should run: the newest one, with fallbacks in place of rejected resources, and with the marks of
+    /// `closing`.
     snapshot: Option<Arc<ProxySnapshot>>,
     newest: Option<Arc<ProxySnapshot>>,
     refusals: Refusals,
+    closing: Closing,
     nonce: u64,
     settled: Option<(u64, Option<GlobalRevision>)>,
     /// Whether the client accepted the snapshot. `None` while a response is unsent or unanswered.
@@ -122,16 +132,20 @@ impl Machine {
         self.standing == Some(Standing::RunsAll)
     }
 
-    /// Whether the client has acknowledged or rejected all listeners and routes of the newest snapshot. Pending endpoint updates do not
-    /// count.
+    /// Whether the client has acknowledged or rejected all listeners, filters and routes of the newest snapshot. Pending endpoint updates do
+    /// not count.
     pub fn has_listeners(&self) -> bool {
         let Some(snapshot) = &self.snapshot else { return false };
-        let has_routes = self.types[&XdsType::Route].untold(snapshot.of(XdsType::Route)).next().is_none();
         self.types[&XdsType::Listener].subscribed
-            && self.is_settled(XdsType::Listener, snapshot)
-            && self.is_settled(XdsType::Route, snapshot)
-            // The client never asks for the routes of a listener that it has refused.
-            && (has_routes || self.refuses_any(XdsType::Listener, snapshot))
+            && OF_LISTENERS.into_iter().all(|kind| self.is_settled(kind, snapshot))
+            // The client never asks for the filters and routes of a listener that it has refused.
+            && (self.has_parts_of_listeners(snapshot) || self.refuses_any(XdsType::Listener, snapshot))
+    }
+
+    /// Whether the client has been sent all filters and routes of the snapshot.
+    fn has_parts_of_listeners(&self, snapshot: &ProxySnapshot) -> bool {
+        let is_told = |kind: XdsType| self.types[&kind].untold(snapshot.of(kind)).next().is_none();
+        is_told(XdsType::Filter) && is_told(XdsType::Route)
     }
 
     /// Whether a listener was rejected only because its socket is in use. The caller should then send [`Event::Retry`], with back-off.
@@ -155,35 +169,49 @@ impl Machine {
         let mut actions = Vec::new();
         match event {
             Event::Snapshot(newest) => {
-                let snapshot = self.refusals.served(&newest);
+                self.closing.compare(&newest);
                 self.newest = Some(newest);
-                let before = self.snapshot.replace(snapshot.clone());
-                let mut differs = false;
-                for (kind, state) in &mut self.types {
-                    if before
-                        .as_ref()
-                        .is_some_and(|before| snapshot.of(*kind).same_versions(before.of(*kind)))
-                    {
-                        continue;
-                    }
-                    (differs, state.has_all) = (true, false);
-                    // A changed listener may have freed the socket that another one needs.
-                    if *kind == XdsType::Listener {
-                        state.retry();
-                    }
-                }
-                self.changes += u64::from(differs);
+                self.changes += u64::from(self.serve());
             }
             Event::Retry => self.retry(),
             Event::Request(request) => {
+                // Envoy subscribes to each filter in a request of its own, before it answers the listeners. Nothing can be sent for them yet.
+                let is_early = request.type_url == XdsType::Filter.type_url()
+                    && request.response_nonce.is_empty()
+                    && self.types[&XdsType::Listener].in_flight.is_some();
                 if let Err(status) = self.request(request, &mut actions) {
                     actions.push(Action::Close(status));
+                    return actions;
+                }
+                if is_early {
                     return actions;
                 }
             }
         }
         self.respond(&mut actions);
         actions
+    }
+
+    /// Derives the snapshot that the client should run from the newest one. Returns whether its resources differ from those before.
+    fn serve(&mut self) -> bool {
+        let Some(newest) = &self.newest else { return false };
+        let snapshot = self.closing.served(self.refusals.served(newest));
+        let before = self.snapshot.replace(snapshot.clone());
+        let mut differs = false;
+        for (kind, state) in &mut self.types {
+            if before
+                .as_ref()
+                .is_some_and(|before| snapshot.of(*kind).same_versions(before.of(*kind)))
+            {
+                continue;
+            }
+            (differs, state.has_all) = (true, false);
+            // A changed listener may have freed the socket that another one needs.
+            if *kind == XdsType::Listener {
+                state.retry();
+            }
+        }
+        differs
     }
 
     fn request(&mut self, request: DeltaDiscoveryRequest, actions: &mut Vec<Action>) -> Result<(), tonic::Status> {
@@ -200,6 +228,13 @@ impl Machine {
             return Err(tonic::Status::invalid_argument(format!(
                 "a resource name is longer than {MAX_NAME} bytes"
             )));
+        }
+        if kind == XdsType::Filter && !self.types[&kind].subscribed {
+            self.closing.has(request.initial_resource_versions.iter());
+            if let Some(newest) = &self.newest {
+                self.closing.compare(newest);
+            }
+            self.serve();
         }
         let state = self.types.entry(kind).or_default();
         if state.names.len() + request.resource_names_subscribe.len() > MAX_NAMES || request.initial_resource_versions.len() > MAX_NAMES {
@@ -266,7 +301,7 @@ impl Machine {
                 if let (Some((name, Some(version))), None, Some(newest)) = (sent.next(), sent.next(), &self.newest)
                     && self.refusals.note(newest, kind, name, version)
                 {
-                    self.snapshot = Some(self.refusals.served(newest));
+                    self.snapshot = Some(self.closing.served(self.refusals.served(newest)));
                 }
                 state.refuse(kind, &answered.sent, &message);
                 let message = ursa_model::envoy::without_dumps(&error.message).chars().take(MAX_MESSAGE).collect();
@@ -290,6 +325,7 @@ impl Machine {
             let hold = match kind {
                 XdsType::Secret | XdsType::Cluster | XdsType::Endpoint => false,
                 XdsType::Listener | XdsType::Route => !self.foundations_in_place(&snapshot),
+                XdsType::Filter => !self.foundations_in_place(&snapshot) || !self.is_settled(XdsType::Listener, &snapshot),
             };
             if !hold {
                 self.send_missing(kind, &snapshot, actions);
@@ -297,6 +333,11 @@ impl Machine {
         }
         self.send_removals(&snapshot, actions);
         let done = XdsType::ALL.into_iter().all(|kind| self.is_settled(kind, &snapshot)) && self.types[&XdsType::Cluster].subscribed;
+        if done && self.closing.is_under_way() {
+            self.closing.finish();
+            self.serve();
+            return self.respond(actions);
+        }
         let at = (snapshot.zone_revision, snapshot.global);
         let refused = done && XdsType::ALL.into_iter().any(|kind| self.refuses_any(kind, &snapshot));
         self.standing = done.then_some(if refused { Standing::Refuses } else { Standing::RunsAll });
@@ -327,18 +368,13 @@ impl Machine {
                 .all(|name| refused(name) || is_patched(name))
     }
 
-    /// Whether the snapshot's listeners and routes are in place, so that old clusters can be
+    /// Whether the snapshot's listeners, filters and routes are in place, so that old clusters can be
     /// removed safely. On a new stream of a running Envoy, this is known only after its
     /// subscriptions have arrived.
     fn nothing_names_old_clusters(&self, snapshot: &ProxySnapshot) -> bool {
-        let (listeners, routes) = (&self.types[&XdsType::Listener], &self.types[&XdsType::Route]);
-        listeners.subscribed
-            && self.is_settled(XdsType::Listener, snapshot)
-            && self.is_settled(XdsType::Route, snapshot)
-            // If Envoy rejected a listener or route, it keeps using the previous version, which may still refer to the old clusters.
-            && !self.refuses_any(XdsType::Listener, snapshot)
-            && !self.refuses_any(XdsType::Route, snapshot)
-            && routes.untold(snapshot.of(XdsType::Route)).next().is_none()
+        // If Envoy rejected one of them, it keeps using the previous version, which may still refer to the old clusters.
+        let is_in_place = |kind: XdsType| self.is_settled(kind, snapshot) && !self.refuses_any(kind, snapshot);
+        self.types[&XdsType::Listener].subscribed && OF_LISTENERS.into_iter().all(is_in_place) && self.has_parts_of_listeners(snapshot)
     }
 
     /// Whether the client rejected a resource of this type that is still in the snapshot.

@@ -15,3 +15,22 @@ pub const OUTBOUND_PASSTHROUGH: &str = "self_transparentproxy_passthrough_outbou
 /// Name prefix of the placeholder cluster that Envoy requests on demand when it has no configuration for a connection's destination. The
 /// destination IP address follows the prefix.
 pub const WANTED: &str = "wanted:";
+
+/// The last part of the name of a filter whose version says which callers its chain admits.
+pub const GUARD: &str = "/callers";
+
+/// Returns the name of a network filter that travels apart from its listener. `chain` tells the listener's chains apart, and `part` begins
+/// with a slash.
+pub fn filter(listener: &str, chain: &str, part: &str) -> String {
+    format!("{listener}@{chain}{part}")
+}
+
+/// Returns the listener that a [`filter`] belongs to.
+pub fn listener_of(filter: &str) -> &str {
+    filter.rsplit_once('@').map_or(filter, |(listener, _)| listener)
+}
+
+/// Returns the name of a [`filter`] without its last part. Chains that Envoy must replace together have it in common.
+pub fn chain_of(filter: &str) -> &str {
+    filter.rsplit_once('/').map_or(filter, |(chain, _)| chain)
+}

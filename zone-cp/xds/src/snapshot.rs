@@ -34,11 +34,20 @@ pub enum XdsType {
     Cluster,
     Endpoint,
     Listener,
+    /// A network filter that travels apart from its listener, by extension config discovery (ECDS).
+    Filter,
     Route,
 }
 
 impl XdsType {
-    pub const ALL: [Self; 5] = [Self::Secret, Self::Cluster, Self::Endpoint, Self::Listener, Self::Route];
+    pub const ALL: [Self; 6] = [
+        Self::Secret,
+        Self::Cluster,
+        Self::Endpoint,
+        Self::Listener,
+        Self::Filter,
+        Self::Route,
+    ];
 
     pub fn type_url(self) -> &'static str {
         match self {
@@ -46,6 +55,7 @@ impl XdsType {
             Self::Cluster => "type.googleapis.com/envoy.config.cluster.v3.Cluster",
             Self::Endpoint => "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
             Self::Listener => "type.googleapis.com/envoy.config.listener.v3.Listener",
+            Self::Filter => "type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig",
             Self::Route => "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
         }
     }
@@ -61,6 +71,7 @@ impl XdsType {
             Self::Cluster => "cds",
             Self::Endpoint => "eds",
             Self::Listener => "lds",
+            Self::Filter => "ecds",
             Self::Route => "rds",
         }
     }
@@ -72,6 +83,7 @@ impl XdsType {
             Self::Cluster => "clusters",
             Self::Endpoint => "endpoints",
             Self::Listener => "listeners",
+            Self::Filter => "filters",
             Self::Route => "routes",
         }
     }

@@ -22,12 +22,13 @@ pub const ENDPOINT: &str = "type.googleapis.com/envoy.config.endpoint.v3.Cluster
 pub const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 /// Type URL of listeners.
 pub const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
+const FILTER: &str = "type.googleapis.com/envoy.config.core.v3.TypedExtensionConfig";
 const ROUTE: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
 
 /// All types, in the order in which an Envoy requests them.
-const TYPES: [&str; 5] = [CLUSTER, ENDPOINT, SECRET, LISTENER, ROUTE];
+const TYPES: [&str; 6] = [CLUSTER, ENDPOINT, SECRET, LISTENER, FILTER, ROUTE];
 /// The types that are requested by name.
-const NAMED: [&str; 3] = [ENDPOINT, SECRET, ROUTE];
+const NAMED: [&str; 4] = [ENDPOINT, SECRET, FILTER, ROUTE];
 
 /// Caches the names of the endpoints, secrets and routes that each cluster or listener refers to. Many simulated proxies receive the same
 /// version of a resource, and the cache lets them decode it only once.
@@ -246,6 +247,7 @@ fn named<'a>(references: &'a References, kind: &str) -> &'a [String] {
     match kind {
         ENDPOINT => &references.endpoints,
         SECRET => &references.secrets,
+        FILTER => &references.filters,
         ROUTE => &references.routes,
         _ => &[],
     }

@@ -1,4 +1,4 @@
-//! Extracts the names of endpoints, secrets and routes from an encoded `Cluster` or `Listener`. An Envoy requests these next.
+//! Extracts the names of endpoints, secrets, filters and routes from an encoded `Cluster` or `Listener`. An Envoy requests these next.
 //!
 //! The protobuf messages here declare only the fields that lead to those names. The decoder skips all other fields, which the
 //! simulated sidecars do not need. Source: Envoy's API v3 (field numbers): `cluster.proto`, `listener.proto`,
@@ -16,6 +16,8 @@ pub struct References {
     pub endpoints: Vec<String>,
     /// Names of `Secret` resources.
     pub secrets: Vec<String>,
+    /// Names of the `TypedExtensionConfig` resources of network filters.
+    pub filters: Vec<String>,
     /// Names of `RouteConfiguration` resources.
     pub routes: Vec<String>,
 }
@@ -105,8 +107,18 @@ struct FilterChain {
 
 #[derive(Clone, PartialEq, Message)]
 struct Filter {
+    #[prost(string, tag = "1")]
+    name: String,
     #[prost(message, optional, tag = "4")]
     typed_config: Option<Any>,
+    #[prost(message, optional, tag = "5")]
+    config_discovery: Option<ExtensionConfigSource>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ExtensionConfigSource {
+    #[prost(message, optional, tag = "2")]
+    default_config: Option<Any>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -154,7 +166,12 @@ impl References {
             if let Some(socket) = &chain.transport_socket {
                 found.add_socket(socket)?;
             }
-            let configs = chain.filters.iter().filter_map(|filter| filter.typed_config.as_ref());
+            let discovered = chain.filters.iter().filter(|filter| filter.config_discovery.is_some());
+            found.filters.extend(discovered.map(|filter| filter.name.clone()));
+            let configs = chain.filters.iter().filter_map(|filter| match &filter.config_discovery {
+                Some(source) => source.default_config.as_ref(),
+                None => filter.typed_config.as_ref(),
+            });
             for config in configs.filter(|config| config.type_url.ends_with(".HttpConnectionManager")) {
                 let manager = HttpConnectionManager::decode(&*config.value)?;
                 found.routes.extend(manager.rds.map(|rds| rds.route_config_name));

@@ -13,8 +13,9 @@ pub const ENDPOINTS: &str = "Endpoints";
 /// The fields that follow measured round trips or health, and not policies.
 const MEASURED: [&str; 3] = ["connect_timeout", "connection_keepalive", "health_status"];
 /// For each type of resource: its list in Envoy's config dump, and the JSON pointer to the resource in an item of that list.
-const PARTS: [(&str, &str, &str); 4] = [
+const PARTS: [(&str, &str, &str); 5] = [
     ("Listener", "dynamic_listeners", "/active_state/listener"),
+    ("TypedExtensionConfig", "ecds_filters", "/ecds_filter"),
     ("Cluster", "dynamic_active_clusters", "/cluster"),
     ("RouteConfiguration", "dynamic_route_configs", "/route_config"),
     (ENDPOINTS, "dynamic_endpoint_configs", "/endpoint_config"),

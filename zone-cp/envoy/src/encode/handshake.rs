@@ -65,12 +65,15 @@ pub(crate) fn expression(permissions: &Permissions, cluster: &str) -> String {
     format!("!({deny}) && ({allow}) ? {} : '{DENIED}'", literal(cluster))
 }
 
-/// Builds the filter that chooses the cluster. Returns `None` if the TCP proxy does not check
-/// permissions at the handshake.
-pub(super) fn filter(tcp: &TcpProxy) -> Option<Any> {
+/// Returns the [`expression`] of a TCP proxy, or `None` if the proxy does not check permissions at the handshake.
+pub(super) fn choice(tcp: &TcpProxy) -> Option<String> {
     let permissions = tcp.permissions.as_ref().filter(|_| tcp.decides_at_handshake)?;
-    let format = format!("%CEL({})%", expression(permissions, &tcp.targets.first()?.cluster));
-    Some(caller::set_after_handshake("envoy.tcp_proxy.cluster", &format))
+    Some(expression(permissions, &tcp.targets.first()?.cluster))
+}
+
+/// Builds the filter that chooses the cluster by an [`expression`].
+pub(super) fn choose_by(expression: &str) -> Any {
+    caller::set_after_handshake("envoy.tcp_proxy.cluster", &format!("%CEL({expression})%"))
 }
 
 /// Builds the logger that adds connections denied at the handshake to the `rbac.denied` counter.

@@ -30,7 +30,7 @@ use envoy_types::{
                             HttpConnectionManager, HttpFilter, LocalReplyConfig, Rds, ResponseMapper,
                             http_connection_manager::{
                                 CodecType, ForwardClientCertDetails, InternalAddressConfig, PathWithEscapedSlashesAction, RouteSpecifier,
-                                SetCurrentClientCertDetails, Tracing as TracingMessage, UpgradeConfig,
+                                ServerHeaderTransformation, SetCurrentClientCertDetails, Tracing as TracingMessage, UpgradeConfig,
                             },
                             http_filter,
                         },
@@ -175,7 +175,7 @@ fn handler(handler: &Handler) -> Vec<Filter> {
                 .permissions
                 .as_ref()
                 .map(|p| filter("envoy.filters.network.rbac", rbac::network(p, &tcp.stat_prefix)));
-            let gate = handshake::filter(tcp).map(|gate| filter("envoy.filters.network.set_filter_state", gate));
+            let gate = handshake::choice(tcp).map(|choice| filter("envoy.filters.network.set_filter_state", handshake::choose_by(&choice)));
             gate.into_iter()
                 .chain(guard)
                 .chain([filter("envoy.filters.network.tcp_proxy", pack_any(tcp_proxy(tcp)))])
@@ -204,7 +204,7 @@ pub(super) fn tls(plan: &DownstreamTls) -> TransportSocket {
     }
 }
 
-fn manager(http: &HttpManager) -> HttpConnectionManager {
+pub(super) fn manager(http: &HttpManager) -> HttpConnectionManager {
     let mut filters = Vec::new();
     if http.deny_by_default {
         filters.push(http_filter("envoy.filters.http.rbac", rbac::deny_all()));
@@ -249,6 +249,7 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
         http_filters: filters,
         normalize_path: http.normalize_path.then(|| boolean(true)),
         merge_slashes: http.clear_paths_only,
+        server_header_transformation: ServerHeaderTransformation::PassThrough.into(),
         path_with_escaped_slashes_action: if http.clear_paths_only {
             PathWithEscapedSlashesAction::RejectRequest
         } else {
@@ -262,11 +263,13 @@ fn manager(http: &HttpManager) -> HttpConnectionManager {
         }],
         http2_protocol_options: Some(Http2ProtocolOptions {
             allow_connect: true,
-            ..Http2ProtocolOptions::default()
+            ..super::limits::http2_server()
         }),
         // Accept HTTP/1.0, because nginx uses it for its upstreams by default.
         http_protocol_options: Some(Http1ProtocolOptions {
             accept_http_10: true,
+            allow_custom_methods: true,
+            enable_trailers: true,
             default_host_for_http_10: HOST_OF_HTTP_1_0.into(),
             ignore_http_11_upgrade: OFFERED_UPGRADES.map(|offer| text(&TextMatch::Prefix(offer.into()))).into(),
             ..Http1ProtocolOptions::default()
@@ -381,7 +384,7 @@ fn log(plan: &AccessLog) -> LogMessage {
     }
 }
 
-fn http_filter(name: &str, config: Any) -> HttpFilter {
+pub(super) fn http_filter(name: &str, config: Any) -> HttpFilter {
     HttpFilter {
         name: name.into(),
         config_type: Some(http_filter::ConfigType::TypedConfig(config)),
@@ -389,7 +392,7 @@ fn http_filter(name: &str, config: Any) -> HttpFilter {
     }
 }
 
-fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
+pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
     let specifier = match tcp.targets.as_slice() {
         [Target { cluster, .. }] => ClusterSpecifier::Cluster(cluster.clone()),
         many => ClusterSpecifier::WeightedClusters(WeightedCluster {
@@ -406,7 +409,8 @@ fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
     TcpMessage {
         stat_prefix: tcp.stat_prefix.clone(),
         cluster_specifier: Some(specifier),
-        idle_timeout: tcp.idle_timeout.map(duration),
+        // Zero switches off Envoy's default of one hour.
+        idle_timeout: Some(duration(tcp.idle_timeout.unwrap_or_default())),
         max_connect_attempts: tcp.max_connect_attempts.map(uint),
         backoff_options: tcp.back_off.as_ref().map(|b| BackoffStrategy {
             base_interval: Some(duration(b.base)),

@@ -2,7 +2,7 @@
 //! hashes of the plan, never of encoded bytes, because the messages hold hash maps and equal ones encode differently.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     fmt, mem,
     sync::Arc,
 };
@@ -12,9 +12,12 @@ use prost::Message;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::plan::{Cluster, Plan, RouteConfig};
+use self::apart::{Apart, Part};
+use super::plan::{Cluster, Listener, Plan, RouteConfig};
 use crate::snapshot::{Fallbacks, Name, ProxySnapshot, XdsResource, XdsType};
 
+mod admission;
+mod apart;
 mod balancer;
 mod caller;
 mod choice;
@@ -26,6 +29,7 @@ mod gateway;
 pub(crate) mod guard_slot;
 pub(crate) mod handshake;
 mod health_check;
+mod limits;
 mod listener;
 mod metrics;
 mod names;
@@ -34,10 +38,12 @@ mod outcomes;
 mod outside;
 mod predicate;
 mod rbac;
+mod renewal;
 mod request_patterns;
 mod route;
 mod secret;
 
+pub(super) use apart::CONNECTION_LIMIT;
 pub(super) use common::{boolean, duration, fraction, inline_text, regex, sds, text, uint};
 pub(super) use names::add_documents;
 pub(super) use rbac::{denials, request_check};
@@ -89,18 +95,24 @@ impl fmt::Debug for EncodingCache {
 }
 
 impl EncodingCache {
-    /// For each listener with access logs, encodes a copy without them. The copy is sent if Envoy rejects the listener, because the control
-    /// plane cannot know which log files an Envoy can open.
+    /// For each listener or filter with access logs, encodes a copy without them. The copy is sent if Envoy rejects the original, because
+    /// the control plane cannot know which log files an Envoy can open.
     pub(super) fn without_logs(&self, plan: &Plan) -> Fallbacks {
-        let logging = plan
-            .listeners
-            .iter()
-            .filter_map(|(name, listener)| Some((name, listener.without_logs()?)));
-        let plain = logging.map(|(name, plain)| {
-            let resource = self.shared(None, XdsType::Listener, name, &plain, || listener::encode(name, &plain));
-            ((XdsType::Listener, name.clone()), vec![resource])
-        });
-        plain.collect()
+        let mut fallbacks = Fallbacks::new();
+        for (name, listener) in plan.listeners.iter().filter(|(_, listener)| listener.has_logs()) {
+            let apart = apart(name, listener, plan);
+            if let Some(plain) = apart.as_ref().map_or(listener, |apart| &apart.fixed).without_logs() {
+                let resource = self.listener(None, name, &plain, apart.as_ref());
+                fallbacks.insert((XdsType::Listener, name.clone()), vec![resource]);
+            }
+            for (name, part) in apart.iter().flat_map(Apart::parts) {
+                if let Some(plain) = part.without_logs() {
+                    let resource = self.shared(None, XdsType::Filter, name, &plain, || plain.encode(name));
+                    fallbacks.insert((XdsType::Filter, name.clone()), vec![resource]);
+                }
+            }
+        }
+        fallbacks
     }
 
     /// Encodes a plan.
@@ -153,9 +165,19 @@ impl EncodingCache {
         for (_, resource) in endpoints(plan) {
             put(XdsType::Endpoint, resource);
         }
+        let guards = plan.listeners.values().flat_map(|listener| &listener.chains);
+        let guards = guards.filter(|chain| chain.tls.is_some()).count();
+        let mut generations: BTreeMap<String, BTreeSet<Option<Arc<str>>>> = BTreeMap::new();
         for (name, listener) in &plan.listeners {
-            let resource = self.shared(before, XdsType::Listener, name, listener, || listener::encode(name, listener));
-            put(XdsType::Listener, resource);
+            let apart = apart(name, listener, plan);
+            let fixed = apart.as_ref().map_or(listener, |apart| &apart.fixed);
+            put(XdsType::Listener, self.listener(before, name, fixed, apart.as_ref()));
+            for (name, part) in apart.iter().flat_map(Apart::parts) {
+                put(XdsType::Filter, self.filter(before, name, part, guards));
+                if let Part::Http { manager, generation } = part {
+                    generations.entry(manager.routes.clone()).or_default().insert(generation.clone());
+                }
+            }
         }
         for (name, listener) in plan.metrics.iter().flat_map(|metrics| &metrics.listeners) {
             let resource = self.shared(before, XdsType::Listener, name, listener, || metrics::encode(name, listener));
@@ -165,7 +187,33 @@ impl EncodingCache {
             let resource = self.shared(before, XdsType::Route, name, routes, || route::encode(name, routes));
             put(XdsType::Route, resource);
         }
+        for (name, current) in generations.iter().filter(|(_, current)| current.iter().any(Option::is_some)) {
+            if let Some(routes) = resources.get_mut(&XdsType::Route).and_then(|all| all.get_mut(name.as_str())) {
+                let hash = digest(XdsType::Route, name, &(&routes.version, current));
+                let encode = || XdsResource::new(XdsType::Route, name, version(&hash), renewal::routes(&routes.bytes, current));
+                *routes = self.cached(before, XdsType::Route, name, &hash, encode);
+            }
+        }
         resources
+    }
+
+    /// Encodes a listener. With `apart`, `listener` is what stays of it.
+    fn listener(&self, before: Option<&ProxySnapshot>, name: &str, listener: &Listener, apart: Option<&Apart>) -> XdsResource {
+        let encode = || apart.map_or_else(|| listener::encode(name, listener), |apart| apart.encode(name, listener));
+        self.shared(before, XdsType::Listener, name, &(listener, apart.is_some()), encode)
+    }
+
+    /// Encodes a filter of a proxy that has this many `guards`.
+    fn filter(&self, before: Option<&ProxySnapshot>, name: &str, part: &Part, guards: usize) -> XdsResource {
+        let Some(admission) = part.admission() else {
+            return self.shared(before, XdsType::Filter, name, part, || part.encode(name));
+        };
+        // The version must not change with the number of guards, unless the list no longer fits.
+        let list = admission.list(guards);
+        let hash = digest(XdsType::Filter, name, &(part, list.is_empty()));
+        let version = || format!("{} {list}", version(&hash)).into();
+        let encode = || XdsResource::new(XdsType::Filter, name, version(), part.encode(name).encode_to_vec());
+        self.cached(before, XdsType::Filter, name, &hash, encode)
     }
 
     fn shared<M: Message>(
@@ -177,12 +225,23 @@ impl EncodingCache {
         encode: impl FnOnce() -> M,
     ) -> XdsResource {
         let hash = digest(kind, name, plan);
-        if let Some(known) = unchanged(before, kind, name, &hash).or_else(|| self.cache.lock().get(&(kind, hash))) {
+        self.cached(before, kind, name, &hash, || fresh(kind, name, &hash, encode()))
+    }
+
+    fn cached(
+        &self,
+        before: Option<&ProxySnapshot>,
+        kind: XdsType,
+        name: &str,
+        hash: &[u8; 32],
+        encode: impl FnOnce() -> XdsResource,
+    ) -> XdsResource {
+        if let Some(known) = unchanged(before, kind, name, hash).or_else(|| self.cache.lock().get(&(kind, *hash))) {
             return known;
         }
         // Encode outside the lock. Two proxies may encode the same resource at once, which only wastes a little work.
-        let resource = fresh(kind, name, &hash, encode());
-        self.cache.lock().insert((kind, hash), resource.clone());
+        let resource = encode();
+        self.cache.lock().insert((kind, *hash), resource.clone());
         resource
     }
 }
@@ -212,6 +271,11 @@ impl Cache {
     }
 }
 
+/// Takes a listener of a plan apart, unless it must keep its filters.
+fn apart(name: &str, listener: &Listener, plan: &Plan) -> Option<Apart> {
+    (!plan.whole_listeners.contains(name)).then(|| Apart::new(name, listener, plan))
+}
+
 /// Encodes the endpoints of a plan. Each endpoint set caches its own encoding, so the shared cache is not used.
 pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)> {
     plan.endpoints.iter().map(|(name, endpoints)| {
@@ -226,7 +290,7 @@ pub(super) fn endpoints(plan: &Plan) -> impl Iterator<Item = (Name, XdsResource)
 /// Returns the resource from the earlier snapshot if its version matches `hash`.
 fn unchanged(before: Option<&ProxySnapshot>, kind: XdsType, name: &str, hash: &[u8; 32]) -> Option<XdsResource> {
     let known = before?.of(kind).get(name)?;
-    (u64::from_str_radix(&known.version, 16) == Ok(short(hash))).then(|| known.clone())
+    (u64::from_str_radix(known.version.split(' ').next()?, 16) == Ok(short(hash))).then(|| known.clone())
 }
 
 fn fresh(kind: XdsType, name: &str, hash: &[u8; 32], message: impl Message) -> XdsResource {

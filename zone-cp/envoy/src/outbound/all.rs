@@ -55,6 +55,7 @@ struct Basis {
     caller: Caller,
     tracer: Option<Tracer>,
     counts_outcomes: bool,
+    lacks_route_filters: bool,
     /// The value of the mesh's `surroundings_as_of` marker, compared by pointer. It changes with everything in the mesh except policies and
     /// this zone's proxies.
     surroundings: Arc<()>,
@@ -119,13 +120,15 @@ impl Basis {
             caller: Caller::of(builder),
             tracer: builder.tracer.clone(),
             counts_outcomes: builder.counts_outcomes,
+            lacks_route_filters: builder.lacks_route_filters,
             surroundings: builder.mesh.surroundings_as_of.clone(),
         }
     }
 
     fn same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.surroundings, &other.surroundings)
-            && (&self.tracer, self.counts_outcomes) == (&other.tracer, other.counts_outcomes)
+            && (&self.tracer, self.counts_outcomes, self.lacks_route_filters)
+                == (&other.tracer, other.counts_outcomes, other.lacks_route_filters)
             && self.caller.same(&other.caller)
     }
 }

@@ -33,6 +33,7 @@ impl SharedParts {
             plan.clusters.extend(part.clusters);
             plan.endpoints.extend(part.endpoints);
             plan.listeners.extend(part.listeners);
+            plan.whole_listeners.extend(part.whole_listeners);
             plan.routes.extend(part.routes);
             part.warnings.into_iter().for_each(|warning| plan.warn(warning));
         }

@@ -26,6 +26,11 @@ impl Extension {
         }
     }
 
+    /// Whether the configuration contains this text.
+    pub fn mentions(&self, text: &str) -> bool {
+        self.conf.to_string().contains(text)
+    }
+
     /// Encodes the configuration as Envoy's message.
     pub fn message(&self) -> Any {
         (self.message)()

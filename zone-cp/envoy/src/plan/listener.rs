@@ -1,5 +1,5 @@
-//! The plan of a listener: where a proxy accepts connections, and how it handles them. Any change of a listener makes Envoy drain its connections.
-//! So settings that change often (routes, HTTP permissions) are in [`super::route`] instead.
+//! The plan of a listener: where a proxy accepts connections, and how it handles them. Settings that must apply to open connections
+//! (routes, HTTP permissions) are in [`super::route`] instead. `encode/apart.rs` says which changes of a listener close its connections.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -232,10 +232,13 @@ impl Handler {
 }
 
 impl Listener {
+    pub fn has_logs(&self) -> bool {
+        self.chains.iter().any(|chain| !chain.handler.logs().is_empty())
+    }
+
     /// Returns a copy of the listener without access logs, or `None` if it has none.
     pub fn without_logs(&self) -> Option<Self> {
-        let has_logs = self.chains.iter().any(|chain| !chain.handler.logs().is_empty());
-        has_logs.then(|| {
+        self.has_logs().then(|| {
             let mut plain = self.clone();
             plain.chains.iter_mut().for_each(|chain| chain.handler.logs_mut().clear());
             plain

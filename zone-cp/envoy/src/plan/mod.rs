@@ -1,7 +1,11 @@
 //! The plan of one proxy: its configuration in Ursa's own small model, which [`super::encode`] turns into Envoy's messages. Resource versions are
 //! hashes of the plan, and dry runs and tests read it. It uses only ordered maps, so equal plans serialise equally.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use serde::Serialize;
 use ursa_model::kind::mesh_proxy_patch::Modification;
@@ -43,6 +47,10 @@ pub struct Plan {
     pub clusters: BTreeMap<String, Cluster>,
     pub endpoints: BTreeMap<String, Shared<Endpoints>>,
     pub listeners: BTreeMap<String, Listener>,
+    /// The listeners that keep their filters, so that any change closes their connections. A MeshProxyPatch finds filters only there, and
+    /// an Envoy before 1.40 cannot renew HTTP connections.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub whole_listeners: BTreeSet<String>,
     pub routes: BTreeMap<String, RouteConfig>,
     /// MeshProxyPatch modifications, applied after encoding.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -33,8 +33,8 @@ impl Effect for TrafficPermissions {
         Kind::MeshTrafficPermission
     }
 
-    /// Adds the permissions to an inbound. HTTP permissions go into the routes, which can change
-    /// without closing connections. TCP permissions must go into the listener.
+    /// Adds the permissions to an inbound. HTTP permissions go into the routes, which apply to open connections too.
+    /// TCP permissions go into the chain's filters.
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
         // Without TLS the caller has no identity to check.
         if inbound.chain.tls.is_none() {

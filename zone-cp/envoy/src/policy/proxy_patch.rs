@@ -39,6 +39,17 @@ pub(crate) fn of(matched: &Matched) -> Vec<Modification> {
     said.and_then(|conf| conf.append_modifications).unwrap_or_default()
 }
 
+/// Returns the names of the plan's listeners that its modifications match or replace.
+pub(crate) fn listeners(plan: &Plan) -> Vec<String> {
+    let all: Vec<(usize, &Modification)> = plan.patches.iter().enumerate().collect();
+    let added = added(&all, &mut BTreeSet::new());
+    let is_patched = |name: &&String| {
+        let matches = |modification| is_about(plan, modification, XdsType::Listener, name, origin(plan, XdsType::Listener, name));
+        plan.patches.iter().any(matches) || added.iter().any(|other| other.kind == XdsType::Listener && other.name == **name)
+    };
+    plan.listeners.keys().filter(is_patched).cloned().collect()
+}
+
 /// A resource as it is without modifications.
 struct Original<'a> {
     kind: XdsType,
@@ -230,7 +241,7 @@ fn is_about(plan: &Plan, modification: &Modification, kind: XdsType, name: &str,
             let matching = change.matching.clone().unwrap_or_default();
             fits(matching.route_configuration_name.as_ref(), names::without_variant(name)) && fits(matching.origin.as_ref(), origin)
         }),
-        XdsType::Secret | XdsType::Endpoint => false,
+        XdsType::Secret | XdsType::Endpoint | XdsType::Filter => false,
     }
 }
 

@@ -37,7 +37,6 @@ use crate::{
 };
 
 const HTTP: &str = "envoy.filters.http.local_ratelimit";
-const NETWORK: &str = "envoy.filters.network.local_ratelimit";
 /// Prefix of the HTTP rate limit statistics. As in Kuma, the full names are
 /// `rate_limit.http_local_rate_limit.*` for HTTP and `local_rate_limit.tcp_rate_limit.*` for
 /// connections.
@@ -88,17 +87,21 @@ impl Effect for RateLimits {
     }
 }
 
-/// Adds the connection limit. It can only be set in the listener, so a change of it closes open connections.
+/// Adds the limit of new connections.
 fn limit_connections(local: Option<&Local>, chain: &mut FilterChain) {
     let tcp = local.and_then(|local| local.tcp.as_ref()).filter(|tcp| tcp.disabled != Some(true));
     if let Some(rate) = tcp.and_then(|tcp| tcp.connection_rate) {
-        chain.filters.push(Extension::new(NETWORK, Bucket::from(rate), |bucket: &Bucket| {
-            pack_any(NetworkLimit {
-                stat_prefix: NETWORK_STATS.into(),
-                token_bucket: Some(bucket.encode()),
-                ..NetworkLimit::default()
-            })
-        }));
+        chain.filters.push(Extension::new(
+            crate::encode::CONNECTION_LIMIT,
+            Bucket::from(rate),
+            |bucket: &Bucket| {
+                pack_any(NetworkLimit {
+                    stat_prefix: NETWORK_STATS.into(),
+                    token_bucket: Some(bucket.encode()),
+                    ..NetworkLimit::default()
+                })
+            },
+        ));
     }
 }
 

@@ -70,11 +70,12 @@ impl Default for Progress {
 }
 
 impl Progress {
-    /// Whether Envoy is ready for connections: it has accepted its listeners, and the routes and secrets that they need. Envoy acknowledges
+    /// Whether Envoy is ready for connections: it has accepted its listeners, and the filters, routes and secrets that they need. Envoy acknowledges
     /// an xDS response only after applying it, so the listeners are open by then.
     pub(super) fn listens(&self, snapshot: &ProxySnapshot, inbounds: &[String]) -> bool {
         let has = |kind| snapshot.of(kind).is_empty() || self.accepted.contains(&kind);
         has(XdsType::Listener)
+            && has(XdsType::Filter)
             && has(XdsType::Route)
             && (!self.asked_for_secrets || self.accepted.contains(&XdsType::Secret))
             && (inbounds.is_empty() || inbounds.iter().any(|name| snapshot.of(XdsType::Listener).contains_key(name)))

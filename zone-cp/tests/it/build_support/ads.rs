@@ -24,15 +24,6 @@ use ursa_zone_envoy::snapshot::{ProxySnapshot, XdsType};
 
 type Snapshots = BTreeMap<String, Arc<ProxySnapshot>>;
 
-/// The order in which types are pushed when several changed.
-const ORDER: [XdsType; 5] = [
-    XdsType::Secret,
-    XdsType::Cluster,
-    XdsType::Endpoint,
-    XdsType::Listener,
-    XdsType::Route,
-];
-
 #[derive(Clone)]
 pub struct Ads {
     snapshots: Arc<watch::Sender<Snapshots>>,
@@ -189,7 +180,7 @@ impl AggregatedDiscoveryService for Ads {
                     continue;
                 };
                 let mut responses = Vec::new();
-                for kind in ORDER {
+                for kind in XdsType::ALL {
                     let subscription = subscriptions.get_mut(&kind);
                     let Some(response) = subscription.and_then(|s| s.response(kind, &snapshot)) else {
                         continue;

@@ -1,6 +1,6 @@
 //! Says whether a client runs its newest snapshot, and what is missing if it does not.
 //!
-//! An ACK alone does not prove that a listener is active: Envoy keeps a new listener warming until it has the listener's routes and
+//! An ACK alone does not prove that a listener is active: Envoy keeps a new listener warming until it has the listener's filters, routes and
 //! secrets, and a new cluster until it has the endpoints. Envoy subscribes to these before it ACKs. So the listeners are active once every
 //! subscription is served and every response is accepted. Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>,
 //! "Resource warming".
@@ -67,6 +67,7 @@ impl Machine {
             && others.all(|kind| self.is_settled(kind, snapshot))
             && !XdsType::ALL.into_iter().any(|kind| self.refuses_any(kind, snapshot))
             && !self.runs_fallback()
+            && !self.closing.is_under_way()
             && self.absent_routes(snapshot).is_none()
     }
 

@@ -4,11 +4,11 @@ use super::*;
 use crate::snapshot::{Batch, Resources, XdsResource};
 
 /// Builds a snapshot with a hundred resources of each type, all shared with other clients.
-fn snapshot(versions: [&str; 5]) -> Arc<ProxySnapshot> {
+fn snapshot(versions: [&str; 6]) -> Arc<ProxySnapshot> {
     Arc::new(of_versions(versions))
 }
 
-fn of_versions(versions: [&str; 5]) -> ProxySnapshot {
+fn of_versions(versions: [&str; 6]) -> ProxySnapshot {
     let resources = |(kind, version): (XdsType, &str)| {
         let resource = |n: i32| XdsResource::new(kind, &n.to_string(), version.into(), Vec::new());
         let common: BTreeMap<Name, XdsResource> = (0..100).map(|n| (n.to_string().into(), resource(n))).collect();
@@ -56,16 +56,16 @@ fn accept(machine: &mut Machine, event: Event) -> Vec<(XdsType, Arc<Batch>)> {
 fn nothing_is_kept_of_names_that_a_client_never_said() {
     let mut machine = Machine::new();
     machine.handle(ask(XdsType::Cluster, 0));
-    machine.handle(Event::Snapshot(snapshot(["1"; 5])));
+    machine.handle(Event::Snapshot(snapshot(["1"; 6])));
     machine.handle(ask(XdsType::Endpoint, 98));
     machine.handle(ask(XdsType::Listener, 0));
     let kept = |kind| machine.types[&kind].names.differing().count();
-    assert_eq!(XdsType::ALL.map(kept), [0, 0, 2, 0, 0]);
+    assert_eq!(XdsType::ALL.map(kept), [0, 0, 2, 0, 0, 0]);
 }
 
 #[test]
 fn clients_are_sent_one_list_of_what_changed_for_all() {
-    let (first, second) = (snapshot(["1"; 5]), snapshot(["1", "2", "1", "1", "1"]));
+    let (first, second) = (snapshot(["1"; 6]), snapshot(["1", "2", "1", "1", "1", "1"]));
     let [one, other] = [(); 2].map(|()| {
         let mut machine = Machine::new();
         let mut batches = accept(&mut machine, Event::Snapshot(first.clone()));
@@ -87,7 +87,7 @@ fn clients_are_sent_one_list_of_what_changed_for_all() {
 #[test]
 fn endpoints_that_only_one_client_has_follow_their_cluster_too() {
     let [first, second] = ["1", "2"].map(|of_clusters| {
-        let mut snapshot = of_versions(["1", of_clusters, "1", "1", "1"]);
+        let mut snapshot = of_versions(["1", of_clusters, "1", "1", "1", "1"]);
         let own = XdsResource::new(XdsType::Endpoint, "7", "own".into(), Vec::new());
         let others = snapshot.of(XdsType::Endpoint).iter().filter(|(name, _)| &***name != "7");
         let others: BTreeMap<Name, XdsResource> = others.map(|(name, resource)| (name.clone(), resource.clone())).collect();
@@ -130,7 +130,7 @@ fn response(machine: &mut Machine, event: Event) -> Box<Response> {
 fn a_client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
     let mut machine = Machine::new();
     assert_eq!(machine.pending(), Some(Pending::Snapshot));
-    machine.handle(Event::Snapshot(snapshot(["1"; 5])));
+    machine.handle(Event::Snapshot(snapshot(["1"; 6])));
     accept(&mut machine, ask(XdsType::Cluster, 0));
     assert_eq!(machine.pending(), Some(Pending::Subscription(XdsType::Listener)));
     machine.handle(ask(XdsType::Listener, 0));
@@ -149,11 +149,11 @@ fn a_client_runs_a_snapshot_only_when_its_listeners_can_be_active() {
     }));
     assert_eq!(machine.pending(), None);
 
-    machine.handle(Event::Snapshot(snapshot(["1"; 5])));
+    machine.handle(Event::Snapshot(snapshot(["1"; 6])));
     assert_eq!((machine.changes(), machine.pending()), (1, None), "nothing has changed");
-    let endpoints = response(&mut machine, Event::Snapshot(snapshot(["1", "1", "2", "1", "1"])));
+    let endpoints = response(&mut machine, Event::Snapshot(snapshot(["1", "1", "2", "1", "1", "1"])));
     assert!(machine.changes() == 2 && machine.awaits_only_endpoints());
-    machine.handle(Event::Snapshot(snapshot(["1", "1", "3", "2", "1"])));
+    machine.handle(Event::Snapshot(snapshot(["1", "1", "3", "2", "1", "1"])));
     response(&mut machine, answer(XdsType::Endpoint, &endpoints));
     assert!(!machine.awaits_only_endpoints(), "the listeners are still due");
 }

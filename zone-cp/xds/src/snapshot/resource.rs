@@ -27,7 +27,8 @@ impl Deref for XdsResource {
 #[derive(PartialEq, Eq)]
 pub struct Encoded {
     pub name: Name,
-    /// Hash of Ursa's own description of the resource (not of the encoded protobuf), as 16 hexadecimal digits.
+    /// Hash of Ursa's own description of the resource (not of the encoded protobuf), as 16 hexadecimal digits. The version of a
+    /// guard goes on with its [`crate::admission::Admission`].
     pub version: Arc<str>,
     /// The encoded protobuf message inside the `Any`. It is a slice of `as_sent`.
     pub bytes: Bytes,

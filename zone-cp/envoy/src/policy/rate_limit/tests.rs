@@ -79,7 +79,7 @@ fn connections_are_counted_in_front_of_everything() {
         ingress,
     ] {
         let [filter] = chain.filters.as_slice() else { panic!("{chain:?}") };
-        assert_eq!(filter.name, NETWORK);
+        assert_eq!(filter.name, crate::encode::CONNECTION_LIMIT);
     }
     assert!(made::inbound(&Policies::default(), None).chain.filters.is_empty());
 }

@@ -250,7 +250,9 @@ pub(super) fn config(bootstrap: &Bootstrap, request: &Request, registered: &Regi
             cluster::BY_OWN_CLUSTER: 100, cluster::BY_ADS_CLUSTER: 0}}]},
         "default_regex_engine": {"name": "envoy.regex_engines.google_re2", "typed_config": {
             "@type": "type.googleapis.com/envoy.extensions.regex_engines.v3.GoogleRE2"}},
-        "stats_config": {"stats_tags": stats_tags::all()},
+        // Envoy would keep a dozen statistics for each network filter that it discovers.
+        "stats_config": {"stats_tags": stats_tags::all(),
+            "stats_matcher": {"exclusion_list": {"patterns": [{"prefix": "extension_config_discovery."}]}}},
         "dynamic_resources": {
             "lds_config": {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"},
             "cds_config": {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"},

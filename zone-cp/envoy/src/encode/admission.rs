@@ -1,0 +1,51 @@
+//! Derives from permissions and trust domains which callers may have connections at a filter chain.
+
+use ursa_model::kind::{caller::SpiffeIdMatchType, mesh_traffic_permission::Access};
+use ursa_zone_xds::admission::{Admission, Caller, Callers};
+
+use crate::plan::{
+    RouteConfig,
+    permission::{Permission, Permissions},
+};
+
+/// Returns the callers of a TCP port. `trusted` has the prefixes of the trust domains.
+pub(super) fn of_tcp(permissions: &Permissions, trusted: &[String]) -> Admission {
+    let domains: Callers = trusted.iter().map(|prefix| Caller::under(prefix)).collect();
+    let trusted_part = |caller: Caller| -> Vec<Caller> {
+        if domains.around(&caller).next().is_some() {
+            return vec![caller];
+        }
+        let whole_domain = |domain: &Caller| Caller {
+            sni: caller.sni.clone(),
+            ..domain.clone()
+        };
+        domains.below(&caller.id).filter(|_| caller.is_prefix).map(whole_domain).collect()
+    };
+    Admission {
+        allowed: callers(&permissions.allow).flat_map(trusted_part).collect(),
+        denied: callers(&permissions.deny).collect(),
+        tolerated: Callers::default(),
+    }
+}
+
+/// Returns the callers of an HTTP port. The port checks permissions for each request, so only a domain's loss of trust closes connections.
+pub(super) fn of_http(routes: Option<&RouteConfig>, trusted: &[String]) -> Admission {
+    let permissions = routes.and_then(|routes| routes.routes.first()?.permissions.as_ref());
+    let allowed: Option<Callers> = permissions.map(|permissions| callers(&permissions.allow).collect());
+    let is_allowed = |domain: &Caller| allowed.as_ref().is_none_or(|allowed| allowed.overlaps(domain));
+    let (allowed, tolerated): (Vec<_>, Vec<_>) = trusted.iter().map(|prefix| Caller::under(prefix)).partition(is_allowed);
+    Admission {
+        allowed: allowed.into_iter().collect(),
+        denied: Callers::default(),
+        tolerated: tolerated.into_iter().collect(),
+    }
+}
+
+fn callers(lists: &[Permission]) -> impl Iterator<Item = Caller> {
+    let caller = |Access { spiffe_id, sni, .. }: &Access| Caller {
+        id: spiffe_id.as_ref().map(|id| id.value.clone()).unwrap_or_default(),
+        is_prefix: spiffe_id.as_ref().is_none_or(|id| id.kind == SpiffeIdMatchType::Prefix),
+        sni: sni.as_ref().map(|sni| sni.value.clone()),
+    };
+    lists.iter().flat_map(|list| &list.matches).map(caller)
+}

@@ -1,0 +1,281 @@
+//! Takes the network filters out of a listener, so that they travel by extension config discovery (ECDS).
+//!
+//! Envoy replaces a filter chain that differs in any byte, and closes its connections after the drain time. A new version of a discovered
+//! filter closes nothing, and applies to new connections. So a chain keeps only what an open connection must not outlive: its match, its
+//! TLS settings, and the guards that cannot travel with routes. Each filter's name has a hash of what stays, so a filter never reaches a
+//! chain that it was not built for. Envoy closes a new connection whose chain lacks a filter.
+//! Source: Envoy, `intro/arch_overview/listeners/listener_filters`, and `config_discovery` in `listener_components.proto`.
+//!
+//! Invariant: a discovered HTTP connection manager is only in a listener whose chains are always replaced together. Envoy 1.40 crashes if it
+//! updates one in a chain that has outlived its first listener, because the chain still refers to that listener's init manager.
+//! Source: Envoy, `PerFilterChainFactoryContextImpl` in `source/common/listener_manager/filter_chain_manager_impl.cc`.
+
+use std::{mem, sync::Arc, time::Duration};
+
+use envoy_types::{
+    pb::{
+        envoy::{
+            config::{
+                core::v3::{ConfigSource, ExtensionConfigSource, TypedExtensionConfig},
+                listener::v3::{Filter, Listener as Message, filter::ConfigType},
+            },
+            extensions::filters::network::{
+                http_connection_manager::v3::HttpConnectionManager, local_ratelimit::v3::LocalRateLimit, rbac::v3::Rbac,
+                set_filter_state::v3::Config as SetState, tcp_proxy::v3::TcpProxy as TcpMessage,
+            },
+        },
+        google::protobuf::Any,
+    },
+    util::pack_any,
+};
+use prost::Name;
+use serde::Serialize;
+use ursa_zone_xds::{
+    admission::Admission,
+    names::{self as xds_names, GUARD},
+};
+
+use super::{
+    admission, caller,
+    common::{ads, duration},
+    fingerprint, handshake, listener, rbac, renewal,
+};
+use crate::{
+    names,
+    plan::{
+        Extension, Listener, Plan,
+        listener::{Direction, FilterChain, Handler, HttpManager, Source, TcpProxy},
+        permission::Permissions,
+    },
+};
+
+/// Envoy's name of the filter that limits the rate of new connections.
+pub(crate) const CONNECTION_LIMIT: &str = "envoy.filters.network.local_ratelimit";
+
+/// A network filter that travels apart from its chain.
+#[derive(Clone, Serialize)]
+pub(super) enum Part {
+    /// The limit of new connections. Without a limit, the filter does nothing.
+    Limit(Option<Extension>),
+    /// Chooses the cluster by this expression, right after the TLS handshake.
+    Gate(String),
+    /// The permissions of a TCP port.
+    Permissions {
+        permissions: Permissions,
+        stat_prefix: String,
+        admission: Admission,
+    },
+    /// Stores the caller's identity for the routes of an HTTP port.
+    Identity(Admission),
+    Tcp(TcpProxy),
+    Http {
+        manager: Box<HttpManager>,
+        /// Tells this manager from those that differ in what travels apart. It is `None` if the manager equals its chain's default.
+        generation: Option<Arc<str>>,
+    },
+}
+
+impl Part {
+    /// Returns the callers that the chain admits, if this filter is its guard.
+    pub(super) fn admission(&self) -> Option<&Admission> {
+        match self {
+            Self::Permissions { admission, .. } | Self::Identity(admission) => Some(admission),
+            Self::Limit(_) | Self::Gate(_) | Self::Tcp(_) | Self::Http { .. } => None,
+        }
+    }
+
+    /// Returns the filter without its access logs, or `None` if it has none.
+    pub(super) fn without_logs(&self) -> Option<Self> {
+        let mut plain = self.clone();
+        let logs = match &mut plain {
+            Self::Tcp(tcp) => mem::take(&mut tcp.logs),
+            Self::Http { manager, .. } => mem::take(&mut manager.logs),
+            Self::Limit(_) | Self::Gate(_) | Self::Permissions { .. } | Self::Identity(_) => return None,
+        };
+        (!logs.is_empty()).then_some(plain)
+    }
+
+    fn suffix(&self) -> &'static str {
+        match self {
+            Self::Limit(_) => "/limit",
+            Self::Gate(_) => "/handshake",
+            Self::Permissions { .. } | Self::Identity(_) => GUARD,
+            Self::Tcp(_) => "/tcp",
+            Self::Http { .. } => "/http",
+        }
+    }
+
+    /// Returns the types that any version of this filter may have.
+    fn type_urls(&self) -> Vec<String> {
+        match self {
+            Self::Limit(_) => vec![LocalRateLimit::type_url(), SetState::type_url()],
+            Self::Gate(_) | Self::Identity(_) => vec![SetState::type_url()],
+            Self::Permissions { .. } => vec![Rbac::type_url()],
+            Self::Tcp(_) => vec![TcpMessage::type_url()],
+            Self::Http { .. } => vec![HttpConnectionManager::type_url()],
+        }
+    }
+
+    pub(super) fn encode(&self, name: &str) -> TypedExtensionConfig {
+        let config = match self {
+            Self::Limit(limit) => limit.as_ref().map_or_else(|| pack_any(SetState::default()), Extension::message),
+            Self::Gate(expression) => handshake::choose_by(expression),
+            Self::Permissions {
+                permissions, stat_prefix, ..
+            } => rbac::network(permissions, stat_prefix),
+            Self::Identity(_) => caller::remember(),
+            Self::Tcp(tcp) => pack_any(listener::tcp_proxy(tcp)),
+            Self::Http { manager, generation } => renewal::manager(manager, generation.as_deref()),
+        };
+        TypedExtensionConfig {
+            name: name.into(),
+            typed_config: Some(config),
+        }
+    }
+}
+
+/// A listener whose filters have been taken out.
+pub(super) struct Apart {
+    /// What stays in the listener. It decides the names and types of the filters.
+    pub(super) fixed: Listener,
+    /// The named filters of each chain, in order.
+    chains: Vec<Vec<(String, Part)>>,
+}
+
+impl Apart {
+    /// Takes the listener `name` of a plan apart.
+    pub(super) fn new(name: &str, listener: &Listener, plan: &Plan) -> Self {
+        let mut fixed = listener.clone();
+        // A change of a listener's own fields closes all its connections, so they follow neither labels nor policies.
+        if fixed.direction != Direction::Outbound && !may_read_tags(listener) {
+            fixed.tags = names::unified(name);
+        }
+        fixed.tls_inspector |= fixed.chains.iter().any(|chain| chain.tls.is_some());
+        let is_one_port = fixed.public.is_none() && fixed.source != Source::Redirected && fixed.direction != Direction::Unspecified;
+        let has_limit = fixed.direction != Direction::Outbound && fixed.source != Source::Redirected;
+        let take = |chain: &mut FilterChain| {
+            let limit = chain
+                .filters
+                .extract_if(.., |filter| has_limit && filter.name == CONNECTION_LIMIT)
+                .last();
+            let limit = has_limit.then_some(Part::Limit(limit));
+            limit.into_iter().chain(take_handler(chain, plan, is_one_port)).collect()
+        };
+        let parts: Vec<Vec<Part>> = fixed.chains.iter_mut().map(take).collect();
+        let is_http = |part: &Part| matches!(part, Part::Http { .. });
+        let of_all = parts.iter().flatten().any(is_http).then(|| fingerprint(&fixed.chains));
+        let named = fixed.chains.iter().zip(parts).enumerate().map(|(index, (chain, parts))| {
+            let hash = of_all.clone().unwrap_or_else(|| fingerprint(chain));
+            let named = |part: Part| {
+                // The second chain of a port takes plaintext. It has no guard.
+                let plaintext = if of_all.is_some() && index > 0 { "-plaintext" } else { "" };
+                (xds_names::filter(name, &hash, part.suffix()) + plaintext, part)
+            };
+            parts.into_iter().map(named).collect()
+        });
+        let chains = named.collect();
+        Self { fixed, chains }
+    }
+
+    /// Yields the filters with their names.
+    pub(super) fn parts(&self) -> impl Iterator<Item = &(String, Part)> {
+        self.chains.iter().flatten()
+    }
+
+    /// Encodes `fixed`, which is [`Self::fixed`] or a fallback for it, with references to the filters.
+    pub(super) fn encode(&self, name: &str, fixed: &Listener) -> Message {
+        let mut message = listener::encode(name, fixed);
+        for ((encoded, chain), parts) in message.filter_chains.iter_mut().zip(&fixed.chains).zip(&self.chains) {
+            let has_handler = matches!(parts.last(), Some((_, Part::Tcp(_) | Part::Http { .. })));
+            let inline_handler = encoded.filters.pop().filter(|_| !has_handler);
+            encoded.filters.truncate(chain.filters.len());
+            let discovered = parts.iter().map(|(name, part)| {
+                // Envoy subscribes to routes only while it starts a listener. So the chain needs a manager even if Envoy refuses the first one.
+                let default = match (part, &chain.handler) {
+                    (Part::Http { .. }, Handler::Http(http)) => Some(renewal::manager(http, None)),
+                    _ => None,
+                };
+                reference(name, part, default)
+            });
+            encoded.filters.extend(discovered.chain(inline_handler));
+        }
+        message
+    }
+}
+
+/// Whether a format of a log or of a gateway's header may read the listener's tags, by `%METADATA(LISTENER:io.kuma.tags:…)%`.
+fn may_read_tags(listener: &Listener) -> bool {
+    let mut logs = listener.chains.iter().flat_map(|chain| chain.handler.logs());
+    listener.public.is_some() || logs.any(|log| log.sink.mentions("io.kuma.tags"))
+}
+
+/// Takes the guard and the handler out of a chain. An HTTP handler stays unless the listener `is_one_port` of a sidecar.
+fn take_handler(chain: &mut FilterChain, plan: &Plan, is_one_port: bool) -> Vec<Part> {
+    // The trust bundle has the trust domains too, and Envoy's SPIFFE validator refuses all others.
+    let trusted = chain
+        .tls
+        .as_mut()
+        .map(|tls| mem::replace(&mut tls.prefixes, vec!["spiffe://".into()]));
+    let trusted = trusted.unwrap_or_default();
+    match &mut chain.handler {
+        Handler::Tcp(tcp) if tcp.waits_for_cluster.is_some() => Vec::new(),
+        Handler::Tcp(tcp) => take_tcp(tcp, &trusted),
+        Handler::Http(http) => {
+            let routes = plan.routes.get(&http.routes);
+            let identity = http.remember_caller.then(|| Part::Identity(admission::of_http(routes, &trusted)));
+            identity.into_iter().chain(is_one_port.then(|| take_http(http))).collect()
+        }
+    }
+}
+
+fn take_tcp(tcp: &mut TcpProxy, trusted: &[String]) -> Vec<Part> {
+    let gate = handshake::choice(tcp).map(Part::Gate);
+    let refuses = |cluster: &str| [names::GUARD_REFUSAL, names::NO_DESTINATION].contains(&cluster);
+    let mut fixed = TcpProxy {
+        permissions: tcp.permissions.as_ref().map(|_| Permissions::default()),
+        decides_at_handshake: tcp.decides_at_handshake,
+        ..TcpProxy::to(&tcp.stat_prefix)
+    };
+    // A port that begins to refuse every connection also closes the open ones.
+    if tcp.targets.iter().all(|target| refuses(&target.cluster)) {
+        fixed.targets.clone_from(&tcp.targets);
+    }
+    let mut proxy = mem::replace(tcp, fixed);
+    let guard = proxy.permissions.take().map(|permissions| Part::Permissions {
+        admission: admission::of_tcp(&permissions, trusted),
+        stat_prefix: proxy.stat_prefix.clone(),
+        permissions,
+    });
+    gate.into_iter().chain(guard).chain([Part::Tcp(proxy)]).collect()
+}
+
+/// Takes out what a request may go without until [`renewal`] has moved its client. The routes refuse a path that lacks its normalization.
+fn take_http(http: &mut HttpManager) -> Part {
+    let manager = Box::new(http.clone());
+    let taken = (
+        mem::take(&mut http.logs),
+        http.tracing.take(),
+        mem::take(&mut http.request_headers_timeout),
+        mem::take(&mut http.normalize_path),
+        mem::take(&mut http.clear_paths_only),
+    );
+    let generation = (taken != Default::default()).then(|| fingerprint(&taken));
+    Part::Http { manager, generation }
+}
+
+/// Returns the entry by which a chain refers to a filter.
+fn reference(name: &str, part: &Part, default_config: Option<Any>) -> Filter {
+    Filter {
+        name: name.into(),
+        config_type: Some(ConfigType::ConfigDiscovery(ExtensionConfigSource {
+            config_source: Some(ConfigSource {
+                // No timeout: after it, Envoy would replace a working chain with one that lacks the filter.
+                initial_fetch_timeout: Some(duration(Duration::ZERO)),
+                ..ads()
+            }),
+            default_config,
+            apply_default_config_without_warming: false,
+            type_urls: part.type_urls(),
+        })),
+    }
+}

@@ -1,0 +1,205 @@
+//! Says which callers a filter chain admits, and whether a change takes that right from one of them.
+//!
+//! The list is a part of the version of the chain's guard, which is the filter whose name ends in [`super::names::GUARD`]. Envoy reports its
+//! versions when it reconnects. So a control plane that has just started knows whom the proxy admitted, without storing anything.
+//! Source: <https://www.envoyproxy.io/docs/envoy/latest/api-docs/xds_protocol>, "Incremental xDS", `initial_resource_versions`.
+
+use serde::{Deserialize, Serialize};
+
+/// Maximum length of all lists in the versions of one proxy, in bytes. Envoy sends them back in one request, which may have 4 MiB.
+const MAX_TEXT: usize = 1024 * 1024;
+
+/// Matches callers by SPIFFE ID, and by SNI if that is set.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Caller {
+    pub id: String,
+    /// Whether every ID that begins with `id` matches.
+    #[serde(rename = "prefix", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_prefix: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sni: Option<String>,
+}
+
+impl Caller {
+    /// Returns the match for all IDs that begin with `prefix`.
+    pub fn under(prefix: &str) -> Self {
+        Self {
+            id: prefix.into(),
+            is_prefix: true,
+            sni: None,
+        }
+    }
+}
+
+/// A set of callers, as a sorted list of matches.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Callers(Vec<Caller>);
+
+impl FromIterator<Caller> for Callers {
+    fn from_iter<I: IntoIterator<Item = Caller>>(matches: I) -> Self {
+        let mut matches = Vec::from_iter(matches);
+        matches.sort_unstable();
+        matches.dedup();
+        Self(matches)
+    }
+}
+
+impl Callers {
+    /// Yields the matches whose ID begins with `prefix`, in order.
+    pub fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Caller> {
+        let first = self.0.partition_point(|known| known.id.as_str() < prefix);
+        self.0.iter().skip(first).take_while(move |known| known.id.starts_with(prefix))
+    }
+
+    /// Yields the matches that accept every ID of `caller`. SNIs are ignored.
+    pub fn around<'a>(&'a self, caller: &'a Caller) -> impl Iterator<Item = &'a Caller> {
+        let prefixes = (0..=caller.id.len()).filter_map(|end| caller.id.get(..end));
+        let found = prefixes.flat_map(|prefix| self.below(prefix).take_while(move |known| known.id == prefix));
+        found.filter(|known| known.is_prefix || (known.id == caller.id && !caller.is_prefix))
+    }
+
+    /// Whether one match accepts everybody that `caller` matches.
+    fn covers(&self, caller: &Caller) -> bool {
+        self.around(caller).any(|known| known.sni.is_none() || known.sni == caller.sni)
+    }
+
+    /// Whether some ID is in this set and matches `caller` too.
+    pub fn overlaps(&self, caller: &Caller) -> bool {
+        self.around(caller).next().is_some() || (caller.is_prefix && self.below(&caller.id).next().is_some())
+    }
+}
+
+/// The callers that may have connections at a filter chain.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    /// The callers that get through, unless they are denied.
+    pub allowed: Callers,
+    pub denied: Callers,
+    /// Callers whose connections may stay open although they do not get through, because an HTTP port refuses their next request.
+    pub tolerated: Callers,
+}
+
+impl Admission {
+    /// Returns the text that follows a hash and a space in the version of a guard. `guards` is the number of the proxy's guards, which
+    /// share a limit of length. Above it the text is empty, so that any change of the guard closes connections.
+    pub fn list(&self, guards: usize) -> String {
+        let list = serde_json::to_string(self).ok().filter(|list| list.len() * guards <= MAX_TEXT);
+        list.unwrap_or_default()
+    }
+
+    fn of_version(version: &str) -> Option<Self> {
+        serde_json::from_str(version.split_once(' ')?.1).ok()
+    }
+
+    fn loses_callers(&self, next: &Self) -> bool {
+        let is_kept = |caller: &Caller| next.allowed.covers(caller) || next.tolerated.covers(caller) || self.denied.covers(caller);
+        let is_new_denial = |caller: &Caller| !self.denied.covers(caller) && self.allowed.overlaps(caller);
+        !self.allowed.0.iter().all(is_kept) || next.denied.0.iter().any(is_new_denial)
+    }
+}
+
+/// Whether a caller may lose its right to an open connection when a guard goes from one version to another. If a version has no list, the
+/// answer is yes.
+pub fn loses_callers(before: &str, after: &str) -> bool {
+    if before == after {
+        return false;
+    }
+    match (Admission::of_version(before), Admission::of_version(after)) {
+        (Some(before), Some(after)) => before.loses_callers(&after),
+        _ => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+
+    use super::*;
+
+    /// Parses matches such as `a/x`, `a/*` and `a/x@sni`.
+    fn callers(text: &str) -> Callers {
+        let caller = |word: &str| {
+            let (id, sni) = word.split_once('@').map_or((word, None), |(id, sni)| (id, Some(sni.to_owned())));
+            Caller {
+                id: id.trim_end_matches('*').into(),
+                is_prefix: id.ends_with('*'),
+                sni,
+            }
+        };
+        text.split_whitespace().map(caller).collect()
+    }
+
+    impl Admission {
+        fn version(&self, hash: &str, guards: usize) -> String {
+            format!("{hash} {}", self.list(guards))
+        }
+    }
+
+    fn admission(allowed: &str, denied: &str) -> Admission {
+        Admission {
+            allowed: callers(allowed),
+            denied: callers(denied),
+            ..Admission::default()
+        }
+    }
+
+    #[test]
+    fn only_a_change_that_forbids_something_loses_callers() {
+        for (before, after, loses) in [
+            (("a/x", ""), ("a/x a/y", ""), false),
+            (("a/x a/y", ""), ("a/*", ""), false),
+            (("a/x@s", ""), ("a/x", ""), false),
+            (("a/*", "a/x"), ("a/*", ""), false),
+            (("a/*", ""), ("a/*", "b/x"), false),
+            (("a/*", "a/n/*"), ("a/*", "a/n/x"), false),
+            (("a/x a/y", "a/y"), ("a/x", ""), false),
+            (("", ""), ("", "*"), false),
+            (("a/x a/y", ""), ("a/x", ""), true),
+            (("a/*", ""), ("a/x", ""), true),
+            (("a/x*", ""), ("a/x", ""), true),
+            (("a/x", ""), ("a/x@s", ""), true),
+            (("a/*", ""), ("a/*", "a/x"), true),
+            (("a/x", ""), ("a/x", "a/*"), true),
+        ] {
+            let versions = [
+                admission(before.0, before.1).version("1", 1),
+                admission(after.0, after.1).version("2", 1),
+            ];
+            assert_eq!(loses_callers(&versions[0], &versions[1]), loses, "{before:?} to {after:?}");
+        }
+    }
+
+    #[test]
+    fn a_list_that_is_too_long_or_unreadable_loses_callers_at_any_change() {
+        let (few, more) = (admission("a/x", ""), admission("a/x a/y", ""));
+        let long = few.version("1", MAX_TEXT);
+        assert!(!loses_callers(&long, &long));
+        assert!(loses_callers(&long, &more.version("2", 1)));
+        assert!(loses_callers(&few.version("1", 1), &more.version("2", MAX_TEXT)));
+        assert!(loses_callers("1 {", &more.version("2", 1)));
+    }
+
+    fn any_admission() -> impl Strategy<Value = Admission> {
+        let list = || vec(r"[ab]{0,2}\*?(@[st])?", 0..3).prop_map(|words| words.join(" "));
+        (list(), list()).prop_map(|(allowed, denied)| admission(&allowed, &denied))
+    }
+
+    fn admits(admission: &Admission, id: &str, sni: &str) -> bool {
+        let matches = |known: &Caller| {
+            (known.id == id || (known.is_prefix && id.starts_with(&known.id))) && known.sni.as_ref().is_none_or(|known| known == sni)
+        };
+        admission.allowed.0.iter().any(matches) && !admission.denied.0.iter().any(matches)
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 2_000, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn no_lost_caller_is_overlooked(before in any_admission(), after in any_admission()) {
+            let ids = ["a", "b", "aa", "ab", "ba", "bb", "aab", "abb", "bab", "bba", "c"];
+            let mut all = ids.iter().flat_map(|id| ["s", "t", "u"].map(|sni| (id, sni)));
+            let is_lost = all.any(|(id, sni)| admits(&before, id, sni) && !admits(&after, id, sni));
+            prop_assert!(!is_lost || before.loses_callers(&after));
+        }
+    }
+}
