@@ -19,6 +19,7 @@ mod released;
 mod rollouts;
 mod scale;
 mod scenarios;
+mod streams;
 mod together;
 mod traffic;
 mod zone_nodes;

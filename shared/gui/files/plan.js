@@ -8,13 +8,22 @@ const more = (shown, all, what) => (all > shown.length ? ` and ${count(all - sho
 const Field = ({ field: { path, before, after } }) => html`${`  ${path}\n`}${before && html`<span class="removed">${`  - ${before}\n`}</span>`}${
   after && html`<span class="added">${`  + ${after}\n`}</span>`}`;
 
-const Group = ({ group: { proxies, proxyCount, resources, resourceCount, warnings } }) => html`<details>
+const Closes = ({ closes, count: all }) => {
+  if (!closes) return html`<p class="problem warning">It is not known whether connections close: the zone has an older version.</p>`;
+  if (!closes.length) return html`<p class="quiet">No connection closes.</p>`;
+  return html`${closes.map(({ listener, port, only, reason }) => html`<p class="problem warning">Closes the connections at port ${port} (${listener})${
+    only.length ? ` for ${only.join(', ')}` : ''}: ${reason}.</p>`)}${
+    all > closes.length && html`<p class="problem warning">${more(closes, all, 'listeners whose connections close')}</p>`}`;
+};
+
+const Group = ({ group: { proxies, proxyCount, resources, resourceCount, warnings, closes, closeCount } }) => html`<details>
     <summary>${proxies.join(', ')}${more(proxies, proxyCount, 'proxies')}</summary>
     <pre>${resources.map(({ operation, type, name, fields, fieldCount }) => html`${`${operation} ${type} ${name}\n`}${
   fields.map((field) => html`<${Field} field=${field} />`)}${fieldCount > fields.length && `${more(fields, fieldCount, 'fields')}\n`}`)}${
   more(resources, resourceCount, 'resources')}</pre>
   </details>
-  ${warnings.map((warning) => html`<p class="problem warning">${warning}</p>`)}`;
+  ${warnings.map((warning) => html`<p class="problem warning">${warning}</p>`)}
+  <${Closes} closes=${closes} count=${closeCount} />`;
 
 export const Plan = ({ plan: { zones, missing } }) => html`
   ${zones.map(({ zone, proxies, changed, groups, groupCount }) => html`

@@ -64,9 +64,26 @@ pub struct ProxyGroup {
     pub resource_count: usize,
     /// Warnings that the change would newly cause. Each names a part that would be left out of these proxies' configurations.
     pub warnings: Vec<String>,
+    /// The listeners at which the change would close open connections. It is `None` if the zone is too old to tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closes: Option<Vec<ClosedConnections>>,
+    pub close_count: usize,
 }
 
-/// One listener, route configuration or cluster of Envoy.
+/// A listener of Envoy at which a change closes open connections, after the proxy's drain time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ClosedConnections {
+    pub listener: String,
+    /// The listener's port.
+    pub port: u64,
+    /// The services or hosts whose connections close, if the listener has several. The list is empty if all connections close.
+    pub only: Vec<String>,
+    /// The cause, as a phrase.
+    pub reason: String,
+}
+
+/// One listener, filter, route configuration or cluster of Envoy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ResourceDifference {

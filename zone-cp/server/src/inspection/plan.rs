@@ -1,7 +1,7 @@
 //! Computes how planned changes would alter each proxy's configuration, and returns a [`ZonePlan`].
 //! Nothing is stored or served.
 //!
-//! Listeners, routes and clusters are compared. Endpoints and certificates are not, because they
+//! Listeners, filters, routes and clusters are compared. Endpoints and certificates are not, because they
 //! change all the time anyway. Each proxy is built with every service that it may call, even in
 //! on-demand mode.
 //!
@@ -29,6 +29,8 @@ use ursa_zone_xds::{
     Generator,
     snapshot::{ProxySnapshot, XdsResource, XdsType},
 };
+
+mod closes;
 
 /// Time limit for computing how planned changes affect this zone's proxies. The global control plane waits 11 s for the result.
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -152,7 +154,7 @@ impl Comparer {
     /// list of proxies.
     fn group(&mut self, mesh: &str, before: Option<&ProxySnapshot>, after: Option<&ProxySnapshot>) -> Option<(ProxyGroup, Hash)> {
         let mut all: Vec<Compared> = Vec::new();
-        for kind in [XdsType::Listener, XdsType::Route, XdsType::Cluster] {
+        for kind in [XdsType::Listener, XdsType::Filter, XdsType::Route, XdsType::Cluster] {
             let sides = [before, after].map(|side| side.map(|snapshot| snapshot.of(kind)));
             let names: BTreeSet<_> = sides.iter().flatten().flat_map(|side| side.keys()).collect();
             for name in names {
@@ -164,6 +166,12 @@ impl Comparer {
                 }
             }
         }
+        // A guard's version also changes when only the list of its callers does.
+        all.retain(|compared| compared.0.operation != "update" || compared.0.field_count > 0);
+        let mut closes = before
+            .zip(after)
+            .map(|(before, after)| closes::between(before, after))
+            .unwrap_or_default();
         let is_new = |warning: &&String| before.is_none_or(|before| !before.warnings.contains(warning));
         let warnings: Vec<String> = after
             .iter()
@@ -172,15 +180,19 @@ impl Comparer {
             .take(SHOWN)
             .cloned()
             .collect();
-        if all.is_empty() && warnings.is_empty() {
+        if all.is_empty() && warnings.is_empty() && closes.is_empty() {
             return None;
         }
-        let hash = hash(&(mesh, all.iter().map(|compared| compared.1).collect::<Vec<_>>(), &warnings));
+        let hash = hash(&(mesh, all.iter().map(|compared| compared.1).collect::<Vec<_>>(), &warnings, &closes));
+        let close_count = closes.len();
+        closes.truncate(SHOWN);
         let group = ProxyGroup {
             mesh: mesh.to_owned(),
             resources: all.iter().take(SHOWN).map(|compared| compared.0.clone()).collect(),
             resource_count: all.len(),
             warnings,
+            closes: Some(closes),
+            close_count,
             ..ProxyGroup::default()
         };
         Some((group, hash))
