@@ -50,6 +50,15 @@ pub(crate) fn find(rollout: &Active, scope: &Scope, sample: &Sample, catalog: &C
             "Ursa cannot see what the MeshPassthrough does: no call to an address outside of the mesh has ended in this wave".to_owned(),
         );
     }
+    // An open TCP connection also keeps its idle timeout.
+    let mut timeouts = rollout.spec.changes.iter().filter(|change| change.kind == Kind::MeshTimeout);
+    let sets_idle_timeout = timeouts.any(|change| {
+        change
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.to_string().contains("\"idleTimeout\""))
+    });
+    let needs_new_connections = changes(&ON_CONNECT) || sets_idle_timeout;
     let protocols = protocols(catalog, rollout.resource.mesh());
     let title = |edge: &Edge| format!("from {} in {} to {}", edge.from, edge.from.zone, edge.to);
     edges().find_map(|(edge, counts)| match protocols.get(&edge.to)?.as_str() {
@@ -59,7 +68,7 @@ pub(crate) fn find(rollout: &Active, scope: &Scope, sample: &Sample, catalog: &C
             title(edge)
         )),
         "http2" | "grpc" => None,
-        _ => (counts.calls() == 0 && sample.open.contains(edge) && changes(&ON_CONNECT)).then(|| {
+        _ => (counts.calls() == 0 && sample.open.contains(edge) && needs_new_connections).then(|| {
             format!(
                 "Ursa cannot see whether new connections {} work: only earlier ones are open; restart one caller",
                 title(edge)

@@ -283,6 +283,8 @@ fn a_rollout_pauses_if_its_harm_could_not_be_seen() {
     let rules = || json!({"rules": [{"default": {}}]});
     assert!(end(|mesh| mesh.has_outcomes = false, Kind::MeshTimeout, rules()).contains("kuma-dp"));
     assert!(end(|mesh| mesh.changed.rate = 0.0, Kind::MeshTrafficPermission, rules()).contains("new connections"));
+    let idle = json!({"rules": [{"default": {"idleTimeout": "1s"}}]});
+    assert!(end(|mesh| mesh.changed.rate = 0.0, Kind::MeshTimeout, idle).contains("new connections"));
     assert!(end(|_| (), Kind::MeshPassthrough, json!({"default": {"passthroughMode": "None"}})).contains("outside of the mesh"));
 }
 

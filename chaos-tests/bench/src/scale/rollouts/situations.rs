@@ -69,7 +69,7 @@ impl Bench<'_> {
         let bad = self.expect("a permission that cuts off a pool is rolled back", request, ("TakenBack", &reason));
         let bad = bad.await?;
         // A pool makes no calls that could be counted, so its owner asks for none.
-        let request = json!({"waves": "west", "minCalls": 0, "put": [policies::good_for_tcp(0, POOLED).1]});
+        let request = json!({"waves": "west", "minCalls": 0, "put": [policies::good_for_tcp(3, POOLED).1]});
         let good = self.expect("a good policy for that pool succeeds right after it", request, ("Succeeded", ""));
         Ok(vec![bad, good.await?])
     }
