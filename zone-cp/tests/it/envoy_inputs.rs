@@ -116,13 +116,22 @@ impl Proxy {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_write_accepts_envoy_accepts() {
+    envoy_accepts_valid_policies(1_800).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_a_write_accepts_envoy_accepts_in_12000_tries() {
+    envoy_accepts_valid_policies(12_000).await;
+}
+
+async fn envoy_accepts_valid_policies(tries: usize) {
     let Some(binary) = binary() else { return };
     let mut proxy = Proxy::start(&binary, "127.63.0.1").await;
     let mut runner = TestRunner::deterministic();
     let strategy = arb_policy();
     let mut taken: BTreeMap<Kind, usize> = BTreeMap::new();
     let mut refused = BTreeMap::new();
-    for _ in 0..12_000 {
+    for _ in 0..tries {
         let Policy { kind, spec } = strategy.new_tree(&mut runner).unwrap().current();
         let Ok(canonical) = (kind.descriptor().canonical)(spec) else {
             continue;
@@ -135,7 +144,7 @@ async fn what_a_write_accepts_envoy_accepts() {
     assert!(refused.is_empty(), "{refused:#?}");
     for kind in crate::hostile::KINDS {
         let taken = taken.get(&kind).copied().unwrap_or_default();
-        assert!(taken >= 100, "only {taken} valid ones of {kind}: they show nothing");
+        assert!(taken >= tries / 120, "only {taken} valid ones of {kind}: they show nothing");
     }
     // List every format command that a header value may contain.
     let with_arguments = [
@@ -168,8 +177,28 @@ async fn what_a_write_accepts_envoy_accepts() {
         "COMMON_DURATION(DS_TX_BEG:DS_TX_END)",
         "CEL(request.method)",
         "CEL(request.headers['x-id']):8",
+        "TYPED_CEL(request.size):8",
+        "REQUEST_HEADER(a?b):999999999",
+        "RESPONSE_HEADER(a)",
+        "RESPONSE_TRAILER(a)",
+        "STREAM_INFO_REQ(a)",
+        "DYNAMIC_METADATA(a/b:c):12",
+        "METADATA(LISTENER_FILTER_CHAIN:a:b):3",
+        "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT(24)",
+        "PATH:3",
+        "QUERY_PARAMS(DECODED):3",
+        r#"COALESCE({"operators":["PROTOCOL",{"command":"REQ","param":":authority","max_length":9}]}):3"#,
     ];
+    let with_keywords = header_format::KEYWORD_COMMANDS.iter().flat_map(|(name, lists)| {
+        let second = lists.get(1).into_iter().flat_map(|list| list.iter());
+        let pairs = second.map(move |keyword| format!("%{name}({}:{keyword})%", lists[0][0]));
+        lists[0].iter().map(move |keyword| format!("%{name}({keyword})%")).chain(pairs)
+    });
+    let durations = header_format::TIME_POINTS
+        .iter()
+        .map(|from| format!("%COMMON_DURATION({from}:DS_TX_END)%"));
     let commands = header_format::PLAIN.iter().chain(&with_arguments).map(|c| format!("%{c}%"));
+    let commands = commands.chain(with_keywords).chain(durations);
     let headers: Vec<Value> = commands
         .inspect(|value| assert_eq!(header_format::read(value), Reading::Formatted, "{value}"))
         .enumerate()
