@@ -5,6 +5,8 @@
 //!
 //! Source: Envoy, "Access log command operators". A test with a real Envoy 1.40 checks which commands work in a header. Access logs accept the same commands.
 
+use serde_json::Value;
+
 /// Envoy's format commands that take no argument, such as `%PROTOCOL%`.
 pub const PLAIN: &[&str] = &[
     "ACCESS_LOG_TYPE",
@@ -76,6 +78,7 @@ pub const PLAIN: &[&str] = &[
     "HOSTNAME",
     "LISTENER_NAME",
     "LOCAL_REPLY_BODY",
+    "PACKETS_RETRANSMITTED",
     "PATH",
     "PROTOCOL",
     "QUERY_PARAMS",
@@ -91,6 +94,7 @@ pub const PLAIN: &[&str] = &[
     "RESPONSE_HEADERS_BYTES",
     "RESPONSE_TRAILERS_BYTES",
     "RESPONSE_TX_DURATION",
+    "ROUNDTRIP_DURATION",
     "ROUTE_NAME",
     "ROUTE_RESOLUTION_COUNT",
     "ROUTE_RESOLUTION_TIME_US",
@@ -151,10 +155,51 @@ pub const PLAIN: &[&str] = &[
 ];
 
 /// Commands whose argument is a header name, optionally with a fallback header: `a?b`.
-const HEADER_COMMANDS: &[&str] = &["REQ", "RESP", "TRAILER"];
+const HEADER_COMMANDS: &[&str] = &[
+    "REQ",
+    "RESP",
+    "TRAILER",
+    "REQUEST_HEADER",
+    "RESPONSE_HEADER",
+    "RESPONSE_TRAILER",
+    "STREAM_INFO_REQ",
+];
 
 /// Commands whose argument is a path of names, `a:b`.
 const METADATA_COMMANDS: &[&str] = &["DYNAMIC_METADATA", "CLUSTER_METADATA", "UPSTREAM_METADATA"];
+
+/// The values that the first part of `METADATA`'s argument may have. A path of names follows it.
+const METADATA_SOURCES: &[&str] = &[
+    "DYNAMIC",
+    "CLUSTER",
+    "ROUTE",
+    "UPSTREAM_HOST",
+    "LISTENER",
+    "LISTENER_FILTER_CHAIN",
+    "VIRTUAL_HOST",
+];
+
+/// Commands whose optional argument is the length of a network prefix, to which Envoy shortens the address.
+const MASKED_ADDRESSES: &[&str] = &[
+    "DOWNSTREAM_DIRECT_LOCAL_ADDRESS_WITHOUT_PORT",
+    "DOWNSTREAM_DIRECT_REMOTE_ADDRESS_WITHOUT_PORT",
+    "DOWNSTREAM_LOCAL_ADDRESS_WITHOUT_PORT",
+    "DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT",
+    "UPSTREAM_LOCAL_ADDRESS_WITHOUT_PORT",
+    "UPSTREAM_REMOTE_ADDRESS_WITHOUT_PORT",
+];
+
+/// Commands whose optional argument consists of keywords, `A:B`. Each command has a list of the allowed keywords for each position.
+pub const KEYWORD_COMMANDS: &[(&str, &[&[&str]])] = &[
+    ("GRPC_STATUS", &[&["CAMEL_STRING", "SNAKE_STRING", "NUMBER"]]),
+    ("PATH", &[&["WQ", "NQ"], &["ORIG", "PATH", "ORIG_OR_PATH"]]),
+    ("QUERY_PARAMS", &[&["ORIG", "DECODED"]]),
+    ("RESPONSE_CODE_DETAILS", &[&["ALLOW_WHITESPACES"]]),
+    (
+        "REQUESTED_SERVER_NAME",
+        &[&["SNI_ONLY", "SNI_FIRST", "HOST_FIRST"], &["ORIG", "HOST", "ORIG_OR_HOST"]],
+    ),
+];
 
 /// Commands whose optional argument is a time format.
 const TIME_COMMANDS: &[&str] = &[
@@ -175,12 +220,20 @@ const OTHERS: &[&str] = &[
     "FILTER_STATE",
     "UPSTREAM_FILTER_STATE",
     "COMMON_DURATION",
+    "METADATA",
     "CEL",
+    "TYPED_CEL",
+    "COALESCE",
 ];
 
 /// The points in time between which `COMMON_DURATION` measures.
-const TIME_POINTS: &[&str] = &[
+pub const TIME_POINTS: &[&str] = &[
+    "DS_CX_BEG",
+    "DS_CX_END",
+    "DS_HS_BEG",
+    "DS_HS_END",
     "DS_RX_BEG",
+    "DS_RX_HDR_END",
     "DS_RX_END",
     "US_CX_BEG",
     "US_CX_END",
@@ -188,6 +241,7 @@ const TIME_POINTS: &[&str] = &[
     "US_TX_BEG",
     "US_TX_END",
     "US_RX_BEG",
+    "US_RX_BODY_BEG",
     "US_RX_END",
     "DS_TX_BEG",
     "DS_TX_END",
@@ -286,18 +340,27 @@ impl<'a> Command<'a> {
         let header = |s: &str| word(s.strip_prefix(':').unwrap_or(s));
         let length = self
             .length
-            .is_none_or(|digits| (1..=4).contains(&digits.len()) && !digits.starts_with('0'));
+            .is_none_or(|digits| (1..=9).contains(&digits.len()) && !digits.starts_with('0'));
+        // Of the commands that need no argument, only these take a length.
+        let optional_length = length && (self.length.is_none() || matches!(self.name, "PATH" | "QUERY_PARAMS"));
+        let is_path = |names: &str| names.split(':').all(|name| name.split('/').all(word));
         match self.argument {
             None if self.name == "START_TIME" => self.length.is_none(),
-            None => PLAIN.contains(&self.name) && self.length.is_none(),
+            None => PLAIN.contains(&self.name) && optional_length,
             Some(format) if TIME_COMMANDS.contains(&self.name) => self.length.is_none() && is_time_format(format),
             Some(headers) if HEADER_COMMANDS.contains(&self.name) => {
                 let (first, second) = headers.split_once('?').unwrap_or((headers, headers));
                 length && header(first) && header(second)
             }
-            Some(names) if METADATA_COMMANDS.contains(&self.name) => self.length.is_none() && names.split(':').all(word),
+            Some(names) if self.name == "DYNAMIC_METADATA" => length && is_path(names),
+            Some(names) if METADATA_COMMANDS.contains(&self.name) => self.length.is_none() && is_path(names),
+            Some(path) if self.name == "METADATA" => {
+                let (source, names) = path.split_once(':').unwrap_or_default();
+                length && METADATA_SOURCES.contains(&source) && is_path(names)
+            }
+            Some(bits) if MASKED_ADDRESSES.contains(&self.name) => optional_length && bits.parse::<u8>().is_ok_and(|bits| bits <= 128),
+            Some(list) if self.name == "COALESCE" => length && is_list_of_commands(list),
             Some(name) if matches!(self.name, "ENVIRONMENT" | "QUERY_PARAM") => length && word(name),
-            Some(form) if self.name == "GRPC_STATUS" => self.length.is_none() && matches!(form, "CAMEL_STRING" | "SNAKE_STRING" | "NUMBER"),
             Some(object) if matches!(self.name, "FILTER_STATE" | "UPSTREAM_FILTER_STATE") => {
                 let (key, form) = object.split_once(':').unwrap_or((object, "TYPED"));
                 let field = |form: &str| form.strip_prefix("FIELD:").is_some_and(word);
@@ -308,10 +371,29 @@ impl<'a> Command<'a> {
                 let are_points = |points: [&str; 2]| points.iter().all(|point| TIME_POINTS.contains(point));
                 self.length.is_none() && matches!(parts[..], [from, to] | [from, to, "ms" | "us" | "ns"] if are_points([from, to]))
             }
-            Some(expression) if self.name == "CEL" => length && is_attribute(expression),
-            Some(_) => false,
+            Some(expression) if matches!(self.name, "CEL" | "TYPED_CEL") => length && is_attribute(expression),
+            Some(keywords) => KEYWORD_COMMANDS.iter().any(|(name, allowed)| {
+                let is_allowed = |(at, keyword)| allowed.get(at).is_some_and(|list: &&[&str]| list.contains(&keyword));
+                *name == self.name && optional_length && keywords.split(':').enumerate().all(is_allowed)
+            }),
         }
     }
+}
+
+/// Whether the argument of `COALESCE` is valid: `{"operators": ["PROTOCOL", {"command": "REQ", "param": "a", "max_length": 9}]}`.
+fn is_list_of_commands(argument: &str) -> bool {
+    let is_known = |operator: &Value| {
+        let name = operator.get("command").unwrap_or(operator).as_str().unwrap_or_default();
+        let argument = operator.get("param").map(|param| param.as_str().unwrap_or_default());
+        let length = operator.get("max_length").map(Value::to_string);
+        let length = length.as_deref();
+        let is_number = length.is_none_or(|digits| digits.bytes().all(|c| c.is_ascii_digit()));
+        // Only headers may have an argument here, so lists cannot nest.
+        is_number && (argument.is_none() || HEADER_COMMANDS.contains(&name)) && Command { name, argument, length }.is_known()
+    };
+    let parsed: Value = serde_json::from_str(argument).unwrap_or_default();
+    let operators = parsed.get("operators").and_then(Value::as_array);
+    operators.is_some_and(|operators| !operators.is_empty() && operators.iter().all(is_known))
 }
 
 /// Whether a CEL expression only reads an attribute, as `request.method` and `request.headers['x-id']` do. Ursa cannot check other expressions, and Envoy
@@ -385,7 +467,7 @@ pub fn refusal(command: &str) -> String {
             "{command} has a time format that Envoy does not take: it knows the letters of strftime, as in %START_TIME(%d/%b/%Y:%H:%M:%S %z)%"
         );
     }
-    if name == "CEL" {
+    if matches!(name, "CEL" | "TYPED_CEL") {
         return format!("{command} must read one attribute, as %CEL(request.method)% and %CEL(request.headers['x-id'])% do");
     }
     let with_argument = [HEADER_COMMANDS, METADATA_COMMANDS, OTHERS]
@@ -440,6 +522,7 @@ mod tests {
             "%DOWNSTREAM_PEER_CERT_V_START(%Y-%m)%",
             "%ENVIRONMENT(HOME):9%",
             "%FILTER_STATE(a.b:FIELD:c)%",
+            "%ROUNDTRIP_DURATION% %DYNAMIC_METADATA(envoy.lb:canary):12% %PATH(NQ:ORIG):9% %METADATA(ROUTE:a):3%",
         ] {
             assert_eq!(read(value), Reading::Formatted, "{value}");
         }
@@ -456,6 +539,10 @@ mod tests {
             ("%FILTER_STATE(a:b)%", "%FILTER_STATE(a:b)%"),
             ("%UPSTREAM_METADATA(a:b):9%", "%UPSTREAM_METADATA(a:b):9%"),
             ("%REQ(a b)%", "%REQ(a b)%"),
+            ("%PATH(ORIG)%", "%PATH(ORIG)%"),
+            ("%GRPC_STATUS(NUMBER):3%", "%GRPC_STATUS(NUMBER):3%"),
+            ("%METADATA(a:b)%", "%METADATA(a:b)%"),
+            (r#"%COALESCE({"operators":["NO"]})%"#, r#"%COALESCE({"operators":["NO"]})%"#),
             ("%START_TIME(%Q)%", "%START_TIME(%Q)%"),
             ("%START_TIME(%Y%n%m)%", "%START_TIME(%Y%n%m)%"),
             ("%START_TIME(%E)%", "%START_TIME(%E)%"),
