@@ -18,12 +18,23 @@ pub const HTTP_RETRY_ON: [&str; 9] = [
     "HttpMethodDelete",
 ];
 
-/// The name prefix of a mesh's default MeshRetry. The full name is this prefix followed by `-<mesh>`.
-const RETRY_NAME: &str = "mesh-retry-all";
+/// The value of `maxConnections`, `maxPendingRequests` and `maxRequests` in a new mesh, and wherever no policy sets them. A proxy reaches
+/// its limits of memory and open files first. Envoy's own default is 1,024.
+pub const CONNECTION_LIMIT: u32 = 1_000_000;
 
-/// Whether `policy` is the default MeshRetry of a mesh and `retry_on` equals [`HTTP_RETRY_ON`].
-pub(crate) fn is_default_retry_on(policy: &Resource, retry_on: &Value) -> bool {
-    policy.display_name() == format!("{RETRY_NAME}-{}", policy.mesh()) && *retry_on == json!(HTTP_RETRY_ON)
+/// The kind and the name prefix of each initial policy. The full name is the prefix followed by `-<mesh>`.
+const NAMES: [(Kind, &str); 4] = [
+    (Kind::MeshTimeout, "mesh-timeout-all"),
+    (Kind::MeshTimeout, "mesh-timeout-to-all"),
+    (Kind::MeshCircuitBreaker, "mesh-circuit-breaker-all"),
+    (Kind::MeshRetry, "mesh-retry-all"),
+];
+
+/// Whether `policy` has the kind and the name of one of its mesh's initial policies.
+pub(crate) fn is_initial(policy: &Resource) -> bool {
+    let prefix = policy.display_name().strip_suffix(policy.mesh());
+    let prefix = prefix.and_then(|prefix| prefix.strip_suffix('-'));
+    prefix.is_some_and(|prefix| NAMES.contains(&(policy.kind(), prefix)))
 }
 
 /// Kind, name and spec of the policies to create with the mesh, in a fixed order. `skip` is the Mesh's
@@ -33,35 +44,27 @@ pub fn initial_policies(mesh: &str, skip: &[String]) -> Vec<(Kind, String, Value
     // Inbound timeouts are twice the outbound ones, or off, so that the caller's timeout fires first.
     let inbound_timeout = json!({
         "connectionTimeout": "10s",
-        "idleTimeout": "2h0m0s",
         "http": {"requestTimeout": "0s", "streamIdleTimeout": "1h0m0s", "maxStreamDuration": "0s"}
     });
     // The connection timeout and the limit on concurrent retries are omitted, because Kuma's values would override the defaults of multi-zone services.
     //
     // There is no request timeout, because Kuma's 15 s cuts off downloads, server-sent events and gRPC streams. A per-try timeout would do the same, and would
     // also repeat requests that a slow server is still processing.
-    let outbound_timeout = json!({
-        "idleTimeout": "1h0m0s",
-        "http": {"requestTimeout": "0s", "streamIdleTimeout": "30m0s"}
-    });
-    let limits = json!({"connectionLimits": {"maxConnections": 1024, "maxPendingRequests": 1024, "maxRequests": 1024}});
+    //
+    // Neither policy has an `idleTimeout`, because that would also close the TCP connections of idle pools and subscribers.
+    let outbound_timeout = json!({"http": {"requestTimeout": "0s", "streamIdleTimeout": "30m0s"}});
+    // The policy states these limits for zones of earlier versions, which otherwise use Envoy's defaults.
+    let limit = CONNECTION_LIMIT;
+    let limits = json!({"connectionLimits": {"maxConnections": limit, "maxPendingRequests": limit, "maxRequests": limit}});
     // There is no `grpc` section, because every gRPC retry condition, including the default, repeats calls that the application has already received.
     let http = json!({"numRetries": 5, "backOff": {"baseInterval": "25ms", "maxInterval": "250ms"}, "retryOn": HTTP_RETRY_ON});
     let retry = json!({"tcp": {"maxConnectAttempt": 5}, "http": http});
 
     let to_mesh = |conf: Value| json!({"targetRef": target, "to": [{"targetRef": target, "default": conf}]});
-    let all = [
-        (
-            Kind::MeshTimeout,
-            "mesh-timeout-all",
-            json!({"targetRef": target, "rules": [{"default": inbound_timeout}]}),
-        ),
-        (Kind::MeshTimeout, "mesh-timeout-to-all", to_mesh(outbound_timeout)),
-        (Kind::MeshCircuitBreaker, "mesh-circuit-breaker-all", to_mesh(limits)),
-        (Kind::MeshRetry, RETRY_NAME, to_mesh(retry)),
-    ];
-    all.into_iter()
-        .filter(|(kind, ..)| !skip.iter().any(|s| s == "*" || s == kind.name()))
+    let inbound_timeout = json!({"targetRef": target, "rules": [{"default": inbound_timeout}]});
+    let specs = [inbound_timeout, to_mesh(outbound_timeout), to_mesh(limits), to_mesh(retry)];
+    let all = NAMES.into_iter().zip(specs).map(|((kind, prefix), spec)| (kind, prefix, spec));
+    all.filter(|(kind, ..)| !skip.iter().any(|s| s == "*" || s == kind.name()))
         .map(|(kind, prefix, spec)| (kind, format!("{prefix}-{mesh}"), spec))
         .collect()
 }
@@ -102,6 +105,24 @@ mod tests {
         assert_eq!(merged(None), (json!(HTTP_RETRY_ON), json!(5)));
         for name in ["a", "z"] {
             assert_eq!(merged(Some(name)), (json!(["5xx"]), json!(5)), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_users_policy_wins_over_the_initial_ones_whatever_its_name_and_origin() {
+        let conf = json!({"http": {"streamIdleTimeout": "1s"}});
+        let own = json!({"to": [{"targetRef": {"kind": "Mesh"}, "default": conf}]});
+        let own_rules = json!({"rules": [{"default": conf}]});
+        for (origin, own_origin) in [("global", "global"), ("zone", "global")] {
+            let initial = initial_policies(MESH, &[]).into_iter();
+            let initial = initial.map(|(kind, name, spec)| one(kind, &name, &[("kuma.io/origin", origin)], spec));
+            let own = [("timeouts", &own), ("z", &own_rules)]
+                .map(|(name, spec)| one(Kind::MeshTimeout, name, &[("kuma.io/origin", own_origin)], spec.clone()));
+            let got = matched(&initial.chain(own).collect());
+            let wanted = |http: &Value| http["streamIdleTimeout"] == "1s" && http["requestTimeout"] == "0s";
+            assert!(wanted(&got.outbound[&Kind::MeshTimeout].get(&west()).unwrap().conf["http"]));
+            let inbound: ursa_model::kind::mesh_timeout::Conf = got.inbound["http"][&Kind::MeshTimeout].for_all().unwrap();
+            assert!(wanted(&json!(inbound)["http"]));
         }
     }
 

@@ -8,13 +8,15 @@ use ursa_model::{
     kind::common::{TargetKind, TargetRef},
 };
 
-use crate::{policy::Policy, select::Role};
+use crate::{defaults::is_initial, policy::Policy, select::Role};
 
 /// Precedence of a policy or of one of its items: a greater rank wins. Fields are compared in order.
 ///
 /// Kuma leaves ties in input order. Ursa breaks them by the stored name, and then by the item's index in the policy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rank<'a> {
+    /// False for what a mesh's initial policy says of the whole mesh. Everything that a user wrote wins over that.
+    is_users: bool,
     /// The top-level target, in rising precedence: Mesh, Dataplane, Dataplane with a section. The number of labels has no effect.
     top: (TargetKind, bool),
     /// The policy's origin, in rising precedence: the global, unknown, a zone.
@@ -37,6 +39,7 @@ impl<'a> Rank<'a> {
     /// Rank of a whole policy, or of its `rules` item number `index`.
     pub fn of_rule(policy: &'a Resource, top: Option<&TargetRef>, index: usize) -> Self {
         Self {
+            is_users: top.is_some_and(|top| top.kind != TargetKind::Mesh) || !is_initial(policy),
             top: top.map_or((TargetKind::Mesh, false), |t| {
                 (t.kind, t.kind == TargetKind::Dataplane && has_section(t))
             }),
@@ -55,9 +58,11 @@ impl<'a> Rank<'a> {
 
     /// Rank of a policy's `to` item number `index`.
     pub fn of_to(policy: &'a Resource, top: Option<&TargetRef>, to: &TargetRef, index: usize) -> Self {
+        let rank = Self::of_rule(policy, top, index);
         Self {
+            is_users: rank.is_users || to.kind != TargetKind::Mesh,
             to: (to.kind, to.kind == TargetKind::MeshService && has_section(to)),
-            ..Self::of_rule(policy, top, index)
+            ..rank
         }
     }
 }

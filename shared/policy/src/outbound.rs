@@ -21,9 +21,8 @@ use ursa_model::{
 };
 
 use crate::{
-    defaults::is_default_retry_on,
     destinations::Destinations,
-    merge::{merge_confs, merge_patch, merge_rules},
+    merge::{merge_confs, merge_rules},
     order::Rank,
     policy::{Policies, Policy, ToItem},
     select::Role,
@@ -195,7 +194,6 @@ pub(crate) fn build<'a>(kind: Kind, policies: impl IntoIterator<Item = &'a Polic
         let merged = match is_routes {
             true if kri.short == Kind::MeshGateway.descriptor().short => Some(gateway_routes(relevant)),
             true => routes(&relevant),
-            false if kind == Kind::MeshRetry => retries(&relevant),
             false => fields(&relevant),
         };
         rules.extend(merged.map(|rule| ((*kri).clone(), rule)));
@@ -211,20 +209,6 @@ fn fields(items: &[&Item<'_>]) -> Option<ResourceRule> {
         of_rules: Vec::new(),
         typed: ParsedConfCache::default(),
     })
-}
-
-/// Merges MeshRetry items like [`fields`], except that the default policy's `http.retryOn` never overrides a user's value. Without this
-/// exception, a user's mesh-wide policy would lose its retry conditions whenever the default policy wins the tie-break by name.
-fn retries(items: &[&Item<'_>]) -> Option<ResourceRule> {
-    let mut rule = fields(items)?;
-    let of_user = items.iter().rev().find_map(|i| {
-        let retry_on = i.item.conf.pointer("/http/retryOn")?;
-        (!is_default_retry_on(&i.policy.resource, retry_on)).then_some(retry_on)
-    });
-    if let Some(of_user) = of_user.filter(|own| rule.conf.pointer("/http/retryOn") != Some(*own)) {
-        merge_patch(Arc::make_mut(&mut rule.conf), &json!({"http": {"retryOn": of_user}}));
-    }
-    Some(rule)
 }
 
 /// Merges the route rules of items, combining rules with equal matches. The items must be in rising precedence.

@@ -1,6 +1,8 @@
 //! The paths that a route's match covers, and how a rewrite replaces them. Source: Gateway API, `HTTPPathMatch` and `HTTPPathModifier`.
 
-use ursa_model::kind::mesh_http_route::{Match, PathMatchType, PathRewrite};
+use ursa_model::kind::mesh_http_route::{Filter, Match, PathMatchType, PathRewrite};
+
+use crate::http_route::Route;
 
 /// A test of a request's path, without its query.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +46,21 @@ pub fn patterns(matching: &Match) -> Vec<Pattern> {
             trimmed => vec![Pattern::Exact(trimmed.into()), Pattern::Prefix(format!("{trimmed}/"))],
         },
     }
+}
+
+/// Whether one of an outbound's routes matches on the path, or builds a new path from it. The caller's proxy must then normalize paths, or
+/// `/public/../admin` would take the route of `/public`.
+pub fn are_read_by(routes: &[Route]) -> bool {
+    let changes_path = |filter: &Filter| {
+        filter.url_rewrite.as_ref().is_some_and(|rewrite| rewrite.path.is_some())
+            || filter.request_redirect.as_ref().is_some_and(|redirect| redirect.path.is_some())
+    };
+    routes.iter().any(|route| {
+        let mut headers = route.matching.headers.iter().flatten();
+        patterns(&route.matching) != [Pattern::Prefix("/".into())]
+            || headers.any(|header| header.name.eq_ignore_ascii_case(":path"))
+            || route.filters.iter().any(changes_path)
+    })
 }
 
 /// Returns the replacement for the matched part of the path. It ends in a slash if the matched part does.

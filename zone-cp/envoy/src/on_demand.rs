@@ -13,8 +13,8 @@
 
 use std::{net::Ipv4Addr, time::Duration};
 
+use ursa_model::Kind;
 use ursa_model::on_demand::{FIRST_CALL, ZONE_UNREACHABLE};
-use ursa_model::{Kind, kind::mesh_circuit_breaker::ConnectionLimits};
 use ursa_zone_world::{
     changes::Topic,
     demand::{Chosen, Demand},
@@ -162,19 +162,11 @@ fn waiting_chain(takes: Traffic) -> FilterChain {
 }
 
 fn to_second_pass(path: &str) -> Cluster {
-    let mut cluster = Cluster {
+    Cluster {
         stat_name: Some(names::ON_DEMAND.into()),
         sends_addresses: true,
         ..Cluster::new(Members::Pipe(path.to_owned()), CONNECT_TIMEOUT)
-    };
-    // Lift Envoy's default limits of 1,024 connections and pending requests. The cluster of the called service applies its own limits
-    // later.
-    cluster.breaker.limits = ConnectionLimits {
-        max_connections: Some(u32::MAX),
-        max_pending_requests: Some(u32::MAX),
-        ..ConnectionLimits::default()
-    };
-    cluster
+    }
 }
 
 fn prefix((address, bits): Range) -> Prefix {

@@ -168,13 +168,20 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
                 may_hold |= scales_from_zero(backend.destination);
             }
         }
+        // A MeshProxyPatch may add routes or filters that look at paths, and finds routes by their index.
+        let is_patched = matched.proxy.contains_key(&Kind::MeshProxyPatch);
+        let reads_paths = ursa_policy::paths::are_read_by(&http);
         let manager = HttpManager {
-            normalize_path: true,
+            normalize_path: reads_paths || is_patched,
             filters: may_hold.then(holds::of_listener).into_iter().collect(),
             grpc_stats: backend.port.app_protocol == "grpc",
             ..HttpManager::new(name)
         };
-        (Handler::Http(manager), Some(routes::build(builder, backend, &http)))
+        let routes = RouteConfig {
+            needs_normalized_paths: reads_paths && !is_patched,
+            ..routes::build(builder, backend, &http)
+        };
+        (Handler::Http(manager), Some(routes))
     };
     policy::outbound(matched, kri, &mut handler);
     if let (Handler::Tcp(tcp), true) = (&mut handler, backend.destination.is_joined()) {

@@ -45,9 +45,6 @@ const LANE: &str = "ursa.lane";
 /// Minimum size of the hash ring that maps SNIs to instances. Each instance needs at least one entry. Because of Envoy's rounding, this
 /// size is enough for 250 instances.
 const RING_SIZE: u32 = 512;
-/// Default connection limit of the cluster that serves connections whose SNI selects one specific service instance. Envoy's default of
-/// 1,024 is too low, because each worker thread of each calling proxy connects to every instance.
-const LANE_CONNECTIONS: u32 = 100_000;
 
 pub(super) fn build(builder: &mut Builder<'_>) {
     let listeners = builder
@@ -198,8 +195,6 @@ fn build_lanes(builder: &mut Builder<'_>, to: &Backend<'_>, mut chain: FilterCha
         smallest: Some(RING_SIZE),
         largest: None,
     });
-    cluster.breaker.limits.max_connections.get_or_insert(LANE_CONNECTIONS);
-    cluster.breaker.limits.max_pending_requests.get_or_insert(LANE_CONNECTIONS);
     let shared = &builder.for_all.endpoints;
     let endpoints = shared.of_port(builder.mesh, to, Reach::Lanes, &mut builder.plan, &mut builder.reads);
     builder.plan.endpoints.insert(name.clone(), endpoints);

@@ -289,6 +289,8 @@ async fn an_undelivered_request_goes_to_another_instance() {
                 assert_eq!(it.call(to, method, response).await, (status, 1), "{name}: {method}");
             }
         }
+        let at_once = futures::future::join_all((0..90).map(|_| it.call(to, "GET", "200"))).await;
+        assert_eq!(at_once, [(200, 1); 90], "{name}: many requests need a retry at once");
     }
 
     // The backend application in west is not running, so the backend's sidecar returns the error. Before the second call that sidecar is
@@ -339,4 +341,9 @@ async fn a_users_policy_keeps_its_meaning() {
     wait::until("the header decides", async || it.call(&it.local, "GET", "504").await == (504, 1)).await;
     let key = HeaderMap::from_iter([("idempotency-key".parse().unwrap(), "1".parse().unwrap())]);
     assert_eq!(it.call_with(&it.local, "POST", "504", key).await, (504, 6));
+
+    let by_response = json!({"http": {"retriableResponseHeaders": [{"type": "Present", "name": "grpc-status"}]}});
+    it.zones[EAST].0.put_policy(Kind::MeshRetry, "own", policy(by_response));
+    it.push().await;
+    wait::until("the response decides", async || it.call(&it.local, "GET", "ok").await == (200, 6)).await;
 }

@@ -35,7 +35,7 @@ impl Request {
     }
 }
 
-/// Normalizes a path as every HTTP outbound does: decodes unreserved characters, turns backslashes into slashes, and resolves dot segments.
+/// Normalizes a path as an outbound does whose routes look at paths: decodes unreserved characters, turns backslashes into slashes, and resolves dot segments.
 pub(super) fn normalize(path: &str) -> String {
     let path = path.replace('\\', "/");
     let mut parts = path.split('%');

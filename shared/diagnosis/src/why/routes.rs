@@ -41,11 +41,12 @@ pub(super) fn follow(call: &Call<'_>, to: &Backend<'_>, request: &Request) -> Tr
     if routes.is_empty() {
         return call.reach(to, request);
     }
-    let normal = request.path.as_deref().map(request::normalize);
+    let normalizes = paths::are_read_by(&routes) || matched.proxy.contains_key(&Kind::MeshProxyPatch);
+    let normal = request.path.as_deref().filter(|_| normalizes).map(request::normalize);
     let changed = request.path.as_ref().zip(normal.as_ref()).filter(|(given, normal)| given != normal);
     let changed = changed.map(|(given, normal)| Finding::ok(Step::Route, format!("The caller's proxy normalizes {given} to {normal}")));
     let request = Request {
-        path: normal,
+        path: normal.or_else(|| request.path.clone()),
         ..request.clone()
     };
     let mut possible = Vec::new();

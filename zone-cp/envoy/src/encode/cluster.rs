@@ -6,8 +6,7 @@ use envoy_types::{
     pb::envoy::{
         config::{
             cluster::v3::{
-                CircuitBreakers, Cluster as Message, OutlierDetection as OutlierMessage,
-                circuit_breakers::Thresholds,
+                Cluster as Message, OutlierDetection as OutlierMessage,
                 cluster::{
                     ClusterDiscoveryType, CommonLbConfig, DiscoveryType, DnsLookupFamily, EdsClusterConfig, LbPolicy,
                     common_lb_config::{LocalityConfigSpecifier, LocalityWeightedLbConfig, ZoneAwareLbConfig},
@@ -32,13 +31,12 @@ use envoy_types::{
     },
     util::pack_any,
 };
-use ursa_model::kind::mesh_circuit_breaker::ConnectionLimits;
 use ursa_zone_world::addresses::Socket;
 
 use super::{
     balancer,
     common::{address, ads, duration, ip_and_port, mesh_tls, pipe, uint},
-    crossing, health_check, on_demand, outside,
+    crossing, health_check, limits, on_demand, outside,
 };
 use crate::plan::{
     Cluster, TextMatch,
@@ -123,7 +121,7 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             ..BindConfig::default()
         }),
         connect_timeout: Some(duration(cluster.connect_timeout)),
-        circuit_breakers: Some(limits(&cluster.breaker.limits)),
+        circuit_breakers: Some(limits::circuit_breakers(&cluster.breaker.limits)),
         outlier_detection: cluster.breaker.outliers.as_ref().map(outliers),
         common_lb_config: load_balancing(cluster),
         health_checks: cluster
@@ -152,21 +150,6 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
         crossing::cluster(&mut message, leg);
     }
     message
-}
-
-fn limits(limits: &ConnectionLimits) -> CircuitBreakers {
-    CircuitBreakers {
-        thresholds: vec![Thresholds {
-            max_connections: limits.max_connections.map(uint),
-            max_connection_pools: limits.max_connection_pools.map(uint),
-            max_pending_requests: limits.max_pending_requests.map(uint),
-            max_requests: limits.max_requests.map(uint),
-            max_retries: limits.max_retries.map(uint),
-            track_remaining: true,
-            ..Thresholds::default()
-        }],
-        ..CircuitBreakers::default()
-    }
 }
 
 /// Builds the settings for unhealthy hosts that differ from Envoy's defaults.
@@ -230,7 +213,10 @@ fn outliers(plan: &Outliers) -> OutlierMessage {
 
 fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobuf::Any> {
     let protocol = match plan.version {
-        HttpVersion::Http1 => ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions::default()),
+        HttpVersion::Http1 => ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions {
+            enable_trailers: true,
+            ..Http1ProtocolOptions::default()
+        }),
         HttpVersion::Http2 => ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions {
             connection_keepalive: plan.pings.map(|pings| KeepaliveSettings {
                 interval: Some(duration(pings.interval)),
@@ -238,7 +224,7 @@ fn http(plan: &UpstreamHttp) -> HashMap<String, envoy_types::pb::google::protobu
                 connection_idle_interval: pings.after_idle.map(duration),
                 ..KeepaliveSettings::default()
             }),
-            ..Http2ProtocolOptions::default()
+            ..limits::http2_client()
         }),
     };
     let options = HttpProtocolOptions {

@@ -16,6 +16,9 @@ pub(super) const ASCII_PATH: &str = r"[\x00-\x3e\x40-\x7f]*(?:\?\C*)?";
 /// escapes a slash, a backslash or an unreserved character. Source: RFC 3986, 6.2.2, and Envoy, `normalize_path`.
 pub(super) const UNNORMALIZED_PATH: &str =
     r"(?i)[^?]*(?:/\.\.?(?:[/?]\C*)?|(?://|\\|%(?:2[d-f]|3[0-9]|[46][1-9a-f]|[57][0-9a]|5[cf]|7e))\C*)";
+/// Matches an ASCII path that Envoy's `normalize_path` alone would change. Unlike [`UNNORMALIZED_PATH`], it allows `//` and escaped slashes.
+pub(super) const UNRESOLVED_PATH: &str =
+    r"(?i)[^?]*(?:/\.\.?(?:[/?]\C*)?|(?:/\.\.;|\\|%(?:2[de]|3[0-9]|[46][1-9a-f]|[57][0-9a]|5f|7e))\C*)";
 
 /// How strictly an allow or deny entry of a permission matches the method and path of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -45,6 +45,7 @@ use super::{
     balancer, caller,
     common::{boolean, duration, fraction, inline_text, metadata, regex, text, uint},
     guard_slot, rbac,
+    request_patterns::{ASCII_PATH, UNRESOLVED_PATH},
 };
 use crate::names;
 use crate::plan::{
@@ -66,7 +67,7 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
                 name: names::without_variant(name).into(),
                 domains: vec!["*".into()],
                 typed_per_filter_config: guards(&config.guards).collect(),
-                routes: config.routes.iter().flat_map(routes).collect(),
+                routes: path_refusals(config).chain(config.routes.iter().flat_map(routes)).collect(),
                 ..VirtualHost::default()
             }],
             hosts => hosts.iter().map(host).collect(),
@@ -74,6 +75,30 @@ pub(super) fn encode(name: &str, config: &RouteConfig) -> RouteConfiguration {
         ignore_port_in_host_matching: !config.hosts.is_empty(),
         ..RouteConfiguration::default()
     }
+}
+
+/// Encodes the routes that refuse paths which are not normalized, if the other routes need that.
+fn path_refusals(config: &RouteConfig) -> impl Iterator<Item = RouteMessage> {
+    let refusal = |(pattern, invert_match): (&str, bool)| RouteMessage {
+        name: "unnormalized_path".into(),
+        r#match: Some(MatchMessage {
+            headers: vec![HeaderMatcher {
+                name: ":path".into(),
+                header_match_specifier: Some(HeaderMatchSpecifier::StringMatch(text(&TextMatch::Regex(pattern.into())))),
+                invert_match,
+                ..HeaderMatcher::default()
+            }],
+            ..matcher(&RouteMatch::all(PathMatch::Prefix("/".into())))
+        }),
+        action: Some(route::Action::DirectResponse(DirectResponseAction {
+            status: 400,
+            body: Some(inline_text("a route now needs normalized paths: open a new connection")),
+            ..DirectResponseAction::default()
+        })),
+        ..RouteMessage::default()
+    };
+    let tests = [(ASCII_PATH, true), (UNRESOLVED_PATH, false)].into_iter();
+    tests.filter(|_| config.needs_normalized_paths).map(refusal)
 }
 
 /// Encodes the setting by which a virtual host runs its guards.

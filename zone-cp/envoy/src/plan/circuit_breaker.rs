@@ -9,7 +9,7 @@ use ursa_model::kind::mesh_circuit_breaker::{ConnectionLimits, FailurePercentage
 /// `track_remaining`, even without a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct CircuitBreakerConf {
-    /// The limits of Envoy's `DEFAULT` threshold. An unset limit keeps Envoy's default.
+    /// The limits of Envoy's `DEFAULT` threshold. An unset limit is lifted, and an unset `max_retries` gives a retry budget.
     pub limits: ConnectionLimits,
     /// The outlier detection settings. If absent, outlier detection is off.
     pub outliers: Option<Outliers>,

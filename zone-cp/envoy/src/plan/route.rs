@@ -16,6 +16,9 @@ use super::{
 pub struct RouteConfig {
     /// The routes in order. The first match wins, and without a match Envoy answers 404.
     pub routes: Vec<Route>,
+    /// Whether a request whose path is not normalized gets 400. Only a connection that is older than these routes can have such a request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_normalized_paths: bool,
     /// Request headers that are removed before a request is forwarded.
     pub strip_request_headers: Vec<String>,
     /// The HTTP filters that check every request before it takes one of `routes`. They run in the listener's slot for guards.

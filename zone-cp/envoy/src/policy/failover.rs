@@ -6,7 +6,7 @@
 //! - A request is retried on another host, and every second attempt avoids the zones that failed. `retry/safe.rs` decides which requests may be
 //!   retried.
 //! - Failing endpoints are ejected at once, a whole zone if necessary. Envoy's default ejects one endpoint in ten.
-//! - Many retries may run at once. Envoy's default is three, too few when all requests need one.
+//! - Many retries may run at once, because all requests need one. The retry budget of every cluster allows that (`encode/limits.rs`).
 //! - Pings detect a machine that stops responding without closing its connections.
 //!
 //! Ejected endpoints are tried only when no other is left, so a single endpoint is used again as soon as it works.
@@ -24,7 +24,6 @@ use crate::plan::{
 };
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
-const MAX_RETRIES: u32 = 1000;
 /// Panic threshold: 1 %. With Envoy's 50 %, a dead zone that has most of the instances would still get its share of the calls.
 pub(crate) const PANIC_MILLIONTHS: i64 = 1_000_000;
 
@@ -55,7 +54,6 @@ pub(crate) fn pings(distance: Distance) -> Pings {
 
 /// Sets failover defaults in the fields that policies left unset. Set `is_off` if a policy disables outlier detection.
 pub(crate) fn limit(breaker: &mut CircuitBreakerConf, is_off: bool) {
-    breaker.limits.max_retries.get_or_insert(MAX_RETRIES);
     if breaker.outliers.is_none() && !is_off {
         breaker.outliers = Some(Outliers {
             interval: Some(Duration::from_secs(1)),
@@ -77,11 +75,11 @@ pub(crate) fn connect(tcp: &mut TcpProxy) {
     tcp.back_off = Some(CONNECT_BACK_OFF);
 }
 
-/// Sends retries to other hosts and zones, unless a policy selects the hosts.
-pub(super) fn retry(mut retry: RetryPolicy) -> RetryPolicy {
+/// Sends retries to other hosts, and to other zones if the service has several, unless a policy selects the hosts.
+pub(super) fn retry(mut retry: RetryPolicy, spans_zones: bool) -> RetryPolicy {
     if retry.host_predicates.is_empty() && retry.previous_priorities.is_none() {
         retry.host_predicates = vec![HostPredicate::PreviousHosts];
-        retry.previous_priorities = Some(2);
+        retry.previous_priorities = spans_zones.then_some(2);
         retry.host_selection_max_attempts.get_or_insert(5);
     }
     retry
@@ -104,8 +102,8 @@ mod tests {
             previous_priorities: Some(1),
             ..RetryPolicy::default()
         };
-        assert_eq!(retry(own.clone()), own);
-        assert_eq!(retry(RetryPolicy::default()).previous_priorities, Some(2));
+        assert_eq!(retry(own.clone(), true), own);
+        assert_eq!(retry(RetryPolicy::default(), true).previous_priorities, Some(2));
         let mut tcp = TcpProxy::to("a");
         tcp.max_connect_attempts = Some(1);
         connect(&mut tcp);

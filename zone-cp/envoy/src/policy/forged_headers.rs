@@ -43,6 +43,8 @@ fn without(headers: &BTreeSet<String>) -> Any {
     pack_any(HeaderFilter {
         mutations: Some(Mutations {
             request_mutations: headers.iter().map(remove).collect(),
+            // Some servers merge a request's trailers into its headers.
+            request_trailers_mutations: headers.iter().map(remove).collect(),
             ..Mutations::default()
         }),
         ..HeaderFilter::default()

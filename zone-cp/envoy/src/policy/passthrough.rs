@@ -133,8 +133,9 @@ impl<'a> ParsedMatch<'a> {
                 cluster: self.name.clone(),
                 weight: 1,
             }],
-            // The response times of external servers are unknown, so disable the request timeout.
+            // The response times of external servers are unknown, so disable the request timeout, and Envoy's idle timeout of 5 minutes.
             timeout: Some(Duration::ZERO),
+            idle_timeout: Some(Duration::ZERO),
             ..Forward::default()
         };
         route(&self.name, host.into_iter().collect(), Action::Forward(Box::new(forward)))

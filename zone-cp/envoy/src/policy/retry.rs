@@ -54,13 +54,14 @@ impl Effect for Retries {
             "grpc" if spans_zones || rules.get(&destination).is_some() => Some(safe::default_policy().undelivered_only()),
             _ => spans_zones.then(safe::default_policy),
         });
-        forward.retry = if spans_zones { retry.map(failover::retry) } else { retry };
+        forward.retry = retry.map(|retry| failover::retry(retry, spans_zones));
     }
 }
 
 const HTTP_RETRY_ON: &str = "gateway-error,connect-failure,refused-stream";
 const GRPC_RETRY_ON: &str = "cancelled,connect-failure,gateway-error,refused-stream,reset,resource-exhausted,unavailable";
 const RETRIABLE_STATUS_CODES: &str = "retriable-status-codes";
+const RETRIABLE_HEADERS: &str = "retriable-headers";
 const BASE_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Returns the retries for a protocol. Returns `None` if the policy has no section for it, and
@@ -144,6 +145,9 @@ fn http_policy(conf: &mesh_retry::Http) -> Option<RetryPolicy> {
     }
     if !out.retriable_status_codes.is_empty() {
         conditions.push(RETRIABLE_STATUS_CODES);
+    }
+    if !out.retriable_response_headers.is_empty() {
+        conditions.push(RETRIABLE_HEADERS);
     }
     out.retry_on = conditions.join(",");
     for predicate in conf.host_selection.iter().flatten() {

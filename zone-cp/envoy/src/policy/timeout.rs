@@ -15,15 +15,18 @@ use crate::plan::{
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
+/// Default idle timeout of a gateway's TCP connections. Anybody can open one, and their number is limited.
+const GATEWAY_IDLE: Duration = Duration::from_secs(2 * 3600);
 
 /// Timeouts of a destination, a route or an inbound. Zero switches one off (`connect` is never zero).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct TimeoutConf {
     /// The cluster's `connect_timeout`. The default is 5 s.
     connect: Duration,
-    /// The `idle_timeout` of a TCP proxy, or of an HTTP or HTTP/2 cluster (not gRPC). The default
-    /// is 1 h. The connection manager's own idle timeout is disabled.
+    /// The `idle_timeout` of an HTTP or HTTP/2 cluster (not gRPC). The default is 1 h. The connection manager's own idle timeout is disabled.
     idle: Duration,
+    /// The `idle_timeout` of a TCP proxy, if a policy sets one. Otherwise idle connections stay, and TCP keep-alive finds the dead ones.
+    tcp_idle: Option<Duration>,
     /// The route's `timeout`. The default is 15 s.
     request: Duration,
     /// The route's `idle_timeout`. The default is 30 min.
@@ -42,6 +45,7 @@ impl Default for TimeoutConf {
         Self {
             connect: Duration::from_secs(5),
             idle: HOUR,
+            tcp_idle: None,
             request: Duration::from_secs(15),
             stream_idle: 30 * MINUTE,
             max_stream: Duration::ZERO,
@@ -57,6 +61,7 @@ impl TimeoutConf {
     const UNTOUCHED_INBOUND: Self = Self {
         connect: Duration::from_secs(10),
         idle: Duration::from_secs(2 * 3600),
+        tcp_idle: None,
         request: Duration::ZERO,
         stream_idle: HOUR,
         max_stream: Duration::ZERO,
@@ -83,6 +88,7 @@ impl From<&Conf> for TimeoutConf {
         Self {
             connect: or(conf.connection_timeout, default.connect),
             idle: or(conf.idle_timeout, default.idle),
+            tcp_idle: conf.idle_timeout.map(|d| d.0),
             request: or(http.request_timeout, default.request),
             stream_idle: or(http.stream_idle_timeout, default.stream_idle),
             max_stream: or(http.max_stream_duration, default.max_stream),
@@ -100,11 +106,12 @@ impl Effect for Timeouts {
     }
 
     fn inbound(&self, rules: &InboundRules, inbound: &mut Inbound) {
-        let common = match rules.for_all::<Conf>() {
+        let mut common = match rules.for_all::<Conf>() {
             Some(conf) => TimeoutConf::from(&conf),
             None if rules.is_empty() && inbound.sni.is_none() => TimeoutConf::default(),
             None => TimeoutConf::UNTOUCHED_INBOUND,
         };
+        common.tcp_idle = common.tcp_idle.or(inbound.at_gateway.then_some(GATEWAY_IDLE));
         common.set_cluster(inbound.protocol, &mut inbound.cluster);
         common.set_handler(&mut inbound.chain.handler);
         let callers = rules.of_callers();
@@ -201,7 +208,7 @@ impl TimeoutConf {
     fn set_handler(&self, handler: &mut Handler) {
         match handler {
             Handler::Http(http) => http.request_headers_timeout = self.request_headers,
-            Handler::Tcp(tcp) => tcp.idle_timeout = Some(self.idle),
+            Handler::Tcp(tcp) => tcp.idle_timeout = self.tcp_idle,
         }
     }
 }

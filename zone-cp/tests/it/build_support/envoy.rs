@@ -28,8 +28,9 @@ pub fn binary() -> Option<PathBuf> {
     ursa_test_kit::envoy::find()
 }
 
-/// Log lines that Envoy writes at every start with such a small bootstrap, and at every exit.
-const EXPECTED: [&str; 2] = [
+/// Log lines that Envoy writes for each HTTP listener, at every start with such a small bootstrap, and at every exit.
+const EXPECTED: [&str; 3] = [
+    "allow_custom_methods' is marked as work-in-progress",
     "envoy.resource_monitors.global_downstream_max_connections",
     "gRPC config stream to system_ads closed",
 ];

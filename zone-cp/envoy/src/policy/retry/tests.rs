@@ -123,6 +123,7 @@ fn the_rest_is_taken_over() {
     }));
     assert_eq!((got.num_retries, got.per_try_timeout), (Some(3), Some(Duration::ZERO)));
     assert_eq!((got.retriable_request_headers.len(), got.retriable_response_headers.len()), (1, 1));
+    assert!(got.retry_on.ends_with(",retriable-headers"), "{}", got.retry_on);
     let tags = Labels::from([("x".into(), "y".into())]);
     assert_eq!(
         got.host_predicates,

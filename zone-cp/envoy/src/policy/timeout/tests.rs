@@ -49,7 +49,11 @@ fn defaults_hold_without_policies_and_a_new_mesh_is_patient_where_it_takes_in() 
     assert_eq!(outbound(&Policies::default(), None), defaults);
     let made = ursa_policy::defaults::initial_policies("default", &[]).into_iter();
     let made = made.map(|(kind, name, spec)| policy(kind, &name, &[], spec)).collect();
-    assert_eq!(inbound(&made), [10, 7200, 0, 3600]);
+    assert_eq!(inbound(&made), [10, 3600, 0, 3600]);
+    let Handler::Tcp(tcp) = made::inbound(&made, None).chain.handler else {
+        panic!("it speaks TCP")
+    };
+    assert_eq!(tcp.idle_timeout, None, "idle pools and subscribers stay");
     assert_eq!(outbound(&made, None), [5, 3600, 0, 1800], "what moves is not cut off");
 }
 
@@ -145,10 +149,10 @@ fn chains_of_zone_proxies_are_chosen_by_sni() {
         let Handler::Tcp(tcp) = chain.handler else {
             panic!("an ingress passes TLS through")
         };
-        (cluster.connect_timeout.as_secs(), tcp.idle_timeout.unwrap().as_secs())
+        (cluster.connect_timeout.as_secs(), tcp.idle_timeout.map(|idle| idle.as_secs()))
     };
-    assert_eq!(of(json!([named]), "b"), (10, 7200));
-    assert_eq!(of(json!([named]), "a"), (1, 3600));
-    assert_eq!(of(json!([common, named]), "b"), (9, 8));
-    assert_eq!(of(json!([common, named]), "a"), (1, 3600));
+    assert_eq!(of(json!([named]), "b"), (10, None));
+    assert_eq!(of(json!([named]), "a"), (1, None));
+    assert_eq!(of(json!([common, named]), "b"), (9, Some(8)));
+    assert_eq!(of(json!([common, named]), "a"), (1, None));
 }
