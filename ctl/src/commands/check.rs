@@ -28,6 +28,7 @@ use crate::terminal::{Colour, Paint, print, print_data, warn, width};
 
 mod clocks;
 mod credentials;
+mod limits;
 mod mesh;
 mod planes;
 mod retries;
@@ -45,7 +46,7 @@ pub struct Check {
 /// One check: its name and its function. The function returns no findings if the check does not apply.
 type Row = (&'static str, fn(&Facts) -> Vec<Finding>);
 
-const CHECKS: [Row; 22] = [
+const CHECKS: [Row; 23] = [
     ("nodes", planes::nodes),
     ("leader", |facts| facts.of_nodes("leader", plane::leader)),
     ("members", |facts| facts.of_nodes("members", plane::members)),
@@ -66,13 +67,14 @@ const CHECKS: [Row; 22] = [
     ("versions", mesh::versions),
     ("webhooks", webhooks::problems),
     (retries::NAME, retries::old_defaults),
+    (limits::NAME, limits::old_defaults),
     ("rollouts", |facts| facts.of_control_plane("rollouts", |_| Vec::new())),
     ("calls", |facts| facts.of_control_plane("calls", mesh::unchecked_calls)),
 ];
 
 const HEALTH: &str = "/_health";
 /// The API paths to fetch, once each. Lists are read completely.
-const PATHS: [&str; 16] = [
+const PATHS: [&str; 18] = [
     "/",
     HEALTH,
     "/cluster",
@@ -83,6 +85,8 @@ const PATHS: [&str; 16] = [
     "/meshidentities",
     "/meshtrusts",
     "/meshretries",
+    limits::BREAKERS,
+    limits::TIMEOUTS,
     "/dataplanes/_overview",
     "/events?type=Warning&reason=ProxyRefused&since=1h",
     "/events?type=Warning&reason=CertificateNotIssued&since=1h",
@@ -268,8 +272,14 @@ impl Check {
 
 fn text(found: &[check::Check]) -> String {
     let (width, paint) = (width(), Paint::stdout());
-    // Do not wrap the findings of the retries check: they contain a shell command, which a line break would split.
-    let line = |check: &check::Check| render(&check.finding, width.filter(|_| check.check != retries::NAME), paint);
+    // Do not wrap the findings about initial policies: they contain a shell command, which a line break would split.
+    let line = |check: &check::Check| {
+        render(
+            &check.finding,
+            width.filter(|_| ![retries::NAME, limits::NAME].contains(&check.check.as_str())),
+            paint,
+        )
+    };
     let lines: String = found.iter().map(line).collect();
     let count = |verdict: Verdict| found.iter().filter(|check| check.finding.verdict == verdict).count();
     let (failed, warnings) = (count(Verdict::Failed), count(Verdict::Warning));

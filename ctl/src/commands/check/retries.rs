@@ -25,24 +25,27 @@ const RETRY_ON: [&str; 9] = [
 
 /// Returns a warning for each mesh that has the old default policy, with the command that updates the policy.
 pub(super) fn old_defaults(facts: &Facts) -> Vec<Finding> {
-    let finding = |policy: &Value| {
-        let mesh = text(policy, "/mesh");
-        let (name, stored_name) = (format!("mesh-retry-all-{mesh}"), text(policy, "/name"));
-        if stored_name != name && label(policy, "kuma.io/display-name") != name {
-            return None;
-        }
-        let updated = updated(policy)?;
-        let message = format!("MeshRetry {name} of mesh {mesh} can deliver one POST, PATCH or gRPC call to an application several times");
-        // The stored name differs from the display name if the policy was synced from another control plane. Only the control plane that
-        // created a policy can change it.
-        let advice = match (stored_name == name, label(policy, "kuma.io/zone")) {
-            (true, _) => command(&updated, &facts.access),
-            (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
-            (false, zone) => format!("Run `ursactl check` at zone {zone}: it prints the command that updates the policy"),
-        };
-        Some(Finding::new(Verdict::Warning, message, advice))
-    };
+    let problem = "can deliver one POST, PATCH or gRPC call to an application several times";
+    let finding = |policy: &Value| offer_update(facts, policy, "mesh-retry-all", problem, &updated(policy)?);
     facts.items("/meshretries").iter().filter_map(finding).collect()
+}
+
+/// Returns a warning with the command that replaces `policy` by `updated`, if it is the initial policy whose name begins with `prefix`.
+pub(super) fn offer_update(facts: &Facts, policy: &Value, prefix: &str, problem: &str, updated: &Value) -> Option<Finding> {
+    let mesh = text(policy, "/mesh");
+    let (name, stored_name) = (format!("{prefix}-{mesh}"), text(policy, "/name"));
+    if stored_name != name && label(policy, "kuma.io/display-name") != name {
+        return None;
+    }
+    let message = format!("{} {name} of mesh {mesh} {problem}", text(policy, "/type"));
+    // The stored name differs from the display name if the policy was synced from another control plane. Only the control plane that
+    // created a policy can change it.
+    let advice = match (stored_name == name, label(policy, "kuma.io/zone")) {
+        (true, _) => command(updated, &facts.access),
+        (false, "") => "Run `ursactl check` at the global control plane: it prints the command that updates the policy".to_owned(),
+        (false, zone) => format!("Run `ursactl check` at zone {zone}: it prints the command that updates the policy"),
+    };
+    Some(Finding::new(Verdict::Warning, message, advice))
 }
 
 /// Returns a copy of the MeshRetry policy with the retry conditions that a new mesh gets by default, or `None` if the policy needs no

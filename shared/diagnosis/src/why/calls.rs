@@ -1,7 +1,7 @@
 //! Describes what a call meets on its way: the rollouts that affect it, and its caller's timeouts and connection limits.
 
 use ursa_model::{Kind, Kri};
-use ursa_policy::Matched;
+use ursa_policy::{Matched, defaults::CONNECTION_LIMIT};
 use ursa_rollout::{Active, Scope};
 use ursa_state::Catalog;
 use ursa_traffic::Edge;
@@ -43,6 +43,7 @@ pub(super) fn rollouts(catalog: &Catalog, ends: &CallEndpoints) -> Vec<Finding> 
 }
 
 /// Names a caller's MeshCircuitBreakers for a port and their limits, as in `MeshCircuitBreaker tight sets maxRequests 2`.
+/// It omits the lifted limits of a new mesh.
 pub(crate) fn limits(matched: &Matched, port: &Kri) -> String {
     let rule = matched.outbound.get(&Kind::MeshCircuitBreaker).and_then(|rules| rules.get(port));
     let Some((rule, limits)) = rule.and_then(|rule| Some((rule, rule.conf.get("connectionLimits")?.as_object()?))) else {
@@ -50,6 +51,10 @@ pub(crate) fn limits(matched: &Matched, port: &Kri) -> String {
     };
     let names = listed(rule.origins.iter().map(|origin| &origin.policy.name));
     let mut limits = Vec::from_iter(limits.iter().filter_map(|(field, value)| Some((value.as_u64()?, field))));
+    limits.retain(|(value, _)| *value != u64::from(CONNECTION_LIMIT));
+    if limits.is_empty() {
+        return String::new();
+    }
     limits.sort_unstable();
     let values = listed(limits.iter().map(|(value, field)| format!("{field} {value}")));
     format!("MeshCircuitBreaker {names} sets {values}")

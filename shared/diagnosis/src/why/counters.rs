@@ -13,11 +13,13 @@ use ursa_traffic::{Counts, Reason};
 use super::{CallEndpoints, CalledEnd, Finding, Step};
 use crate::{evidence, listed};
 
+mod limits;
+
 /// A counter's name, its description, and the advice for it.
 type Counter = (&'static str, &'static str, &'static str);
 
 /// Counters of the service's cluster in the caller's Envoy.
-const AT_CALLER: [Counter; 9] = [
+const AT_CALLER: [Counter; 7] = [
     (
         "upstream_cx_none_healthy",
         "calls that found no healthy endpoint",
@@ -49,16 +51,6 @@ const AT_CALLER: [Counter; 9] = [
         "The other side refuses the caller's certificate, or speaks no TLS",
     ),
     (
-        "upstream_cx_overflow",
-        "connections above the limit of a MeshCircuitBreaker",
-        "Raise `connectionLimits`",
-    ),
-    (
-        "upstream_rq_pending_overflow",
-        "requests above the limit of a MeshCircuitBreaker",
-        "Raise `connectionLimits`",
-    ),
-    (
         "upstream_rq_timeout",
         "requests that took longer than a MeshTimeout allows",
         "Raise `requestTimeout`, or make the service faster",
@@ -74,7 +66,7 @@ const AT_CALLED: [Counter; 3] = [
     (
         "upstream_cx_connect_fail",
         "connections that the application did not take",
-        "See whether the application listens at this port",
+        "See whether the application listens at this port. If it listens only on a loopback address, set `serviceAddress` in the inbound",
     ),
     (
         "upstream_cx_connect_timeout",
@@ -119,16 +111,19 @@ impl Reading {
         Ok(Self(counted.filter(|(_, value)| *value > 0).collect()))
     }
 
-    /// Returns by how much each counter has grown since an earlier reading.
+    /// Returns by how much each counter has grown since an earlier reading. The gauges of limits keep their values.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
-        let growth = |(name, value): (&String, &u64)| (name.clone(), value.saturating_sub(earlier.0.get(name).copied().unwrap_or(0)));
+        let before = |name: &str| if limits::is_gauge(name) { 0 } else { earlier.get(name) };
+        let growth = |(name, value): (&String, &u64)| (name.clone(), value.saturating_sub(before(name)));
         Self(self.0.iter().map(growth).filter(|(_, growth)| *growth > 0).collect())
     }
 
     /// Whether an inbound has counted anything that [`refusals`] would report.
     pub fn has_refusals(&self, inbound: &str) -> bool {
-        self.authorization_errors(inbound) > 0 || AT_CALLED.iter().any(|(counter, ..)| self.at_inbound(inbound, counter) > 0)
+        self.authorization_errors(inbound) > 0
+            || limits::any_is_hit(self, inbound)
+            || AT_CALLED.iter().any(|(counter, ..)| self.at_inbound(inbound, counter) > 0)
     }
 
     /// Returns the number of requests to an inbound for which the authorization service gave no decision.
@@ -171,6 +166,7 @@ pub fn refusals(ends: &CallEndpoints, minute: &Counts, caller: &Answered, called
             Some(Finding::warning(Step::Refusals, message, *advice))
         })),
     }
+    found.extend(caller.iter().flat_map(|totals| limits::of_caller(ends, minute, totals)));
     found
 }
 
@@ -180,7 +176,6 @@ fn growth_limit(counter: &str, minute: &Counts) -> u64 {
         "upstream_cx_none_healthy" => minute.no_endpoint,
         "upstream_rq_timeout" => minute.timeouts,
         _ if counter.starts_with("ssl.") => minute.tls_failures,
-        _ if counter.ends_with("overflow") => minute.overflows,
         _ => minute.calls_with(|reason| reason == Reason::Unreachable),
     }
 }
@@ -210,5 +205,9 @@ fn of_called(end: &CalledEnd, growth: &Reading) -> Vec<Finding> {
             advice.replace("NAME", name),
         )
     };
-    unanswered.into_iter().chain(grown.map(finding)).collect()
+    unanswered
+        .into_iter()
+        .chain(grown.map(finding))
+        .chain(limits::of_called(end, growth))
+        .collect()
 }

@@ -89,6 +89,27 @@ fn only_counters_that_have_grown_lately_are_reported() {
 }
 
 #[test]
+fn the_limit_that_was_hit_is_named() {
+    let ends = Mesh::new().why("frontend", "backend").ends.unwrap();
+    let (overflows, errors) = (counts(9, 3, Reason::Overflow), counts(9, 3, Reason::Status(500)));
+    for (counter, name) in [("active", "`maxRequests`"), ("retry", "the retry budget or `maxRetries`")] {
+        let caller = Ok(reading(&format!("cluster.{}.upstream_rq_{counter}_overflow", ends.cluster), 30));
+        let wanted = format!("In the last minute, frontend-1 has hit {name}: up to 3 times");
+        assert_eq!(
+            messages(&ends, &overflows, &caller, Reading::default()),
+            [(Verdict::Warning, wanted)]
+        );
+        assert_eq!(messages(&ends, &errors, &caller, Reading::default()), [], "the counter is old");
+    }
+    // The connections that fill the limit stay open, so no counter grows.
+    let full = reading("cluster.self_inbound_dp_http.circuit_breakers.default.cx_open", 1);
+    assert!(full.has_refusals("self_inbound_dp_http"));
+    let wanted = "Right now, backend-east is hitting `maxConnections`, for all callers together";
+    let found = messages(&ends, &errors, &Ok(Reading::default()), full.since(&full));
+    assert_eq!(found, [(Verdict::Warning, wanted.to_owned())]);
+}
+
+#[test]
 fn an_authorization_service_whose_application_is_dead_is_the_cause() {
     let mut mesh = Mesh::new();
     mesh.add_authorizer(false);
