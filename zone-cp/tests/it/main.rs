@@ -31,6 +31,7 @@ mod encryption;
 #[path = "build_support/envoy.rs"]
 mod envoy;
 mod envoy_authorization;
+mod envoy_balancing;
 mod envoy_calls;
 mod envoy_clients;
 mod envoy_config;
@@ -44,6 +45,7 @@ mod envoy_life;
 mod envoy_login;
 mod envoy_metrics;
 mod envoy_names;
+mod envoy_no_mesh;
 mod envoy_open_connections;
 mod envoy_permissions;
 mod envoy_policies;
@@ -65,6 +67,8 @@ mod https;
 mod leases;
 mod life_support;
 mod monitoring;
+#[path = "build_support/new_mesh.rs"]
+mod new_mesh;
 mod scale_from_zero;
 #[path = "../../../shared/store/src/testing/scanner.rs"]
 mod scanner;
