@@ -182,6 +182,20 @@ async fn pooled_connections_get_and_lose_a_log(bed: &mut Bed) {
         connections().iter().zip(&first).all(|(now, first)| *now == first + 2)
     })
     .await;
+
+    let [_, unwritable] = policies::logs(&bed.clouds.paths.data.join("no/such/folder"));
+    bed.post("", &put(&unwritable)).await;
+    let global = bed.clouds.node(1).unwrap();
+    let in_effect = async || global.get("/_in-effect").await.unwrap().to_string();
+    wait::for_state("the sidecar refuses the log", in_effect, |answer| answer.contains("refused")).await;
+    wait::until("the clients keep their connections without the log", async || {
+        let before = connections();
+        call("/one").await;
+        call("/two").await;
+        connections() == before
+    })
+    .await;
+    bed.change(&delete(&unwritable), &[]).await;
 }
 
 async fn callers_come_and_go(bed: &mut Bed) {

@@ -5,15 +5,40 @@ use std::{
     sync::Arc,
 };
 
-use crate::snapshot::{ProxySnapshot, Resources, XdsResource, XdsType};
+use crate::{
+    response::Sent,
+    snapshot::{Name, ProxySnapshot, Resources, XdsResource, XdsType},
+};
 
-/// The type, name and version of each resource that the client rejected while it was the only resource in a response.
+/// The type, name and version of each resource that the client has rejected, and that has a fallback.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(BTreeSet<(XdsType, String, Arc<str>)>);
 
 impl Refusals {
+    /// Records the resources of a rejected response that are known to be the cause. Returns whether there is a fallback to send.
+    ///
+    /// The cause of other types is found by sending them again. That does not work for filters: Envoy 1.40 remembers a filter that it has
+    /// rejected, and accepts the same content next time without running it. So the filters that contain the file that Envoy's `message`
+    /// quotes get their fallbacks, or else all filters do. Source: Envoy, `onConfigUpdate` in `source/common/filter/config_discovery_impl.cc`.
+    pub(super) fn note_response(&mut self, newest: &ProxySnapshot, kind: XdsType, sent: &Sent, message: &str) -> bool {
+        if kind != XdsType::Filter && sent.iter().nth(1).is_some() {
+            return false;
+        }
+        let quoted = message.split('\'').nth(1).filter(|quoted| !quoted.is_empty());
+        let is_named = |(name, _): &(&Name, &Arc<str>)| {
+            let both = newest.of(kind).get(name).zip(quoted);
+            both.is_some_and(|(resource, quoted)| resource.bytes.windows(quoted.len()).any(|part| part == quoted.as_bytes()))
+        };
+        let (named, others): (Vec<_>, Vec<_>) = sent.iter().filter_map(|(name, version)| Some((name, version?))).partition(is_named);
+        let suspects = if named.is_empty() { others } else { named };
+        let noted = suspects
+            .into_iter()
+            .filter(|(name, version)| self.note(newest, kind, name, version));
+        noted.count() > 0
+    }
+
     /// Records a rejection. Returns whether there is a fallback to send.
-    pub(super) fn note(&mut self, newest: &ProxySnapshot, kind: XdsType, name: &str, version: &Arc<str>) -> bool {
+    fn note(&mut self, newest: &ProxySnapshot, kind: XdsType, name: &str, version: &Arc<str>) -> bool {
         let others = newest.fallbacks.get(&(kind, name.to_owned()));
         others.is_some() && self.0.insert((kind, name.to_owned(), version.clone()))
     }
@@ -60,6 +85,30 @@ mod tests {
 
     fn resource(version: &str) -> XdsResource {
         XdsResource::new(XdsType::Listener, "a", version.into(), Vec::new())
+    }
+
+    #[test]
+    fn a_rejected_filter_gets_its_fallback_without_being_sent_again() {
+        let kind = XdsType::Filter;
+        let filter = |name: &str, version: &str| XdsResource::new(kind, name, version.into(), format!("/logs/{name}").into_bytes());
+        let snapshot = Arc::new(ProxySnapshot {
+            resources: [(kind, ["a", "b"].into_iter().map(|name| (name, filter(name, "1"))).collect())].into(),
+            fallbacks: ["a", "b"].map(|name| ((kind, name.to_owned()), vec![filter(name, "2")])).into(),
+            ..ProxySnapshot::default()
+        });
+        let sent = Sent {
+            others: ["a", "b"].map(|name| (name.into(), Some("1".into()))).into(),
+            ..Sent::default()
+        };
+        for (message, versions) in [("unable to open file '/logs/b': no such file", "12"), ("invalid", "22")] {
+            let mut refusals = Refusals::default();
+            assert!(refusals.note_response(&snapshot, kind, &sent, message));
+            let served = refusals.served(&snapshot);
+            assert_eq!(
+                served.of(kind).values().map(|filter| &*filter.version).collect::<String>(),
+                versions
+            );
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //!   whose socket is in use. Such a listener is sent again on [`Event::Retry`]. It is also sent again when the proxy's other listeners
 //!   change, because one of them may have held the socket;
 //! - if a resource is NACKed as the only resource in a response, its fallback versions are sent instead, one at a time until the client
-//!   accepts one ([`ProxySnapshot::fallbacks`]);
+//!   accepts one ([`ProxySnapshot::fallbacks`]). Filters get their fallbacks without that search;
 //! - a resource version that the client already has is not sent again. The exception is the endpoints of a changed cluster, because Envoy
 //!   does not use the changed cluster until it receives the endpoints again.
 //!
@@ -297,9 +297,8 @@ impl Machine {
             Some(error) => {
                 let names = answered.sent.iter().map(|(name, _)| name.to_string()).collect();
                 let message: String = error.message.chars().take(MAX_MESSAGE).collect();
-                let mut sent = answered.sent.iter();
-                if let (Some((name, Some(version))), None, Some(newest)) = (sent.next(), sent.next(), &self.newest)
-                    && self.refusals.note(newest, kind, name, version)
+                if let Some(newest) = &self.newest
+                    && self.refusals.note_response(newest, kind, &answered.sent, &message)
                 {
                     self.snapshot = Some(self.closing.served(self.refusals.served(newest)));
                 }
@@ -333,8 +332,13 @@ impl Machine {
         }
         self.send_removals(&snapshot, actions);
         let done = XdsType::ALL.into_iter().all(|kind| self.is_settled(kind, &snapshot)) && self.types[&XdsType::Cluster].subscribed;
-        if done && self.closing.is_under_way() {
-            self.closing.finish();
+        let (listeners, refused) = (snapshot.of(XdsType::Listener), &self.types[&XdsType::Listener].refused);
+        let is_refused = |name: &str| {
+            listeners
+                .get(name)
+                .is_some_and(|listener| refused.get(name) == Some(&listener.version))
+        };
+        if done && self.closing.finish(is_refused) {
             self.serve();
             return self.respond(actions);
         }

@@ -84,15 +84,21 @@ impl Part {
         }
     }
 
-    /// Returns the filter without its access logs, or `None` if it has none.
-    pub(super) fn without_logs(&self) -> Option<Self> {
-        let mut plain = self.clone();
+    /// Returns what Envoy gets if it rejects this filter: the filter without its access logs, and then without its traces too.
+    pub(super) fn fallbacks(&self) -> Vec<Self> {
+        let (mut plain, mut all) = (self.clone(), Vec::new());
         let logs = match &mut plain {
             Self::Tcp(tcp) => mem::take(&mut tcp.logs),
             Self::Http { manager, .. } => mem::take(&mut manager.logs),
-            Self::Limit(_) | Self::Gate(_) | Self::Permissions { .. } | Self::Identity(_) => return None,
+            Self::Limit(_) | Self::Gate(_) | Self::Permissions { .. } | Self::Identity(_) => Vec::new(),
         };
-        (!logs.is_empty()).then_some(plain)
+        all.extend((!logs.is_empty()).then(|| plain.clone()));
+        if let Self::Http { manager, .. } = &mut plain
+            && manager.tracing.take().is_some()
+        {
+            all.push(plain);
+        }
+        all
     }
 
     fn suffix(&self) -> &'static str {

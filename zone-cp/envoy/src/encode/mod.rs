@@ -99,16 +99,20 @@ impl EncodingCache {
     /// the control plane cannot know which log files an Envoy can open.
     pub(super) fn without_logs(&self, plan: &Plan) -> Fallbacks {
         let mut fallbacks = Fallbacks::new();
-        for (name, listener) in plan.listeners.iter().filter(|(_, listener)| listener.has_logs()) {
+        for (name, listener) in plan
+            .listeners
+            .iter()
+            .filter(|(_, listener)| listener.has_logs() || listener.has_traces())
+        {
             let apart = apart(name, listener, plan);
             if let Some(plain) = apart.as_ref().map_or(listener, |apart| &apart.fixed).without_logs() {
                 let resource = self.listener(None, name, &plain, apart.as_ref());
                 fallbacks.insert((XdsType::Listener, name.clone()), vec![resource]);
             }
             for (name, part) in apart.iter().flat_map(Apart::parts) {
-                if let Some(plain) = part.without_logs() {
+                for plain in part.fallbacks() {
                     let resource = self.shared(None, XdsType::Filter, name, &plain, || plain.encode(name));
-                    fallbacks.insert((XdsType::Filter, name.clone()), vec![resource]);
+                    fallbacks.entry((XdsType::Filter, name.clone())).or_default().push(resource);
                 }
             }
         }

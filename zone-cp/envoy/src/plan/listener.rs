@@ -236,6 +236,11 @@ impl Listener {
         self.chains.iter().any(|chain| !chain.handler.logs().is_empty())
     }
 
+    pub fn has_traces(&self) -> bool {
+        let is_traced = |chain: &FilterChain| matches!(&chain.handler, Handler::Http(http) if http.tracing.is_some());
+        self.chains.iter().any(is_traced)
+    }
+
     /// Returns a copy of the listener without access logs, or `None` if it has none.
     pub fn without_logs(&self) -> Option<Self> {
         self.has_logs().then(|| {

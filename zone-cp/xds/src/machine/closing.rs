@@ -61,9 +61,12 @@ impl Closing {
         !self.marked.is_empty()
     }
 
-    /// Removes the marks. Call it when the client runs the marked listeners and the new guards.
-    pub(super) fn finish(&mut self) {
-        self.marked.clear();
+    /// Removes the marks, and returns whether there were any. Call it when the client has answered the marked listeners and the new guards.
+    /// A listener that `is_refused` keeps its mark, so that the client does not count as up to date while its connections are still open.
+    pub(super) fn finish(&mut self, is_refused: impl Fn(&str) -> bool) -> bool {
+        let before = self.marked.len();
+        self.marked.retain(|guard| is_refused(names::listener_of(guard)));
+        self.marked.len() < before
     }
 
     /// Returns the snapshot with the marks in its listeners.

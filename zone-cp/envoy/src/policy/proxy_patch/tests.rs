@@ -41,13 +41,15 @@ fn plan(modifications: Value) -> Plan {
         Kind::MeshProxyPatch,
         [("p", json!({"default": {"appendModifications": modifications}}))],
     );
-    Plan {
+    let mut plan = Plan {
         listeners: BTreeMap::from([(NAME.into(), listener)]),
         clusters: BTreeMap::from([(NAME.into(), inbound.cluster)]),
         routes: inbound.routes.map(|routes| (NAME.into(), routes)).into_iter().collect(),
         patches: of(&matched(&said)),
         ..Plan::default()
-    }
+    };
+    plan.whole_listeners = listeners(&plan).into_iter().collect();
+    plan
 }
 
 fn apply_to(plan: &Plan) -> (ByType, Fallbacks, Vec<String>) {

@@ -3,12 +3,12 @@
 use std::collections::VecDeque;
 
 use envoy_types::pb::envoy::config::listener::v3::{Filter, FilterChain};
-use ursa_proto::discovery::DeltaDiscoveryRequest;
+use ursa_proto::discovery::{DeltaDiscoveryRequest, ErrorDetail};
 
 use super::*;
 use crate::{
     admission::{Admission, Caller},
-    machine::{Action, Event, Machine},
+    machine::{Action, Event, Machine, Pending},
     response::Response,
 };
 
@@ -57,6 +57,7 @@ struct Envoy {
     open: [BTreeSet<u8>; 2],
     /// How often each chain was replaced.
     replaced: [usize; 2],
+    refuses_listeners: bool,
 }
 
 impl Envoy {
@@ -75,7 +76,8 @@ impl Envoy {
     }
 
     fn apply(&mut self, response: &Response) -> Event {
-        for (name, _) in response.sent.iter() {
+        let refuses = self.refuses_listeners && response.kind == XdsType::Listener;
+        for (name, _) in response.sent.iter().filter(|_| !refuses) {
             let resource = response.snapshot.of(response.kind)[name].clone();
             if response.kind == XdsType::Listener {
                 for (index, chain) in Listener::decode(resource.bytes.clone())
@@ -103,6 +105,7 @@ impl Envoy {
         Event::Request(DeltaDiscoveryRequest {
             type_url: response.kind.type_url().into(),
             response_nonce: response.head.nonce.clone(),
+            error_detail: refuses.then(ErrorDetail::default),
             ..DeltaDiscoveryRequest::default()
         })
     }
@@ -172,4 +175,13 @@ fn a_caller_that_is_removed_during_an_earlier_removal_is_cut_off_too() {
         usize::MAX,
     );
     assert_eq!((envoy.callers().as_str(), machine.pending()), ("a", None));
+}
+
+#[test]
+fn a_removal_is_not_in_effect_while_its_connections_stay() {
+    let mut envoy = Envoy::default();
+    let mut machine = envoy.connect("ab", 0);
+    envoy.refuses_listeners = true;
+    envoy.run(&mut machine, vec![Event::Snapshot(snapshot("a"))], usize::MAX);
+    assert_eq!((envoy.callers().as_str(), machine.pending()), ("ab", Some(Pending::Refusal)));
 }
