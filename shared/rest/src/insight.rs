@@ -117,7 +117,9 @@ pub(crate) fn of_mesh(catalog: &Catalog, mesh: &str) -> MeshInsight {
         }
     }
     for resource in catalog.list_in(Kind::Dataplane, mesh) {
-        let Ok(mut dataplane) = resource.spec::<Dataplane>() else { continue };
+        let Ok(mut dataplane) = resource.spec::<Dataplane>() else {
+            continue;
+        };
         ursa_diagnosis::proxy_faults::apply(&resource, &mut dataplane);
         let insight = insight_of(catalog, &resource);
         let status = health::of_connection(&dataplane, insight.as_ref(), Timestamp::now()).state;
