@@ -25,7 +25,15 @@ async fn opens(name: &str, config: &str) {
         .arg(dir.path())
         .status();
     assert!(unpacked.unwrap().success(), "tar and xz are needed");
-    let expected: Value = serde_json::from_str(&std::fs::read_to_string(data.join(format!("{name}.json"))).unwrap()).unwrap();
+    let mut expected: Value = serde_json::from_str(&std::fs::read_to_string(data.join(format!("{name}.json"))).unwrap()).unwrap();
+    // That release left a user's MeshService `Unavailable` although it had a ready instance. A zone corrects the state when it starts.
+    if let Some(service) = expected["resources"]
+        .get_mut("MeshService/default/by-hand")
+        .filter(|_| name == "zone")
+    {
+        service.as_object_mut().unwrap().remove("modificationTime");
+        service["spec"].as_object_mut().unwrap().remove("state");
+    }
     let config_file = dir.path().join(format!("{config}.yaml"));
     let settings: Value = serde_json::from_str(&std::fs::read_to_string(&config_file).unwrap()).unwrap();
     let address = |of: &str| settings[of]["address"].as_str().unwrap().parse().unwrap();
