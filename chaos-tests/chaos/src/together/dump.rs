@@ -10,12 +10,14 @@ use super::model::{list, text};
 
 /// The type under which a dump has the endpoints of a cluster.
 pub const ENDPOINTS: &str = "Endpoints";
+/// The type of the network filters that travel apart from their listener.
+const FILTER: &str = "TypedExtensionConfig";
 /// The fields that follow measured round trips or health, and not policies.
 const MEASURED: [&str; 3] = ["connect_timeout", "connection_keepalive", "health_status"];
 /// For each type of resource: its list in Envoy's config dump, and the JSON pointer to the resource in an item of that list.
 const PARTS: [(&str, &str, &str); 5] = [
     ("Listener", "dynamic_listeners", "/active_state/listener"),
-    ("TypedExtensionConfig", "ecds_filters", "/ecds_filter"),
+    (FILTER, "ecds_filters", "/ecds_filter"),
     ("Cluster", "dynamic_active_clusters", "/cluster"),
     ("RouteConfiguration", "dynamic_route_configs", "/route_config"),
     (ENDPOINTS, "dynamic_endpoint_configs", "/endpoint_config"),
@@ -46,6 +48,10 @@ impl Dump {
                 }
             }
         }
+        // Envoy also lists the filters of replaced chains, until their drain time ends.
+        let listeners = resources.iter().filter(|((kind, _), _)| kind == "Listener");
+        let active: String = listeners.map(|(_, listener)| listener.to_string()).collect();
+        resources.retain(|(kind, name), _| kind != FILTER || active.contains(&format!("\"{name}\"")));
         Ok(Self(resources))
     }
 
