@@ -216,6 +216,19 @@ fn a_service_that_a_user_wrote_gets_what_a_generated_one_has() {
 }
 
 #[test]
+fn a_service_that_a_user_wrote_keeps_its_service_tags() {
+    let mut z = Zone::new();
+    let tag = json!({"type": "ServiceTag", "value": "backend"});
+    let spec = json!({"selector": {"dataplaneRef": {"name": "backend-1"}}, "ports": [{"port": 8080}], "identities": [tag]});
+    let own = put(Kind::MeshService, "shop", spec, &[("kuma.io/origin", "zone")]);
+    z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({})), own]);
+    z.settle(Timestamp(5));
+    let [own, generated] = ["shop", "backend"].map(|name| z.get(Kind::MeshService, name).unwrap());
+    assert_eq!(own["spec"]["identities"], json!([generated["spec"]["identities"][0], tag]));
+    assert_eq!(z.settle(Timestamp(6)), 0, "settled twice");
+}
+
+#[test]
 fn an_identity_gives_ca_trust_ids_and_tls() {
     let mut z = Zone::new();
     z.apply(vec![backend("backend-1", "127.0.2.10"), identity(json!({}))]);

@@ -335,7 +335,9 @@ fn completed(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, inst
         (next.dataplane_proxies.healthy, next.dataplane_proxies.total) = (Some(0), Some(0));
     } else {
         let (identities, all_have_identity) = identities(world, mesh, &dataplanes);
-        spec.identities = identities;
+        // The zone derives only SPIFFE IDs, so identities of other types are the user's.
+        let written = stored.spec.identities.iter().filter(|id| id.kind != IdentityType::SpiffeId);
+        spec.identities = identities.into_iter().chain(written.cloned()).collect();
         next = status(mesh, &old, &dataplanes, all_have_identity);
     }
     let mut labels = stored.resource.labels.clone();
