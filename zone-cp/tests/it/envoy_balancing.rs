@@ -31,6 +31,7 @@ async fn application(address: &str, name: &'static str) -> Behaviour {
     let own = behaviour.clone();
     let router = Router::new().fallback(async move || {
         let (millis, status) = *own.lock();
+        // This delay is the application's response time.
         tokio::time::sleep(Duration::from_millis(millis)).await;
         (status, name)
     });

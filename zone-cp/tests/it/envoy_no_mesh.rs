@@ -21,7 +21,7 @@ mod exchanges;
 mod messages;
 mod streams;
 
-/// What the client and the application observed. A key says what was observed, such as one header. Its value says that in the page's words.
+/// The observations of one exchange by subject, such as one header. Each is worded as in `what-the-mesh-changes.md`.
 type Observations = BTreeMap<String, String>;
 
 /// The page's rows: the second cell by the first.

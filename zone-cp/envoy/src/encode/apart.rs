@@ -142,7 +142,7 @@ impl Part {
 
 /// A listener whose filters have been taken out.
 pub(super) struct Apart {
-    /// What stays in the listener. It decides the names and types of the filters.
+    /// The listener without its discovered filters. It decides their names and types.
     pub(super) fixed: Listener,
     /// The named filters of each chain, in order.
     chains: Vec<Vec<(String, Part)>>,

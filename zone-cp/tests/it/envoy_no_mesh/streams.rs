@@ -45,7 +45,7 @@ fn status(text: String) -> Observations {
 /// A TCP server that speaks first, and then follows one of the commands in [`ENDINGS`].
 #[derive(Clone, Default)]
 pub struct TcpApplication {
-    /// What the server read after it had closed its own side.
+    /// The text that the server read after it had closed its own side of the connection.
     last_words: Arc<Mutex<Option<String>>>,
 }
 

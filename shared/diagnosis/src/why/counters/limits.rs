@@ -16,7 +16,7 @@ struct Limit {
     /// The reason with which a caller reports such calls. `None` if it can be any.
     reason: Option<Reason>,
     name: &'static str,
-    /// What to do. `SECTION` stands for `to` or `rules`.
+    /// Advice for a user whose calls hit this limit. `SECTION` in it stands for a policy's `to` or `rules`.
     advice: &'static str,
 }
 

@@ -20,7 +20,7 @@ pub(super) enum Fault {
     NotAccepting,
 }
 
-/// What is known of the application behind one inbound.
+/// The health of the application behind one inbound, and the readings of the last check.
 #[derive(Debug)]
 pub(super) struct Application {
     pub(super) address: SocketAddr,
