@@ -21,7 +21,7 @@ mod exchanges;
 mod messages;
 mod streams;
 
-/// The observations of one exchange by subject, such as one header. Each is worded as in `what-the-mesh-changes.md`.
+/// The observations of one exchange by subject, such as one header, in the words of `docs/reference/what-the-mesh-changes.md`.
 type Observations = BTreeMap<String, String>;
 
 /// The page's rows: the second cell by the first.
