@@ -16,7 +16,6 @@ use crate::patience;
 
 /// The revisions must stand still for this long. A loop in which each write causes the next one takes milliseconds for a round.
 const QUIET: Duration = Duration::from_millis(300);
-const PAUSE: Duration = Duration::from_millis(50);
 /// Envoy's gauges of the listeners and clusters that it has accepted, but cannot use yet. Source: Envoy's documentation, "Listener
 /// manager" and "Cluster manager" in "Statistics".
 const WARMING: [&str; 2] = ["listener_manager.total_listeners_warming", "cluster_manager.warming_clusters"];
@@ -39,17 +38,25 @@ pub fn admin_socket(work_dir: &Path) -> PathBuf {
 /// # Errors
 /// If the mesh has not come to rest by [`patience::deadline`]. The error describes the last state.
 pub async fn check(planes: &[&dyn ControlPlane], admin_sockets: &[PathBuf]) -> Result<(), String> {
+    check_for(QUIET, planes, admin_sockets).await
+}
+
+/// Waits as [`check`] does, until no revision has changed for `quiet`.
+///
+/// # Errors
+/// If the mesh has not come to rest by [`patience::deadline`].
+pub async fn check_for(quiet: Duration, planes: &[&dyn ControlPlane], admin_sockets: &[PathBuf]) -> Result<(), String> {
     let revisions = async || try_join_all(planes.iter().map(|plane| plane.revision_in_effect())).await;
     let is_at_rest = async || {
         let before = revisions().await?;
         try_join_all(admin_sockets.iter().map(|socket| is_warm(socket))).await?;
         if !planes.is_empty() {
-            sleep(QUIET).await;
+            sleep(quiet).await;
         }
         match revisions().await? {
             after if after == before => Ok(()),
             after => Err(format!(
-                "the revisions do not stand still: they went from {before:?} to {after:?} in {QUIET:?}"
+                "the revisions do not stand still: they went from {before:?} to {after:?} in {quiet:?}"
             )),
         }
     };
@@ -63,7 +70,7 @@ pub async fn check(planes: &[&dyn ControlPlane], admin_sockets: &[PathBuf]) -> R
             Ok(Err(state)) => last = state,
             Err(_) => break,
         }
-        sleep(PAUSE).await;
+        sleep(quiet / 6).await;
     }
     Err(format!("the mesh does not come to rest: {last}"))
 }

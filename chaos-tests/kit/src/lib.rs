@@ -5,6 +5,7 @@
 //! - [`patience`]: the deadlines, which the environment variable `SLACK` scales.
 //! - [`envoy`] and [`programs`]: find Envoy and Ursa's own programs, or [`skip`] the test.
 //! - [`at_rest`]: the two assertions with which every test with real Envoys ends.
+//! - [`cluster`]: meshes, namespaces and waits for tests in a Kubernetes cluster.
 //! - [`links`]: network links with delay, loss and NAT.
 //! - [`redirected`]: redirects a workload's outgoing connections to its sidecar, so that it can call services by DNS name. The sidecar
 //!   needs no separate user ID for this.
@@ -19,6 +20,7 @@
 use std::io::Write;
 
 pub mod at_rest;
+pub mod cluster;
 pub mod envoy;
 pub mod links;
 pub mod network;

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use crate::patience;
 
-/// The pause between two checks starts at this value, and doubles up to a maximum. So short waits end soon, and long waits use little CPU.
-const FIRST_PAUSE: Duration = Duration::from_millis(1);
+/// The pause between two checks starts at a tenth of this value, and doubles up to it. So short waits end soon, and long waits use little
+/// CPU.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of checking an awaited condition once. `true`, `Some` and `Ok` end the wait. Prefer `Result`, because the timeout message
@@ -86,6 +86,7 @@ pub fn within<F: Future>(what: &str, future: F) -> impl Future<Output = F::Outpu
 pub struct Wait<'a, C = fn() -> String> {
     what: &'a str,
     deadline: Duration,
+    max_pause: Duration,
     caller: &'static Location<'static>,
     context: C,
 }
@@ -97,6 +98,7 @@ impl<'a> Wait<'a> {
         Self {
             what,
             deadline: patience::deadline(),
+            max_pause: MAX_PAUSE,
             caller: Location::caller(),
             context: String::new,
         }
@@ -110,11 +112,18 @@ impl<'a, C: Fn() -> String> Wait<'a, C> {
         self
     }
 
+    /// Sets the longest pause between two checks, for a check that is expensive. The first pause is a tenth of it.
+    pub fn max_pause(mut self, duration: Duration) -> Self {
+        self.max_pause = duration;
+        self
+    }
+
     /// Adds text to the failure message, such as a program's log. `context` runs only when the wait gives up.
     pub fn context<D: Fn() -> String>(self, context: D) -> Wait<'a, D> {
         Wait {
             what: self.what,
             deadline: self.deadline,
+            max_pause: self.max_pause,
             caller: self.caller,
             context,
         }
@@ -124,7 +133,7 @@ impl<'a, C: Fn() -> String> Wait<'a, C> {
     pub async fn until<O: Outcome>(self, mut check: impl AsyncFnMut() -> O) -> O::Value {
         let end = tokio::time::Instant::now() + self.deadline;
         let mut last = "none, the first check did not return".to_owned();
-        let mut pause = FIRST_PAUSE;
+        let mut pause = self.max_pause / 10;
         loop {
             match tokio::time::timeout_at(end, Box::pin(check())).await.map(O::into_result) {
                 Ok(Ok(value)) => return value,
@@ -135,21 +144,21 @@ impl<'a, C: Fn() -> String> Wait<'a, C> {
                 self.give_up(&last);
             }
             tokio::time::sleep(pause).await;
-            pause = MAX_PAUSE.min(pause * 2);
+            pause = self.max_pause.min(pause * 2);
         }
     }
 
     /// Blocks the thread and repeats `check` until it returns `true`, `Some` or `Ok`. The deadline cannot end a check that hangs.
     pub fn until_blocking<O: Outcome>(self, mut check: impl FnMut() -> O) -> O::Value {
         let end = std::time::Instant::now() + self.deadline;
-        let mut pause = FIRST_PAUSE;
+        let mut pause = self.max_pause / 10;
         loop {
             match check().into_result() {
                 Ok(value) => return value,
                 Err(state) if std::time::Instant::now() >= end => self.give_up(&state),
                 Err(_) => std::thread::sleep(pause),
             }
-            pause = MAX_PAUSE.min(pause * 2);
+            pause = self.max_pause.min(pause * 2);
         }
     }
 

@@ -191,10 +191,10 @@ fn no_library_or_program_includes_a_page_of_the_manual() {
 }
 
 #[test]
-fn only_control_planes_know_kubernetes() {
-    let graph = Graph::read();
-    assert_eq!(graph.dependents_of("kube"), ["ursa-global-cp", "ursa-zone-kubernetes"]);
-    assert_eq!(graph.dependents_of("k8s-openapi"), ["ursa-global-cp", "ursa-zone-kubernetes"]);
+fn only_control_planes_and_cluster_tests_know_kubernetes() {
+    let allowed = ["ursa-cluster-tests", "ursa-global-cp", "ursa-test-kit", "ursa-zone-kubernetes"];
+    assert_eq!(Graph::read().dependents_of("kube"), allowed);
+    assert_eq!(Graph::read().dependents_of("k8s-openapi"), allowed);
 }
 
 #[test]
@@ -415,7 +415,10 @@ fn the_types_of_envoy_stay_in_their_crates() {
 #[test]
 fn the_api_of_kubernetes_stays_in_its_module() {
     assert_eq!(
-        named_outside(&["kube::", "k8s_openapi"], &["global-cp/src/kubernetes", "zone-cp/kubernetes/src"]),
+        named_outside(
+            &["kube::", "k8s_openapi"],
+            &["chaos-tests/kit/src/cluster", "global-cp/src/kubernetes", "zone-cp/kubernetes/src"]
+        ),
         NONE
     );
 }

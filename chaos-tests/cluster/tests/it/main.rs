@@ -1,0 +1,1 @@
+//! Tests of a zone in a real Kubernetes cluster.

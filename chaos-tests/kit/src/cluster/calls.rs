@@ -1,0 +1,89 @@
+//! A loop of HTTP calls in a Pod, which goes on while the test disturbs something. The caller records each result in a file, so the
+//! results do not depend on a connection to the API server.
+use super::namespace::Namespace;
+use super::polling::{Failure, wait};
+
+/// The results of the calls so far.
+#[derive(Debug)]
+pub struct Tally {
+    pub succeeded: usize,
+    /// The time and the error message of each failed call.
+    pub failures: Vec<String>,
+    has_ended: bool,
+}
+
+impl Tally {
+    fn total(&self) -> usize {
+        self.succeeded + self.failures.len()
+    }
+}
+
+/// A running loop of calls, one at a time and at most 50 in a second. It ends with [`Calls::stop`], or with its Pod.
+#[must_use]
+pub struct Calls<'a> {
+    namespace: &'a Namespace<'a>,
+    pod: String,
+    file: String,
+}
+
+impl Namespace<'_> {
+    /// Starts calls to `url` from the container `app` of `pod`, and returns after the first one has ended.
+    pub async fn keep_calling(&self, pod: &str, url: &str) -> Calls<'_> {
+        let file = format!("/tmp/calls-{:x}", rand::random::<u32>());
+        let call = format!("if said=$(wget -q -O /dev/null '{url}' 2>&1); then echo ok; else echo $(busybox date +%T) $said; fi");
+        let script = format!("(until [ -e {file}.stop ]; do {call}; sleep 0.02; done; echo end) >{file} 2>&1 </dev/null &");
+        self.exec(pod, &script).run().await;
+        let calls = Calls {
+            namespace: self,
+            pod: pod.to_owned(),
+            file,
+        };
+        calls.at_least(1).await;
+        calls
+    }
+}
+
+impl Calls<'_> {
+    /// Waits until `count` calls have ended since the start, whatever their results.
+    pub async fn at_least(&self, count: usize) {
+        self.wait_for(&format!("{count} calls have ended"), |tally| tally.total() >= count)
+            .await;
+    }
+
+    /// Waits for 20 more calls, so that the calls outlast what the test did before. Then it stops the loop, and returns all results.
+    pub async fn stop(self) -> Tally {
+        let before = self.wait_for("the results of the calls", |_| true).await.total();
+        self.at_least(before + 20).await;
+        self.namespace.exec(&self.pod, &format!(": >{}.stop", self.file)).run().await;
+        self.wait_for("the last call has ended", |tally| tally.has_ended).await
+    }
+
+    /// Stops the loop as [`Self::stop`] does, and asserts that no call has failed.
+    pub async fn assert_none_failed(self) {
+        let Tally { succeeded, failures, .. } = self.stop().await;
+        assert!(
+            failures.is_empty(),
+            "{} calls failed, {succeeded} succeeded: {failures:#?}",
+            failures.len()
+        );
+    }
+
+    async fn wait_for(&self, what: &str, accept: impl Fn(&Tally) -> bool) -> Tally {
+        let read = self.namespace.exec(&self.pod, &format!("cat {}", self.file));
+        let check = async || {
+            let results = read.output().await?.stdout;
+            let failures = results.lines().filter(|line| !["ok", "end"].contains(line));
+            let tally = Tally {
+                succeeded: results.lines().filter(|line| *line == "ok").count(),
+                failures: failures.map(str::to_owned).collect(),
+                has_ended: results.ends_with("end\n"),
+            };
+            if accept(&tally) {
+                Ok(tally)
+            } else {
+                Err(Failure(format!("{tally:?}")))
+            }
+        };
+        wait(what).until(check).await
+    }
+}
