@@ -2,6 +2,7 @@
 # Ends test clusters and removes what they left, except programs, images and (with KEEP=1) their state and logs.
 #
 #   down.sh [N...]    without a number, all of them
+#   down.sh Nb        cuts the power of cluster N's second node: it sends no last packet, and keeps its disk for `up.sh Nb`
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 as_root "$@"
@@ -10,6 +11,8 @@ all=("$@")
 [ $# -gt 0 ] || mapfile -t all < <(ls "$TOP/state" 2>/dev/null | tr -d c)   # c1 -> 1
 for n in "${all[@]}"; do
   cluster "$n"
+  [ ! -d "$STATE/b" ] || "$HERE/down.sh" "${N}b"
+  [ ! "$SECOND" ] || ip -n "$LAN_NS" link set "$NAME" down 2>/dev/null || true
   if pid=$(node_pid); then
     kill -KILL "$pid"                        # the node's first process: the kernel ends the others
   fi
@@ -24,12 +27,13 @@ for n in "${all[@]}"; do
     done
     [ ! -d "$path" ] || die "cluster $N: something still runs in $path"
   done < <(cat "$STATE/cgroups" 2>/dev/null)
-  [ "${KEEP:-}" ] || rm -rf --one-file-system "$STATE"
+  [ "${KEEP:-}" ] || [ "$SECOND" ] || rm -rf --one-file-system "$STATE"
 done
 
 # The network between them goes with the last one, unless somebody else has joined it.
 if [ -e "/run/netns/$LAN_NS" ] && links=$(ip -n "$LAN_NS" -o link show master lan) && [ -z "$links" ] && [ -z "$(ip netns pids "$LAN_NS")" ]; then
   ip netns del "$LAN_NS"
   ip route del unreachable "$RANGE" 2>/dev/null || true
+  ip -6 route del unreachable "$RANGE6" 2>/dev/null || true
   rmdir /tmp/hostpath_pv 2>/dev/null || true   # node.sh mounts something there
 fi

@@ -2,6 +2,7 @@
 # Runs a command where it reaches test clusters; without a command, a shell.
 #
 #   in.sh N [COMMAND...]       on cluster N's node: its network, files and processes; kubectl, helm and ctr are set up
+#   in.sh Nb [COMMAND...]      on its second node, if it has one
 #   in.sh lan [COMMAND...]     outside the clusters, from where their API servers, NodePorts and LoadBalancers are reached;
 #                              files and processes are the machine's. kubectl knows all clusters that run: --context c1, c2
 set -euo pipefail
@@ -21,5 +22,5 @@ if [ "$place" = lan ]; then
 fi
 cluster "$place"
 pid=$(node_pid) || die "cluster $N is not running: up.sh $N"
-export KUBECONFIG=$STATE/conf/admin.kubeconfig CONTAINERD_NAMESPACE=k8s.io
+export KUBECONFIG=$CLUSTER_STATE/conf/admin.kubeconfig CONTAINERD_NAMESPACE=k8s.io
 exec nsenter --target "$pid" --net --mount --pid --uts --ipc --cgroup --wd="$PWD" "$@"

@@ -1,15 +1,20 @@
 # Sourced by the other scripts: where things lie, which addresses cluster N has, and how to get into its namespaces.
 #
-# A cluster is one "node": a set of namespaces (network, mounts, processes, host name, cgroups) that node.sh runs in.
+# A "node" is a set of namespaces (network, mounts, processes, host name, cgroups) that node.sh runs in. A cluster has one, or two with NODES=2.
 #
 #   lan   198.18.0.0/24     a bridge in the namespace k8s-lan (.1): "the world outside"; tests and clients run there
 #   cN    198.18.0.1N       the node: API server (6443), NodePorts, LoadBalancer services
 #         198.18.1N.0/24    its Pods
 #         198.18.2N.0/24    the load balancers of its Gateways, several of which want port 80
 #         198.19.16*N.0/20  its Services, up to 4,000; .1 the API server, .10 the DNS
+#   cNb   198.18.0.2N       the second node
+#         198.18.3N.0/24    its Pods
+#
+# With DUAL_STACK=1, the private range fd75:7273:6100::/48 (RFC 4193) adds ::1N and ::2N for the nodes, :1N::/64 and :3N::/64 for their Pods, and
+# :4N::/112 for the Services.
 #
 # 198.18.0.0/15 is set aside for tests (RFC 2544). Nothing is routed between these namespaces and the machine's own
-# network, so no packet can leave the machine; up.sh also makes the range unreachable in the machine's own routing.
+# network, so no packet can leave the machine; up.sh also makes the ranges unreachable in the machine's own routing.
 
 HERE=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 # Outside the repository, so that all clones on a machine build it once. Not URSA_...: Ursa's programs refuse such variables that they do not know.
@@ -20,6 +25,12 @@ IMAGES=$TOP/images
 RANGE=198.18.0.0/15
 LAN_NS=k8s-lan
 LAN_IP=198.18.0.1
+PREFIX6=fd75:7273:6100
+RANGE6=$PREFIX6::/48
+LAN_IP6=$PREFIX6::1
+# The oldest Kubernetes that the charts accept, and the folder that older.sh installs it in.
+OLDER=1.30
+OLDER_BIN=$TOP/kubernetes-$OLDER/bin
 # An ordinary user's PATH leaves out the folders of nft and ip, and often that of Go.
 PATH=$PATH:/usr/local/go/bin:/usr/sbin:/sbin
 
@@ -33,11 +44,17 @@ as_root() {
   exec sudo --preserve-env "TEST_BED=$TEST_BED" "PATH=$PATH" "$0" "$@"
 }
 
-# cluster N: sets the variables of cluster N (1 to 9).
+# cluster N: sets the variables of cluster N (1 to 9) and its first node. `cluster Nb` sets those of its second node instead.
 cluster() {
-  [[ $1 =~ ^[1-9]$ ]] || die "a cluster's number is 1 to 9, not '$1'"
-  N=$1 NAME=c$1 NS=k8s-c$1 STATE=$TOP/state/c$1
-  NODE_IP=198.18.0.1$1 POD_CIDR=198.18.1$1.0/24 SERVICE_CIDR=198.19.$((16 * $1)).0/20
+  [[ $1 =~ ^[1-9]b?$ ]] || die "a cluster's number is 1 to 9, with a b for its second node, not '$1'"
+  local number=${1%b}
+  N=$1 NAME=c$1 NS=k8s-c$1 SECOND=${1#"$number"} CLUSTER_STATE=$TOP/state/c$number
+  STATE=$CLUSTER_STATE${SECOND:+/b}
+  local host=1$number pods=1$number
+  [ ! "$SECOND" ] || host=2$number pods=3$number
+  NODE_IP=198.18.0.$host POD_CIDR=198.18.$pods.0/24 SERVICE_CIDR=198.19.$((16 * number)).0/20
+  NODE_IP6=$PREFIX6::$host POD_CIDR6=$PREFIX6:$pods::/64 SERVICE_CIDR6=$PREFIX6:4$number::/112
+  SERVER_IP=198.18.0.1$number NODE_MAC=02:00:00:00:00:$host
   API_IP=${SERVICE_CIDR%0/20}1 DNS_IP=${SERVICE_CIDR%0/20}10
 }
 

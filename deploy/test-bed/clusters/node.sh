@@ -2,11 +2,15 @@
 # One cluster's node, from its first process on. Called by up.sh, in namespaces of its own (network, mounts, processes,
 # host name, cgroups); never by hand. When this process ends, the kernel ends all that the cluster runs.
 #
-#   node.sh N
+#   node.sh N       the first node, with the control plane
+#   node.sh Nb      the second node
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 cluster "$1"
-PKI=$STATE/pki CONF=$STATE/conf
+PKI=$CLUSTER_STATE/pki CONF=$STATE/conf
+source "$CLUSTER_STATE/options"
+SERVERS=$BIN
+[ ! "$KUBERNETES" ] || SERVERS=$OLDER_BIN
 
 # --- the machine as this node sees it -----------------------------------------------------------------------------
 
@@ -18,7 +22,7 @@ private() {
 }
 
 mount --make-rshared /                       # the kubelet wants to pass mounts on; they stay inside this namespace
-umount --recursive /sys
+umount --recursive --lazy /sys               # lazily, because a command of in.sh may have a file open there
 mount -t sysfs sysfs /sys                    # the network devices of this node, not the machine's
 # The same cgroup hierarchies as outside, with this node's cgroups as their roots.
 if [ "$CGROUP_VERSION" = 2 ]; then
@@ -35,10 +39,10 @@ private /etc
 private /opt
 private /opt/cni/bin /usr/lib/cni            # so that a CNI installer can be tried
 private /var/lib
-mkdir -p "$STATE"/{kubelet,log,containerd,volumes} /var/lib/kubelet /tmp/hostpath_pv
+mkdir -p "$STATE"/{kubelet,log,containerd} "$CLUSTER_STATE/volumes" /var/lib/kubelet /tmp/hostpath_pv
 mount --bind "$STATE/kubelet" /var/lib/kubelet   # not on an overlay: the kubelet measures the disk under it
 mount --bind "$STATE/log" /var/log
-mount --bind "$STATE/volumes" /tmp/hostpath_pv   # where the controller manager's provisioner puts PersistentVolumes
+mount --bind "$CLUSTER_STATE/volumes" /tmp/hostpath_pv   # where the controller manager's provisioner puts PersistentVolumes
 mount -t tmpfs tmpfs /run
 mkdir -p /run/lock /etc/cni/net.d
 
@@ -62,11 +66,30 @@ rm -f /etc/resolv.conf                       # it may be a link; the machine's o
 printf 'nameserver %s\n' "$DNS_IP" >/etc/resolv.conf
 printf '127.0.0.1 localhost\n%s %s\n' "$NODE_IP" "$NAME" >/etc/hosts
 sysctl -qw net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1
+[ ! "$DUAL_STACK" ] || sysctl -qw net.ipv6.conf.all.forwarding=1 net.ipv6.conf.default.accept_dad=0 net.bridge.bridge-nf-call-ip6tables=1
 
-cat >/etc/cni/net.d/10-bridge.conflist <<JSON
+# route_to NODE: Pods of both nodes reach each other by their own addresses. The neighbour entries are permanent, so that a dead node gives no error,
+# as in a cloud: packets to it just vanish.
+route_to() (
+  cluster "$1"
+  echo "$NODE_IP $NAME" >>/etc/hosts
+  ip neighbour add "$NODE_IP" lladdr "$NODE_MAC" dev eth0
+  ip route add "$POD_CIDR" via "$NODE_IP"
+  iptables -t nat -A POSTROUTING -d "$POD_CIDR" -j ACCEPT   # before the bridge plugin's rules, which masquerade
+  [ "$DUAL_STACK" ] || exit 0
+  ip neighbour add "$NODE_IP6" lladdr "$NODE_MAC" dev eth0
+  ip route add "$POD_CIDR6" via "$NODE_IP6"
+  ip6tables -t nat -A POSTROUTING -d "$POD_CIDR6" -j ACCEPT
+)
+if [ "$SECOND" ]; then route_to "${N%b}"; elif [ "$NODES" ]; then route_to "${N}b"; fi
+
+ranges="[{ \"subnet\": \"$POD_CIDR\" }]"
+[ ! "$DUAL_STACK" ] || ranges+=", [{ \"subnet\": \"$POD_CIDR6\" }]"
+# A node that starts again keeps the file, with the plugins that others have added.
+[[ $SECOND && -e /etc/cni/net.d/10-bridge.conflist ]] || cat >/etc/cni/net.d/10-bridge.conflist <<JSON
 { "cniVersion": "0.4.0", "name": "pods", "plugins": [
     { "type": "bridge", "bridge": "cni0", "isDefaultGateway": true, "ipMasq": true, "hairpinMode": true,
-      "ipam": { "type": "host-local", "ranges": [[{ "subnet": "$POD_CIDR" }]], "dataDir": "/run/cni-addresses" } },
+      "ipam": { "type": "host-local", "ranges": [$ranges], "dataDir": "/run/cni-addresses" } },
     { "type": "portmap", "capabilities": { "portMappings": true } } ] }
 JSON
 
@@ -85,7 +108,18 @@ keep() {
   ) &
 }
 
+node_agents() {
+  keep kubelet "$SERVERS/kubelet" --config "$CONF/kubelet.yaml" --kubeconfig "$CONF/kubelet.kubeconfig" \
+    --hostname-override "$NAME" --node-ip "$NODE_IP${DUAL_STACK:+,$NODE_IP6}"
+  keep kube-proxy "$SERVERS/kube-proxy" --config "$CONF/kube-proxy.yaml"
+}
+
 keep containerd containerd --config "$CONF/containerd.toml"
+if [ "$SECOND" ]; then
+  node_agents
+  wait
+  exit
+fi
 
 # A test cluster need not survive a power cut.
 keep etcd "$BIN/etcd" --name "$NAME" --data-dir "$STATE/etcd" --unsafe-no-fsync --log-level warn \
@@ -93,8 +127,8 @@ keep etcd "$BIN/etcd" --name "$NAME" --data-dir "$STATE/etcd" --unsafe-no-fsync 
   --listen-peer-urls http://127.0.0.1:2380 --initial-advertise-peer-urls http://127.0.0.1:2380 \
   --initial-cluster "$NAME=http://127.0.0.1:2380"
 
-keep kube-apiserver "$BIN/kube-apiserver" --etcd-servers http://127.0.0.1:2379 \
-  --advertise-address "$NODE_IP" --service-cluster-ip-range "$SERVICE_CIDR" --allow-privileged \
+keep kube-apiserver "$SERVERS/kube-apiserver" --etcd-servers http://127.0.0.1:2379 \
+  --advertise-address "$NODE_IP" --service-cluster-ip-range "$SERVICE_CIDR${DUAL_STACK:+,$SERVICE_CIDR6}" --allow-privileged \
   --authorization-mode Node,RBAC --client-ca-file "$PKI/ca.crt" \
   --tls-cert-file "$PKI/apiserver.crt" --tls-private-key-file "$PKI/apiserver.key" \
   --kubelet-client-certificate "$PKI/admin.crt" --kubelet-client-key "$PKI/admin.key" \
@@ -105,16 +139,14 @@ keep kube-apiserver "$BIN/kube-apiserver" --etcd-servers http://127.0.0.1:2379 \
 export KUBECONFIG=$CONF/admin.kubeconfig
 until "$BIN/kubectl" get --raw /readyz >/dev/null 2>&1; do sleep 0.2; done
 
-keep kube-controller-manager "$BIN/kube-controller-manager" --kubeconfig "$CONF/kube-controller-manager.kubeconfig" \
+keep kube-controller-manager "$SERVERS/kube-controller-manager" --kubeconfig "$CONF/kube-controller-manager.kubeconfig" \
   --leader-elect=false --use-service-account-credentials --bind-address 127.0.0.1 --profiling=false \
   --service-account-private-key-file "$PKI/tokens.key" --root-ca-file "$PKI/ca.crt" \
   --cluster-signing-cert-file "$PKI/ca.crt" --cluster-signing-key-file "$PKI/ca.key" \
   --enable-hostpath-provisioner
-keep kube-scheduler "$BIN/kube-scheduler" --kubeconfig "$CONF/kube-scheduler.kubeconfig" \
+keep kube-scheduler "$SERVERS/kube-scheduler" --kubeconfig "$CONF/kube-scheduler.kubeconfig" \
   --leader-elect=false --bind-address 127.0.0.1 --profiling=false
-keep kubelet "$BIN/kubelet" --config "$CONF/kubelet.yaml" --kubeconfig "$CONF/kubelet.kubeconfig" \
-  --hostname-override "$NAME" --node-ip "$NODE_IP"
-keep kube-proxy "$BIN/kube-proxy" --config "$CONF/kube-proxy.yaml"
+node_agents
 
 # What a cloud does: a Service of type LoadBalancer gets an address, here the node's own (kube-proxy does the rest). That of a Gateway gets one
 # of its own.

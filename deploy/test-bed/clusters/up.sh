@@ -3,7 +3,9 @@
 # The world outside is a network of their own: in.sh reaches them.
 #
 #   up.sh [N...]      clusters 1 to 9; without a number, cluster 1. One that already runs is left as it is.
+#   up.sh Nb          starts the second node of cluster N again, after `down.sh Nb`
 #
+# Options: DUAL_STACK=1 adds IPv6. KUBERNETES=1.30 runs the version that older.sh has installed. NODES=2 adds a second node.
 # In:    root, what build.sh made, containerd, runc and the CNI plugins of Debian.
 # Out:   $TOP/state/cN/conf/admin.kubeconfig, for kubectl and helm; the address in it is reached from `in.sh lan` and `in.sh N`.
 # Note:  a cluster starts empty each time. MEMORY=4G and WAIT=300 (seconds) are its limits.
@@ -18,6 +20,15 @@ done
 for command in containerd runc nft iptables conntrack openssl; do
   command -v "$command" >/dev/null || die "$command is missing: run build.sh"
 done
+[[ ${DUAL_STACK:-} =~ ^[01]?$ ]] || die "DUAL_STACK is 0 or 1, not '$DUAL_STACK'"
+[[ ${NODES:-} =~ ^[12]?$ ]] || die "NODES is 1 or 2, not '$NODES'"
+[ "${KUBERNETES:-$OLDER}" = "$OLDER" ] || die "KUBERNETES is $OLDER or empty, not '$KUBERNETES'"
+[ ! "${KUBERNETES:-}" ] || [ -x "$OLDER_BIN/kubelet" ] || die "Kubernetes $OLDER is missing: run older.sh"
+[ "${DUAL_STACK:-}" != 0 ] || DUAL_STACK=
+[ "${NODES:-}" != 1 ] || NODES=
+# A cluster keeps its options in a file, which node.sh and a later `up.sh Nb` read.
+options="DUAL_STACK=${DUAL_STACK:-} KUBERNETES=${KUBERNETES:-} NODES=${NODES:-}"
+has_options=${DUAL_STACK:-}${KUBERNETES:-}${NODES:-}
 
 # The world outside the clusters: a bridge in a namespace that leads nowhere else.
 lan() {
@@ -34,7 +45,13 @@ network() {
   attach "$NS" "$NAME" "$NODE_IP"
   # It ends at the bridge. Without it the node itself could not ask for a Service: that takes a route, whatever it is.
   ip -n "$NS" route add default via "$LAN_IP"
-  ip -n "$LAN_NS" route replace "198.18.2$N.0/24" via "$NODE_IP"
+  [ "$SECOND" ] || ip -n "$LAN_NS" route replace "198.18.2$N.0/24" via "$NODE_IP"
+  [ ! "$NODES" ] || ip -n "$NS" link set eth0 address "$NODE_MAC"
+  [ "$DUAL_STACK" ] || return 0
+  [ "$SECOND" ] || ip -6 route replace unreachable "$RANGE6" || die "DUAL_STACK=1 needs a kernel with IPv6"
+  ip -n "$LAN_NS" addr replace "$LAN_IP6/64" dev lan nodad
+  ip -n "$NS" addr add "$NODE_IP6/64" dev eth0 nodad
+  ip -n "$NS" route add default via "$LAN_IP6"
 }
 
 # certificate NAME SUBJECT [OTHER NAMES]: signed by the cluster's CA.
@@ -51,17 +68,15 @@ apiVersion: v1
 kind: Config
 current-context: $NAME
 contexts: [{ name: $NAME, context: { cluster: $NAME, user: $NAME-$2 } }]
-clusters: [{ name: $NAME, cluster: { server: "https://$NODE_IP:6443", certificate-authority-data: $(base64 -w0 "$PKI/ca.crt") } }]
+clusters: [{ name: $NAME, cluster: { server: "https://$SERVER_IP:6443", certificate-authority-data: $(base64 -w0 "$PKI/ca.crt") } }]
 users:
   - name: $NAME-$2
     user: { client-certificate-data: $(base64 -w0 "$PKI/$2.crt"), client-key-data: $(base64 -w0 "$PKI/$2.key") }
 YAML
 }
 
-configure() {
-  PKI=$STATE/pki CONF=$STATE/conf
-  mkdir -p "$PKI" "$CONF" "$STATE/log"
-  chmod 700 "$PKI" "$CONF"
+# The cluster's CA, and the credentials of its control plane.
+credentials() {
   printf '%s\n' '[req]' 'distinguished_name=dn' '[dn]' '[ca]' 'basicConstraints=critical,CA:TRUE' \
     '[leaf]' 'basicConstraints=CA:FALSE' 'extendedKeyUsage=serverAuth,clientAuth' >"$PKI/openssl.conf"
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -config "$PKI/openssl.conf" -extensions ca \
@@ -70,13 +85,23 @@ configure() {
   certificate apiserver /CN=kube-apiserver "DNS:kubernetes,DNS:kubernetes.default,DNS:kubernetes.default.svc,\
 DNS:kubernetes.default.svc.cluster.local,DNS:localhost,IP:127.0.0.1,IP:$NODE_IP,IP:$API_IP"
   certificate admin /O=system:masters/CN=admin
-  certificate kubelet "/O=system:nodes/CN=system:node:$NAME"
   client admin admin
-  client kubelet kubelet
   for who in kube-controller-manager kube-scheduler kube-proxy; do
     certificate "$who" "/CN=system:$who"
     client "$who" "$who"
   done
+}
+
+configure() {
+  PKI=$CLUSTER_STATE/pki CONF=$STATE/conf
+  mkdir -p "$PKI" "$CONF" "$STATE/log"
+  chmod 700 "$PKI" "$CONF"
+  [ "$SECOND" ] || credentials
+  certificate "kubelet$SECOND" "/O=system:nodes/CN=system:node:$NAME"
+  client kubelet "kubelet$SECOND"
+  # The older version has nftables only as an alpha feature.
+  local proxy_mode=nftables
+  [ ! "$KUBERNETES" ] || proxy_mode=iptables
 
   cat >"$CONF/containerd.toml" <<TOML
 version = 2
@@ -99,7 +124,6 @@ authentication: { anonymous: { enabled: false }, webhook: { enabled: true }, x50
 authorization: { mode: Webhook }
 containerRuntimeEndpoint: unix:///run/containerd/containerd.sock
 cgroupDriver: cgroupfs
-failCgroupV1: false                 # without this line the kubelet refuses machines with cgroup version 1
 clusterDomain: cluster.local
 clusterDNS: [$DNS_IP]
 resolvConf: ""                      # Pods without the cluster's DNS have none
@@ -107,13 +131,15 @@ makeIPTablesUtilChains: false
 evictionHard: { memory.available: 50Mi }
 imageGCHighThresholdPercent: 100    # images can't be pulled again, so none is ever removed
 YAML
+  # Without this line the kubelet refuses machines with cgroup version 1. The older version does not know it.
+  [ "$KUBERNETES" ] || echo 'failCgroupV1: false' >>"$CONF/kubelet.yaml"
   cat >"$CONF/kube-proxy.yaml" <<YAML
 apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
-mode: nftables
-clientConnection: { kubeconfig: $CONF/kube-proxy.kubeconfig }
+mode: $proxy_mode
+clientConnection: { kubeconfig: $CLUSTER_STATE/conf/kube-proxy.kubeconfig }
 hostnameOverride: $NAME
-clusterCIDR: $POD_CIDR
+clusterCIDR: $POD_CIDR${DUAL_STACK:+,$POD_CIDR6}
 conntrack: { maxPerCore: 0, min: 0 }   # they are the whole machine's
 YAML
 }
@@ -154,8 +180,10 @@ contained() {
 
 start() {
   "$HERE/down.sh" "$N"                       # what a cluster that died has left
-  lan                                        # which may have gone with it
+  [ "$SECOND" ] || lan                       # which may have gone with it
   mkdir -p "$STATE"
+  [ "$SECOND" ] || echo "$options" >"$STATE/options"
+  source "$CLUSTER_STATE/options"
   network
   configure
   cgroups >"$STATE/cgroups"
@@ -191,6 +219,11 @@ fi
 began=()
 for n in "${@:-1}"; do
   cluster "$n"
+  if [ "$SECOND" ]; then
+    (cluster "${N%b}" && node_pid >/dev/null) && grep -qs NODES=2 "$CLUSTER_STATE/options" || die "cluster ${N%b} does not run with NODES=2"
+  elif [ "$has_options" ] && node_pid >/dev/null; then
+    grep -qsxF "$options" "$STATE/options" || die "cluster $N runs with other options: end it with down.sh $N"
+  fi
   node_pid >/dev/null && continue
   start
   began+=("$n")
@@ -202,8 +235,10 @@ for n in "${began[@]}"; do
     "$HERE/in.sh" "$N" ctr -n k8s.io images import "$image" >/dev/null
   done
   until_ok "API server" kubectl get --raw /readyz
-  sed "s/DNS_IP/$DNS_IP/" "$HERE"/manifests/*.yaml | kubectl apply -f - >"$STATE/log/manifests.log"
+  [ "$SECOND" ] || sed "s/DNS_IP/$DNS_IP/" "$HERE"/manifests/*.yaml | kubectl apply -f - >"$STATE/log/manifests.log"
   until_ok "node" kubectl wait --for condition=Ready "node/$NAME" --timeout 10s
   until_ok "DNS" kubectl wait --for condition=Available deployment/coredns -n kube-system --timeout 10s
+  # The second node comes last, so that the cluster's only DNS Pod runs on the first.
+  if [ ! "$SECOND" ] && grep -q NODES=2 "$STATE/options"; then "$HERE/up.sh" "${N}b" >/dev/null; fi
   echo "cluster $N is ready after $SECONDS s"
 done
