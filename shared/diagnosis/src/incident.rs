@@ -13,6 +13,7 @@ use ursa_traffic::{
     detector::Kind,
     monitor::FAILING_SECONDS,
     picture::Missing,
+    report::MAX_INTERVAL_SECONDS,
 };
 
 use crate::{
@@ -35,8 +36,8 @@ pub use changes::{ChangedResource, History, Judgement};
 use paths::Paths;
 
 /// Tolerance in seconds when alarms are linked by cause. An alarm can still count as the cause of another alarm if it began at most this
-/// much later.
-const ROOT_LATER: u64 = 20;
+/// much later. An alarm begins with the first report of bad calls, and one proxy can report a whole interval after another.
+const ROOT_LATER: u64 = MAX_INTERVAL_SECONDS + 10;
 /// Maximum number of proxies that are asked whether their authorization service answers.
 const MAX_PROBES: usize = 4;
 

@@ -17,6 +17,8 @@ pub const MAX_BYTES: usize = 1024 * 1024;
 pub const MAX_CLUSTERS: usize = 1000;
 /// Maximum number of clusters in [`Received::joined`]. The limit is needed because a proxy reads at most 64 KiB of a response.
 pub const MAX_JOINED: usize = 200;
+/// Maximum number of seconds between two reports of a proxy that has calls. A proxy on a busy machine waits this long.
+pub const MAX_INTERVAL_SECONDS: u64 = 30;
 /// The name of the entry that sums the services or edges that exceed a limit on their number.
 pub const OTHERS: &str = "others";
 

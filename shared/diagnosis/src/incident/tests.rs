@@ -289,6 +289,21 @@ fn the_failing_calls_of_a_service_are_blamed_before_they_have_an_alarm() {
 }
 
 #[test]
+fn a_dependency_is_the_root_although_its_caller_reports_late() {
+    let mesh = Mesh::new();
+    for (later, blame) in [(MAX_INTERVAL_SECONDS + 2, Blame::Dependency), (55, Blame::Application)] {
+        let mut evidence = outage(&mesh, revision(&mesh), Kind::Failed, ERROR);
+        let mut deeper = findings(&mut evidence).edges[0].clone();
+        (deeper.edge.from.workload, deeper.edge.to.name) = ("backend".to_owned(), "pay".to_owned());
+        deeper.troubles[0].since += later;
+        findings(&mut evidence).edges.push(deeper);
+        let alarms = of(&evidence).alarms;
+        let found = alarms.iter().find(|found| found.alarm.service.name == "backend").unwrap();
+        assert_eq!(found.blame, blame, "{later} s later: {found:?}");
+    }
+}
+
+#[test]
 fn a_dead_authorization_service_is_the_cause_and_not_the_application_that_it_protects() {
     let mut mesh = Mesh::new();
     mesh.add_authorizer(false);

@@ -14,7 +14,7 @@ use tracing::warn;
 use ursa_runtime::lease::within;
 use ursa_runtime::{Backoff, CancellationToken};
 use ursa_traffic::outcome::Outcome;
-use ursa_traffic::report::{Cluster, Received, Report, limit};
+use ursa_traffic::report::{Cluster, MAX_INTERVAL_SECONDS, Received, Report, limit};
 
 use super::client::{Client, Failure, Session, reason};
 use super::exchange::{self, Exchange};
@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Seconds after which a proxy reports its open connections again, even if nothing changed.
 const REPEAT_SECONDS: u64 = 10;
 /// Maximum interval between reports.
-const MAX_INTERVAL: Duration = Duration::from_secs(30);
+const MAX_INTERVAL: Duration = Duration::from_secs(MAX_INTERVAL_SECONDS);
 /// Limits the cost of reporting: the interval between reports is at least this many times as long as one read of Envoy's counters. A read
 /// mostly occupies Envoy's main thread, for 0.08 ms per cluster. A larger factor saves CPU time but delays reports: see "Counting calls" in
 /// `docs/reference/benchmarks.md`.
@@ -200,7 +200,7 @@ impl Exchange for Traffic {
     }
 
     async fn talk(&mut self, mut session: Session, admin: &Admin, pause: &mut Backoff) -> Interruption {
-        let mut read_before = Duration::MAX;
+        let mut read_before = Duration::ZERO;
         loop {
             let begun = Instant::now();
             if self.state.unconfirmed.is_none() {
@@ -218,7 +218,7 @@ impl Exchange for Traffic {
                 }
             }
             // Measure how long reading the counters took. Use the shorter of the last two measurements, because other work in Envoy may
-            // have delayed one read.
+            // have delayed one read. So the first read never lengthens the interval.
             let took = begun.elapsed();
             let read = took.min(std::mem::replace(&mut read_before, took));
             let next = match self.body() {
