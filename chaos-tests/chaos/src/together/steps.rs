@@ -512,7 +512,7 @@ impl Tester {
         .await?;
         self.judge(watch, Promise::Nothing).await?;
         let patience = Patience::new();
-        for zone in keeping {
+        for &zone in &keeping {
             let is_silent = async |tester: &mut Self| {
                 let findings = tester.findings(&["failed", "warning"]).await?;
                 let names_them = findings
@@ -526,7 +526,10 @@ impl Tester {
 
         let watch = self.watch(|_| true).await;
         for zone in ZONES {
-            self.run(zone, "zone deletions global --confirm", &[]).await?;
+            // The command fails if the zone holds nothing that the backup lacks.
+            if keeping.contains(zone) || self.mesh.api(zone)?.get_json("/held-removals").await?["total"] != 0 {
+                self.run(zone, "zone deletions global --confirm", &[]).await?;
+            }
         }
         self.model.outdated.clear();
         self.judge(watch, Promise::Nothing).await?;

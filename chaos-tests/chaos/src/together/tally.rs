@@ -7,8 +7,9 @@ use tokio::time::Instant;
 use ursa_harness::processes::wait::pause_until;
 use ursa_test_kit::patience;
 
-/// A disagreement counts if it lasts this long. Health checks, drain times and the reports between control planes take seconds.
-const PATIENCE: Duration = Duration::from_secs(12);
+/// A disagreement counts if it lasts this long. The model knows no ejections, and a caller avoids an instance for up to 30 s after it has
+/// failed (`zone-cp/envoy/src/policy/failover.rs`). The report lists each agreement that came late.
+const PATIENCE: Duration = Duration::from_secs(35);
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// A comparison of two things that must agree.
