@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use ursa_model::{
     Kind, Kri, Resource,
-    kind::mesh_service::{MeshService, ServiceState},
+    kind::mesh_service::{MeshService, ServiceState, WithoutSidecar},
     labels,
 };
 use ursa_traffic::{Callee, picture::Figures};
@@ -79,6 +79,14 @@ fn add_proxies(service: &mut ServiceHealth, resource: &Resource, evidence: &Evid
     }
     let is_ready = |proxy: &&&Resource| !health::of_proxy(catalog, here.as_deref(), proxy, *now).takes_no_calls();
     let (ready, total) = (behind.iter().filter(is_ready).count(), behind.len());
+    let others = WithoutSidecar::of(resource);
+    if ready == 0 && !others.is_empty() {
+        service.health = match others.called.is_empty() {
+            true => Health::new(State::Offline, "its ready Pods have no sidecar, and mutual TLS is strict"),
+            false => Health::new(State::Online, "its ready Pods have no sidecar, and are called in plain text"),
+        };
+        return;
+    }
     let selected = spec.selector.dataplane_labels.as_ref();
     let workload = selected.and_then(|selected| selected.match_labels.get(labels::WORKLOAD));
     let is_own =

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde::{Deserialize, de::DeserializeOwned};
+
 pub use crate::labels::{MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE};
-use crate::{Labels, Resource, duration::GoDuration, hash::hashed, labels};
+use crate::{Labels, Resource, Timestamp, duration::GoDuration, hash::hashed, labels};
 
 /// The label that makes a service multi-zone, if it is `true`. Calls then fail over to the services with the same name and namespace in other zones.
 pub const MULTI_ZONE: &str = "ursa.io/multi-zone";
@@ -11,10 +14,22 @@ pub const MULTI_ZONE: &str = "ursa.io/multi-zone";
 pub const SLOW_START: &str = "ursa.io/slow-start";
 /// The label that holds the `trafficDistribution` field of a Kubernetes Service.
 pub const TRAFFIC_DISTRIBUTION: &str = "ursa.io/traffic-distribution";
+/// The label of a MeshService whose Kubernetes Service has `sessionAffinity: ClientIP`.
+pub const SESSION_AFFINITY: &str = "ursa.io/session-affinity";
+/// The label of a MeshService whose Kubernetes Service has `publishNotReadyAddresses`.
+pub const CALLS_NOT_READY: &str = "ursa.io/calls-not-ready";
+/// The label of a Dataplane whose Pod is not ready, but has a ready inbound for a service with the label [`CALLS_NOT_READY`].
+pub const NOT_READY: &str = "ursa.io/not-ready";
+/// The prefix of the labels by which the MeshService of a Kubernetes Service without a selector selects its Dataplanes.
+pub const ENDPOINT_OF: &str = "ursa.io/endpoint-of";
 /// The labels that a MeshService takes from a machine's Dataplane.
 pub const OF_DATAPLANE: [&str; 3] = [MULTI_ZONE, MULTI_ZONE_NAMESPACE, SLOW_START];
 /// The topology labels of a Kubernetes node, from the narrowest (host) to the widest (availability zone).
 pub const TOPOLOGY: [&str; 2] = ["kubernetes.io/hostname", "topology.kubernetes.io/zone"];
+/// Name prefix of the labels that hold an encoded ServiceExport (`zone-cp/kubernetes/src/export.rs`). The part's number follows it.
+pub const EXPORT_PART: &str = "export.ursa.io/part-";
+/// Maximum number of labels of one export. That is 4,500 bytes of JSON, or about 80 ports.
+pub const MAX_EXPORT_PARTS: usize = 100;
 
 const LONGEST_SLOW_START: Duration = Duration::from_secs(3600);
 /// The number of characters of a DNS label that remain for the name when a hash suffix is added.
@@ -62,6 +77,33 @@ impl<'a> Group<'a> {
         ];
         pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
     }
+}
+
+/// Decodes the ServiceExport in a MeshService's labels. Returns `None` if there is none, or if another zone wrote invalid labels.
+pub fn export<T: DeserializeOwned>(labels: &Labels) -> Option<T> {
+    let parts = (0..MAX_EXPORT_PARTS).map_while(|n| labels.get(&format!("{EXPORT_PART}{n}"))?.strip_prefix('x')?.strip_suffix('x'));
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts.collect::<String>()).ok()?).ok()
+}
+
+/// Returns the sort key that decides conflicts within a [`Group`]: the first service wins. An exported service is as old as its
+/// ServiceExport, so zones and the global control plane agree on the order of exports. Source: KEP-1645, "Conflict Resolution".
+pub fn conflict_order(service: &Resource) -> (Timestamp, Option<&str>) {
+    #[derive(Deserialize)]
+    struct Export {
+        created: String,
+    }
+    let exported = export::<Export>(&service.labels).and_then(|export| Timestamp::parse_rfc3339(&export.created));
+    (exported.unwrap_or(service.created), service.zone())
+}
+
+/// Whether a Dataplane's label says which Kubernetes Services call it. Only the zone sets such labels.
+pub fn is_of_endpoint(key: &str) -> bool {
+    key == NOT_READY || key.starts_with(ENDPOINT_OF)
+}
+
+/// Whether a service sends no calls to a proxy, because the proxy's inbounds are ready only for another service.
+pub fn withholds(service: &Resource, dataplane: &Resource) -> bool {
+    dataplane.label(NOT_READY).is_some() && service.label(CALLS_NOT_READY).is_none()
 }
 
 /// Returns the time of a service's slow start, or `None` if it has none.

@@ -113,6 +113,8 @@ reasons! {
     /// A resource is not in effect. Either the other control plane (global or zone) rejected it during zone sync, or it is invalid on this
     /// control plane.
     ResourceRefused: Warning,
+    /// Calls to a Kubernetes Service behave differently than without the mesh.
+    ServiceDiffers: Warning,
     /// In a zone: the zone's store rejected resources that the zone generates itself.
     ResourceNotStored: Warning,
     /// Some synced resources no longer exist on the control plane that sent them. This control plane delays deleting its copies until a

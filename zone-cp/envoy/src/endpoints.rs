@@ -13,11 +13,12 @@ use ursa_model::{
     kind::{
         dataplane::{Dataplane, Inbound, ListenerState, ListenerType},
         mesh::OfflineZones,
-        mesh_service::{MeshService, Port, TargetPort},
+        mesh_service::{MeshService, Port, TargetPort, WithoutSidecar},
         mesh_zone_address::MeshZoneAddress,
     },
     labels,
     proxy_faults::{self, PortFault},
+    service_labels::withholds,
 };
 use ursa_policy::{
     Backend, Parsed,
@@ -37,7 +38,7 @@ use super::{
     Reads,
     plan::{
         Endpoints, Plan, Shared, Socket,
-        endpoint::{Endpoint, Group},
+        endpoint::{Endpoint, Group, PLAIN_TEXT},
     },
 };
 
@@ -54,12 +55,14 @@ const LEFT_OVER: usize = 64;
 pub(super) enum Reach {
     /// No service, so the cluster has no endpoints.
     Nobody,
-    /// The services of this zone.
+    /// The proxies of this zone's services.
     Zone,
+    /// The proxies of this zone's services, and their endpoints without a sidecar.
+    Plain,
     /// The services of this zone, with the instances on a hash ring. An ingress uses the ring to route a connection to the instance that
     /// its SNI names.
     Lanes,
-    /// All services that accept TLS.
+    /// All services that accept TLS, and this zone's endpoints without a sidecar.
     Tls,
 }
 
@@ -234,6 +237,9 @@ impl CachedEndpoints {
                 .iter()
                 .find(|p| *p == to.port)
                 .or_else(|| ports.iter().find(|p| p.port == to.port.port));
+            if let Some(port) = own.filter(|_| is_local(&service.resource) && matches!(reach, Reach::Plain | Reach::Tls)) {
+                without_sidecar(&service.resource, port, &mut instances.healthy);
+            }
             match (own, is_local(&service.resource)) {
                 (Some(port), true) if reach != Reach::Tls || takes_tls(service) => {
                     local(mesh, service, port, suffix.as_deref(), &mut instances, &mut warnings)
@@ -287,7 +293,8 @@ fn local(
         all.map(move |(id, proxy)| (proxy.resource.name(), format!("{id}.{suffix}")))
     });
     let lanes: BTreeMap<&str, String> = lanes.collect();
-    for dataplane in behind.into_iter().flat_map(|list| list.iter()) {
+    let behind = behind.into_iter().flat_map(|list| list.iter());
+    for dataplane in behind.filter(|dataplane| !withholds(&service.resource, &dataplane.resource)) {
         let inbounds = dataplane.spec.networking.inbound.iter();
         for inbound in inbounds.filter(|i| i.is_ready() && serves_port(i, &target)) {
             let Some(socket) = inbound_socket(mesh, dataplane, inbound) else {
@@ -315,6 +322,27 @@ fn local(
                     tags,
                 });
         }
+    }
+}
+
+/// Adds the endpoints of a Kubernetes Service that are called in plain text.
+fn without_sidecar(service: &Resource, port: &Port, groups: &mut Groups) {
+    let zone = service.zone().unwrap_or_default();
+    for (plain, port) in WithoutSidecar::of(service).at(port.port) {
+        let socket = Socket { ip: plain.ip, port };
+        let mut tags = plain.labels.clone();
+        tags.insert(PLAIN_TEXT.0.into(), PLAIN_TEXT.1.into());
+        let endpoint = Endpoint {
+            socket: socket.clone(),
+            other: None,
+            lane: None,
+            weight: 1,
+            tags,
+        };
+        groups
+            .entry((LOCAL_PRIORITY, zone.to_owned()))
+            .or_default()
+            .insert((socket, None), endpoint);
     }
 }
 

@@ -35,12 +35,14 @@ use super::{
 mod all;
 mod cross_zone;
 mod eds;
+mod of_service;
 mod own_zone;
 mod ports;
 mod shared;
 mod virtual_ips;
 
 pub(super) use eds::{EdsCluster, add_endpoints};
+pub(super) use of_service::has_affinity;
 pub use ports::CalledPort;
 pub(super) use ports::Ports;
 pub(super) use shared::MeshCache;
@@ -113,6 +115,11 @@ fn build_one(builder: &mut Builder<'_>, outbound: &Outbound) {
 
 /// Builds the listener for one port of a destination, and the clusters of its routes.
 pub(super) fn build_to(builder: &mut Builder<'_>, backend: &Backend<'_>, socket: Socket, source: Source) {
+    // Several headless Services may list one port of a Pod. The first one serves it.
+    let is_of_pod = matches!(socket.ip, IpAddr::V4(ip) if builder.mesh.directory.is_of_pod(ip));
+    if is_of_pod && builder.used.get(&socket.port).is_some_and(|ips| ips.contains(&socket.ip)) {
+        return;
+    }
     let port = match &builder.ports {
         Some(ports) => ports.get(builder, backend),
         None => Arc::new(CalledPort::new(builder, backend)),
@@ -184,8 +191,11 @@ fn handler_to(builder: &mut Builder<'_>, backend: &Backend<'_>, kri: &Kri, name:
         (Handler::Http(manager), Some(routes))
     };
     policy::outbound(matched, kri, &mut handler);
-    if let (Handler::Tcp(tcp), true) = (&mut handler, backend.destination.is_joined()) {
-        policy::failover::connect(tcp);
+    if let Handler::Tcp(tcp) = &mut handler {
+        tcp.hashes_source = has_affinity(backend);
+        if backend.destination.is_joined() {
+            policy::failover::connect(tcp);
+        }
     }
     (handler, routes)
 }
@@ -263,7 +273,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
         builder.reads.destination(&member.resource);
     }
     let (tls, reach) = match tls::upstream(&builder.security, builder.mesh, backend) {
-        Upstream::Plain => (None, Reach::Zone),
+        Upstream::Plain => (None, Reach::Plain),
         Upstream::Tls(tls) => (Some(tls), Reach::Tls),
         // The destination cannot be called securely. Keep its cluster without endpoints, so that requests fail at once and are never sent
         // in plaintext.
@@ -290,6 +300,7 @@ fn build_cluster_as(builder: &mut Builder<'_>, backend: &Backend<'_>, name: Stri
     policy::cluster(builder.matched, backend, &mut cluster);
     own_zone::set_defaults(builder.matched, backend, &mut cluster);
     cross_zone::leave_draining_ingresses(builder.mesh, backend, &mut cluster);
+    of_service::adapt(backend, &mut cluster);
     let order = Order::of(builder.matched, backend, &builder.dataplane.resource, &builder.mesh.zone);
     builder.plan.clusters.insert(name.clone(), cluster);
     builder.eds_clusters.push(Arc::new(EdsCluster::new(name, backend, reach, order)));

@@ -10,9 +10,10 @@ use ursa_policy::{
 };
 
 use super::{
-    Builder, names,
+    Builder, names, outbound,
     plan::{
         RouteConfig, Target,
+        balancer::{HashPolicy, Hashed},
         route::{Action, Forward, HeaderEdits, Mirror, PathRewrite, Redirect, RedirectPath, Route, RouteMatch},
     },
     policy::{
@@ -76,6 +77,12 @@ pub(super) fn of_policy(builder: &Builder<'_>, to: Option<&Backend<'_>>, route: 
         };
         if let Some(to) = to {
             policy::route(builder.matched, to, route.policy.as_ref(), &mut forward);
+            if forward.hash.is_empty() && outbound::has_affinity(to) {
+                forward.hash.push(HashPolicy {
+                    of: Hashed::SourceIp,
+                    terminal: false,
+                });
+            }
         }
         forward.timeout = route.timeout.or(forward.timeout);
         out.push(Route {

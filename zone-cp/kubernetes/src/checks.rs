@@ -20,7 +20,7 @@ use ursa_runtime::{error::Chain, heartbeat, lease::within, tasks::OnExit};
 
 use super::{
     admission::OF_OPENSHIFT,
-    inject::{self, INJECTED, INJECTION, MESH},
+    inject::{self, INJECTED, INJECTION},
     watch::{Access, Update, Watch},
 };
 
@@ -28,11 +28,6 @@ use super::{
 const PROBE: Duration = Duration::from_secs(5);
 /// The check fails if the API server has not responded for this long. A restart of the API server takes less.
 const SILENT: Duration = Duration::from_secs(20);
-/// The field selector of the Pods that have not ended.
-const NOT_ENDED: &str = "status.phase!=Succeeded,status.phase!=Failed";
-
-/// The namespace and the name of a Pod.
-type Name = (String, String);
 
 /// The facts that the cluster's health checks read. Clones share them.
 #[derive(Clone, Default)]
@@ -48,10 +43,8 @@ struct Facts {
     silent: Option<(Instant, String)>,
     /// The namespaces whose Pods get a sidecar. `None` until they are read.
     namespaces: Option<BTreeSet<String>>,
-    /// The Pods without a sidecar and without the label of a mesh, each with whether it asks for a sidecar itself. `None` until they are read.
-    unlabelled: Option<BTreeMap<Name, bool>>,
-    /// The problems of the Pods with the label of a mesh, by namespace and name.
-    labelled: BTreeMap<String, Vec<(String, Problem)>>,
+    /// The problems of Pods, by namespace and name. `None` until the Pods are read.
+    pods: Option<BTreeMap<String, Vec<(String, Problem)>>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,9 +59,9 @@ enum Problem {
 fn lacks_sidecar(pod: &impl ResourceExt) -> Option<bool> {
     let injection = pod.labels().get(INJECTION).map(String::as_str);
     let is_exempt =
-        matches!(injection, Some("disabled" | "false" | "no")) || OF_OPENSHIFT.iter().any(|key| pod.labels().contains_key(*key));
+        injection.is_some_and(|value| inject::DISABLED.contains(&value)) || OF_OPENSHIFT.iter().any(|key| pod.labels().contains_key(*key));
     let has_sidecar = pod.annotations().get(INJECTED).is_some_and(|value| value == "true");
-    (!is_exempt && !has_sidecar && pod.meta().deletion_timestamp.is_none()).then_some(matches!(injection, Some("enabled" | "true" | "yes")))
+    (!is_exempt && !has_sidecar && pod.meta().deletion_timestamp.is_none()).then_some(injection.is_some_and(|value| inject::ENABLED.contains(&value)))
 }
 
 /// Whether two bundles of CAs have no certificate in common.
@@ -83,7 +76,7 @@ fn is_other_ca(trusted: &str, own: &str) -> bool {
 }
 
 impl Checks {
-    /// Records the problems of one namespace's Pods that have the label of a mesh.
+    /// Records the problems of one namespace's Pods.
     pub(super) fn note_pods<'a>(&self, namespace: &str, pods: impl Iterator<Item = &'a Pod>) {
         let own = self.0.lock().ca_pem.clone();
         let has_ended = |pod: &Pod| {
@@ -98,9 +91,11 @@ impl Checks {
             Some((pod.name_any(), problem))
         };
         let found: Vec<_> = pods.filter(|pod| !has_ended(pod)).filter_map(problem).collect();
+        let mut facts = self.0.lock();
+        let all = facts.pods.get_or_insert_default();
         match found.is_empty() {
-            true => self.0.lock().labelled.remove(namespace),
-            false => self.0.lock().labelled.insert(namespace.to_owned(), found),
+            true => all.remove(namespace),
+            false => all.insert(namespace.to_owned(), found),
         };
     }
 
@@ -111,21 +106,6 @@ impl Checks {
             Update::Listed(listed, _) => *all = listed.iter().map(ResourceExt::name_any).collect(),
             Update::Applied(one) => drop(all.insert(one.name_any())),
             Update::Deleted(one) => drop(all.remove(&one.name_any())),
-        }
-    }
-
-    fn note_unlabelled(&self, update: Update<PartialObjectMeta<Pod>>) {
-        let name = |pod: &PartialObjectMeta<Pod>| (pod.namespace().unwrap_or_default(), pod.name_any());
-        let entry = |pod: &PartialObjectMeta<Pod>| Some((name(pod), lacks_sidecar(pod)?));
-        let mut facts = self.0.lock();
-        let all = facts.unlabelled.get_or_insert_default();
-        match update {
-            Update::Listed(listed, _) => *all = listed.iter().filter_map(entry).collect(),
-            Update::Applied(pod) => {
-                all.remove(&name(&pod));
-                all.extend(entry(&pod));
-            }
-            Update::Deleted(pod) => drop(all.remove(&name(&pod))),
         }
     }
 
@@ -165,17 +145,12 @@ impl Facts {
     }
 
     fn problems(&self) -> impl Iterator<Item = (&str, &str, Problem)> {
-        let labelled = self
-            .labelled
-            .iter()
-            .flat_map(|(namespace, pods)| pods.iter().map(move |(pod, problem)| (namespace, pod, *problem)));
-        let others = self.unlabelled.iter().flatten();
-        let all = labelled.chain(others.map(|((namespace, pod), asks)| (namespace, pod, Problem::NoSidecar(*asks))));
-        all.map(|(namespace, pod, problem)| (namespace.as_str(), pod.as_str(), problem))
+        let all = self.pods.iter().flatten();
+        all.flat_map(|(namespace, pods)| pods.iter().map(move |(pod, problem)| (namespace.as_str(), pod.as_str(), *problem)))
     }
 
     fn without_sidecar(&self) -> Option<Finding> {
-        let (Some(namespaces), Some(_)) = (&self.namespaces, &self.unlabelled) else {
+        let (Some(namespaces), Some(_)) = (&self.namespaces, &self.pods) else {
             let message = "Pods without a sidecar are not known: the cluster's Pods and namespaces have not been read yet";
             return Some(Finding::new(Verdict::Unknown, message, ""));
         };
@@ -206,7 +181,7 @@ fn names<'a>(pods: impl Iterator<Item = (&'a str, &'a str, Problem)>) -> Option<
     Some(listed(pods.map(|(namespace, pod, _)| format!("{namespace}/{pod}")))).filter(|names| !names.is_empty())
 }
 
-/// Adds the checks to the host, and starts the tasks that collect their facts. The caller must pass the Pods with the label of a mesh to
+/// Adds the checks to the host, and starts the tasks that collect their facts. The caller must pass the Pods to
 /// [`Checks::note_pods`].
 pub(super) fn start(client: &Client, access: &Access, own_namespace: &str, host: &Host) -> Checks {
     let checks = Checks(Arc::new(Mutex::new(Facts {
@@ -221,30 +196,15 @@ pub(super) fn start(client: &Client, access: &Access, own_namespace: &str, host:
         name: None,
         access: access.clone(),
     };
-    let pods = Watch::<PartialObjectMeta<Pod>> {
-        what: "Pod".into(),
-        api: Api::all(client.clone()),
-        labels: Some(format!("!{MESH}")),
-        name: None,
-        access: access.clone(),
-    };
     let noting = checks.clone();
     host.tasks.spawn("kubernetes-checks", OnExit::Ignore, |cancel| async move {
-        let ((to_namespaces, mut namespace_updates), (to_pods, mut pod_updates)) = (mpsc::channel(64), mpsc::channel(64));
-        let watches = futures::future::join(
-            namespaces.run(to_namespaces, |update| update, cancel.clone()),
-            pods.run_where(Some(NOT_ENDED), to_pods, |update| update, cancel),
-        );
+        let (to, mut updates) = mpsc::channel(64);
         let notes = async {
-            loop {
-                tokio::select! {
-                    Some(update) = namespace_updates.recv() => noting.note_namespaces(update),
-                    Some(update) = pod_updates.recv() => noting.note_unlabelled(update),
-                    else => return,
-                }
+            while let Some(update) = updates.recv().await {
+                noting.note_namespaces(update);
             }
         };
-        futures::future::join(watches, notes).await;
+        futures::future::join(namespaces.run(to, |update| update, cancel), notes).await;
     });
     let (probing, api) = (checks.clone(), Api::all(client.clone()));
     host.tasks.spawn("kubernetes-probe", OnExit::Ignore, |cancel| async move {

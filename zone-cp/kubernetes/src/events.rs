@@ -104,11 +104,26 @@ fn about_zone(event: &Event, place: &Installation, service: &str) -> Option<Invo
     reasons.contains(&event.reason.as_str()).then(about)
 }
 
+/// Returns the Service of an event that says how its calls differ. That Service may have no MeshService.
+fn about_service(event: &Event) -> Option<InvolvedObject> {
+    let (name, namespace) = event
+        .subject
+        .name
+        .rsplit_once('.')
+        .filter(|_| event.reason == Reason::ServiceDiffers.name())?;
+    Some(InvolvedObject::new(ApiResource::erase::<Service>(&()), namespace, name))
+}
+
 /// Starts the task that posts events. `service` is the name of the control plane's Service.
 pub(super) fn start(client: &Client, place: Installation, service: String, host: &Host) {
     let Some(events) = host.plane.events() else { return };
     let (client, plane) = (client.clone(), host.plane.clone());
-    let object = move |event: &Event| about_zone(event, &place, &service).or_else(|| about(&event.subject, &plane.store.view(), &place));
+    let object = move |event: &Event| {
+        let of_subject = || about(&event.subject, &plane.store.view(), &place);
+        about_zone(event, &place, &service)
+            .or_else(|| about_service(event))
+            .or_else(of_subject)
+    };
     host.tasks.spawn("kubernetes-events", OnExit::Ignore, |cancel| {
         post_events(events, object, client, cancel)
     });

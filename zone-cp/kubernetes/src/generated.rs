@@ -3,14 +3,16 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use serde::Serialize;
 use tracing::warn;
 use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
     labels::{self, K8S_CONTROLLER, Site, computed, is_label_value},
+    validate::Violations,
 };
 use ursa_plane::Plane;
 use ursa_state::{
-    Changeset, Op, OpResult, Put, RequestId, View,
+    Changeset, Expect, Op, OpResult, Put, RequestId, View,
     events::{Reason, Recorder, Report},
     pieces,
 };
@@ -19,6 +21,36 @@ use super::{inject::INJECTION, objects::Installation};
 
 /// Maximum size of a changeset in bytes.
 const MAX_ENTRY: usize = 2 * 1024 * 1024;
+
+/// A generated resource, or its key and the reason why it is invalid.
+pub(super) type Translation = Result<Put, (ResourceKey, Invalid)>;
+
+/// Why a Kubernetes object cannot become a resource.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Invalid {
+    #[error(transparent)]
+    Spec(#[from] Violations),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("annotation {annotation} of Service {service} must be host:port")]
+    Address { annotation: &'static str, service: String },
+}
+
+/// Validates a spec, and builds the write of a resource that is deleted with its mesh.
+pub(super) fn put(key: ResourceKey, labels: Labels, spec: &impl Serialize) -> Translation {
+    let canonical = || -> Result<_, Invalid> { Ok((key.kind().descriptor().canonical)(serde_json::to_value(spec)?)?) };
+    match canonical() {
+        Ok(spec) => Ok(Put {
+            labels,
+            spec,
+            status: None,
+            owner: ResourceKey::mesh_itself(key.mesh()).ok(),
+            expect: Expect::Any,
+            key,
+        }),
+        Err(why) => Err((key, why)),
+    }
+}
 
 /// Returns the labels of a resource that is generated from a namespaced object.
 pub(super) fn labels_of(

@@ -17,7 +17,7 @@ use super::{
 };
 
 /// The protocol of each port of one Pod for which a Service names one, with that Service.
-pub(super) type PodProtocols<'a> = BTreeMap<i32, (&'static str, &'a Service)>;
+pub(super) type PodProtocols<'a> = BTreeMap<u16, (&'static str, &'a Service)>;
 
 /// Decides the protocols of a Pod's ports. The Services that select the Pod now come before those that may select it later.
 pub(super) fn of_pod<'a>(pod: &Pod, services: &[&'a Service]) -> PodProtocols<'a> {

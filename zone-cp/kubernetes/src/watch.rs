@@ -14,7 +14,10 @@ use futures::{StreamExt, future::BoxFuture};
 use kube::{
     Api, Resource,
     core::Status,
-    runtime::watcher::{Config, Error, Event, watcher},
+    runtime::{
+        WatchStreamExt,
+        watcher::{Config, Error, Event, watcher},
+    },
 };
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
@@ -77,13 +80,15 @@ where
         tell: impl Fn(Update<K>) -> T + Send + Sync + 'static,
         cancel: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        self.run_where(None, to, tell, cancel)
+        self.run_where(None, |_| {}, to, tell, cancel)
     }
 
-    /// Like [`Watch::run`], but watches only the objects that match the field selector `fields`.
+    /// Like [`Watch::run`], but watches only the objects that match the field selector `fields`. `trim` reduces each object
+    /// as it arrives, so that a long list is never in memory whole.
     pub(super) fn run_where<T: Send + 'static>(
         self,
         fields: Option<&'static str>,
+        trim: fn(&mut K),
         to: mpsc::Sender<T>,
         tell: impl Fn(Update<K>) -> T + Send + Sync + 'static,
         cancel: CancellationToken,
@@ -93,12 +98,19 @@ where
                 biased;
                 () = cancel.cancelled() => {}
                 () = to.closed() => {}
-                () = self.forward(fields, &to, &tell, &cancel) => {}
+                () = self.forward(fields, trim, &to, &tell, &cancel) => {}
             }
         })
     }
 
-    async fn forward<T>(&self, fields: Option<&str>, to: &mpsc::Sender<T>, tell: &impl Fn(Update<K>) -> T, cancel: &CancellationToken) {
+    async fn forward<T>(
+        &self,
+        fields: Option<&str>,
+        trim: fn(&mut K),
+        to: &mpsc::Sender<T>,
+        tell: &impl Fn(Update<K>) -> T,
+        cancel: &CancellationToken,
+    ) {
         let name = self.name.as_ref().map(|name| format!("metadata.name={name}"));
         let config = Config {
             label_selector: self.labels.clone(),
@@ -110,7 +122,7 @@ where
                 .reduce(|a, b| format!("{a},{b}")),
             ..Config::default()
         };
-        let start = || watcher(self.api.clone(), config.clone()).boxed();
+        let start = || watcher(self.api.clone(), config.clone()).modify(trim).boxed();
         let (mut events, mut listed, mut availability) = (start(), Vec::new(), None);
         let mut retries = Retries::new(&self.what, &self.access);
         // Disable the logging of kube's watcher, which would log a missing permission again at every retry.

@@ -52,6 +52,10 @@ fn zone(workdir: &str) -> Zone {
 
 /// Stores the MeshService of a Kubernetes Service, or of a Pod behind a headless one.
 fn put_service(zone: &mut Zone, name: &str, address: &str, is_pod: bool) {
+    put_service_at(zone, name, (address, 80), is_pod);
+}
+
+fn put_service_at(zone: &mut Zone, name: &str, (address, port): (&str, u16), is_pod: bool) {
     let labels = label_map([
         (labels::DISPLAY_NAME, name),
         (labels::ORIGIN, "zone"),
@@ -59,7 +63,7 @@ fn put_service(zone: &mut Zone, name: &str, address: &str, is_pod: bool) {
         (labels::MANAGED_BY, labels::K8S_CONTROLLER),
         (HEADLESS, if is_pod { "true" } else { "false" }),
     ]);
-    let spec = json!({"ports": [{"port": 80, "name": "http", "appProtocol": "http"}], "selector": {}});
+    let spec = json!({"ports": [{"port": port, "name": "http", "appProtocol": "http"}], "selector": {}});
     zone.put_raw(
         Kind::MeshService,
         MESH,
@@ -131,6 +135,24 @@ fn only_addresses_of_the_mesh_wait_until_there_are_many() {
     assert_eq!(excepted, ["10.96.0.1/32", "10.244.0.2/32"]);
     assert_eq!(services(&snapshot), ["cart", "db-0"]);
     assert_eq!(Vec::from_iter(&snapshot.chosen.unwrap().pods), [&Ipv4Addr::new(10, 244, 1, 5)]);
+}
+
+#[test]
+fn the_address_of_a_pod_serves_all_its_headless_services() {
+    let mut zone = zone("/run/web");
+    for (name, port) in [("a", 80), ("b", 9090), ("c", 80)] {
+        put_service_at(&mut zone, name, ("10.244.1.5", port), true);
+    }
+    let called = |zone: &mut Zone| {
+        let (snapshot, _) = build(&zone.world(), &["10.244.1.5"]);
+        assert_eq!(snapshot.warnings, Vec::<String>::new());
+        services(&snapshot)
+    };
+    assert_eq!(called(&mut zone), ["a", "b"]);
+    zone.delete(Kind::MeshService, "a");
+    assert_eq!(called(&mut zone), ["b", "c"]);
+    put_service_at(&mut zone, "b", ("10.244.1.6", 9090), true);
+    assert_eq!(called(&mut zone), ["c"], "b has moved");
 }
 
 #[test]

@@ -14,11 +14,11 @@ use crate::{
 };
 
 const STOPPED: (&str, &str) = ("faults.ursa.io/port-8080", "not-listening");
-const WELL: (&str, &str) = ("faults.ursa.io/port-9", "not-listening");
-const ALL_ZONES: &str = "kri_mzsvc_default___backend_http";
+pub const WELL: (&str, &str) = ("faults.ursa.io/port-9", "not-listening");
+pub const ALL_ZONES: &str = "kri_mzsvc_default___backend_http";
 
 /// Returns a zone with two backends that have these labels. Its frontend calls them alone, and as part of a service of two zones.
-fn zone(faults: [(&str, &str); 2]) -> Zone {
+pub fn zone(faults: [(&str, &str); 2]) -> Zone {
     let mut zone = east(&Addresses::default());
     for (number, fault) in (1..).zip(faults) {
         let (name, inbound) = (
@@ -38,7 +38,7 @@ fn zone(faults: [(&str, &str); 2]) -> Zone {
     zone
 }
 
-fn cluster(zone: &mut Zone) -> Cluster {
+pub fn cluster(zone: &mut Zone) -> Cluster {
     let snapshot = zone.snapshot("frontend-1", &Encoder::default());
     Cluster::decode(&snapshot.of(XdsType::Cluster)[BACKEND_EAST].bytes[..]).unwrap()
 }

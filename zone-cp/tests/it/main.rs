@@ -19,6 +19,7 @@ mod build_on_demand;
 mod build_relay;
 mod build_remote;
 mod build_security;
+mod build_services;
 mod build_sick;
 mod build_tenants;
 mod build_transparent;

@@ -95,10 +95,16 @@ impl Demand {
                 continue;
             }
             reads.looked_for(Some(&kri.name));
-            if let Some(address) = mesh.directory.address(&kri) {
-                chosen.pods.extend(mesh.directory.is_of_pod(address).then_some(address));
+            let Some(address) = mesh.directory.address(&kri) else { continue };
+            if mesh.directory.is_of_pod(address) {
+                chosen.pods.insert(address);
+                reads.add(&Topic::Address(address));
+            }
+            // Envoy asks for an address only once, so it gets all services of that address.
+            for kri in mesh.directory.all_at(address) {
+                reads.looked_for(Some(&kri.name));
                 let counted_as = Vec::new();
-                chosen.services.insert(kri, ChosenService { cause, counted_as });
+                chosen.services.entry(kri.clone()).or_insert(ChosenService { cause, counted_as });
             }
         }
         chosen

@@ -110,7 +110,8 @@ pub struct Directory {
     zone: Arc<str>,
     generators: Generators,
     addresses: RedBlackTreeMapSync<Kri, Ipv4Addr>,
-    taken: RedBlackTreeMapSync<Ipv4Addr, Kri>,
+    /// The destinations at each address. A Pod's address has one for each of its headless Services.
+    taken: RedBlackTreeMapSync<Ipv4Addr, BTreeSet<Kri>>,
     claims: RedBlackTreeMapSync<Arc<str>, BTreeSet<Claim>>,
     /// For each parent domain of a hostname, the number of hostnames below it.
     parents: RedBlackTreeMapSync<Arc<str>, usize>,
@@ -207,27 +208,29 @@ impl Directory {
         self.claims.get(hostname)?.first()
     }
 
-    /// Frees the address of a deleted destination.
+    /// Takes the address from a deleted destination.
     pub fn release(&mut self, kri: &Kri) {
-        if let Some(address) = self.addresses.get(kri).copied() {
-            self.addresses.remove_mut(kri);
+        let Some(address) = self.addresses.get(kri).copied() else { return };
+        let others: BTreeSet<Kri> = self.all_at(address).filter(|other| *other != kri).cloned().collect();
+        self.addresses.remove_mut(kri);
+        if others.is_empty() {
             self.taken.remove_mut(&address);
             self.pods.remove_mut(&address);
-            self.all = Arc::default();
+        } else {
+            self.taken.insert_mut(address, others);
         }
+        self.all = Arc::default();
     }
 
     fn give_address(&mut self, kri: Kri, of_cluster: Option<Ipv4Addr>, is_pod: bool) {
-        if let Some(address) = of_cluster.filter(|address| !self.taken.contains_key(address)) {
-            if let Some(before) = self.addresses.get(&kri).copied() {
-                self.taken.remove_mut(&before);
-                self.pods.remove_mut(&before);
-            }
+        // The cluster decides who has its addresses. Only a virtual IP of another destination is not shared.
+        if let Some(address) = of_cluster.filter(|address| !is_virtual(*address) || !self.taken.contains_key(address)) {
+            self.release(&kri);
             if is_pod {
                 self.pods.insert_mut(address);
             }
             self.addresses.insert_mut(kri.clone(), address);
-            self.taken.insert_mut(address, kri);
+            self.taken.insert_mut(address, self.all_at(address).cloned().chain([kri]).collect());
             return;
         }
         let Some((_, octet)) = RANGES.iter().find(|(kind, _)| kind.descriptor().short == kri.short) else {
@@ -245,7 +248,7 @@ impl Directory {
         // Only a full range has no free address. That takes 16 million services, more than a zone can store.
         if let Some(address) = address {
             self.addresses.insert_mut(kri.clone(), address);
-            self.taken.insert_mut(address, kri);
+            self.taken.insert_mut(address, [kri].into());
         }
     }
 
@@ -257,9 +260,14 @@ impl Directory {
         self.addresses.get(&kri.clone().with_section("")).copied()
     }
 
-    /// Returns the KRI of the destination that has this address.
+    /// Returns the KRI of the first destination that has this address.
     pub fn at(&self, address: Ipv4Addr) -> Option<&Kri> {
-        self.taken.get(&address)
+        self.all_at(address).next()
+    }
+
+    /// Returns the KRIs of all destinations that have this address.
+    pub fn all_at(&self, address: Ipv4Addr) -> impl Iterator<Item = &Kri> {
+        self.taken.get(&address).into_iter().flatten()
     }
 
     /// Whether a Pod behind a headless Service has this address.
@@ -336,7 +344,7 @@ impl Directory {
 
 /// Returns the cluster IP of a Service in this zone's Kubernetes cluster. It is used as the virtual
 /// IP, because applications already call that address.
-fn of_cluster(resource: &Resource) -> Option<Ipv4Addr> {
+pub(crate) fn of_cluster(resource: &Resource) -> Option<Ipv4Addr> {
     let is_ours = resource.label(labels::MANAGED_BY) == Some(K8S_CONTROLLER) && is_local(resource);
     let status: MeshServiceStatus = resource.status().ok().filter(|_| is_ours)?;
     status.vips.first()?.ip.parse().ok()

@@ -4,10 +4,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use ursa_model::{
-    Labels,
+    Labels, Resource,
     instances::id,
     kind::dataplane::Dataplane,
     proxy_faults::{self, PortFault},
+    service_labels::withholds,
 };
 use ursa_policy::Parsed;
 
@@ -44,7 +45,10 @@ pub fn takes_calls(proxy: &Parsed<Dataplane>) -> bool {
 /// Returns the labels that list the ready instances of a local service. A service with only one
 /// ready instance gets no labels.
 pub fn labels(mesh: &MeshWorld, service: &str) -> Labels {
-    let is_ready = |proxy: &Parsed<Dataplane>| takes_calls(proxy) && !proxy_faults::is_disconnected(&proxy.resource);
+    let stored = mesh.services.get(service);
+    let is_withheld = |proxy: &Resource| stored.is_some_and(|service| withholds(&service.resource, proxy));
+    let is_ready =
+        |proxy: &Parsed<Dataplane>| takes_calls(proxy) && !proxy_faults::is_disconnected(&proxy.resource) && !is_withheld(&proxy.resource);
     let ready = by_id(mesh, service).into_iter().filter(|(_, proxy)| is_ready(proxy));
     let ids: Vec<String> = ready.map(|(id, _)| id).collect();
     ursa_model::instances::to_labels(&ids).filter(|_| ids.len() > 1).collect()

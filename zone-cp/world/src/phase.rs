@@ -25,7 +25,7 @@
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
-use ursa_model::{Kind, Labels, Resource, proxy_faults};
+use ursa_model::{Kind, Labels, Resource, proxy_faults, service_labels};
 use ursa_state::{Expect, Op, Put};
 
 /// Label that stores the phase: `starting`, `draining` or `draining.<run>`. A Dataplane without this label is serving.
@@ -137,9 +137,11 @@ pub fn is_by_proxy(stored: &Resource) -> bool {
     stored.label(LIFECYCLE) == Some(BY_PROXY)
 }
 
-/// Returns the labels to put on listeners and endpoints: all except the phase label and the fault labels.
+/// Returns the labels to put on listeners and endpoints: all except those that the zone changes while a proxy runs.
 pub fn shown(stored: &Resource) -> Labels {
-    without(&stored.labels)
+    let mut labels = without(&stored.labels);
+    labels.retain(|key, _| !service_labels::is_of_endpoint(key));
+    labels
 }
 
 /// Returns a copy of the labels without the phase label and the fault labels ([`proxy_faults`]).

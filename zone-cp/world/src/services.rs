@@ -11,7 +11,7 @@ use ursa_model::{
 use ursa_policy::{Destination, Parsed};
 
 /// Label on a Kubernetes Service. It names the Deployment to scale up from zero when a request arrives.
-const SCALE_FROM_ZERO: &str = "ursa.io/scale-from-zero";
+pub const SCALE_FROM_ZERO: &str = "ursa.io/scale-from-zero";
 
 /// Returns the Deployment to scale up when a request arrives and this local Kubernetes service has no ready Pod.
 pub fn scaled_deployment(service: &Resource) -> Option<&str> {

@@ -7,10 +7,11 @@ use ursa_model::{
     kind::{
         dataplane::{Dataplane, Inbound, ListenerState, ListenerType},
         mesh_external_service::EGRESS_ZONE,
-        mesh_service::{MeshService, Port, ServiceState, TargetPort},
+        mesh_service::{MeshService, Port, ServiceState, TargetPort, WithoutSidecar},
     },
     labels::Labels,
     proxy_faults::PortFault,
+    service_labels::withholds,
 };
 use ursa_policy::{Backend, Parsed};
 
@@ -77,7 +78,7 @@ pub(super) fn targets<'a>(state: &MeshState<'_>, caller: &Parsed<Dataplane>, bac
     let target = |zone: &str, member: Option<(&'a Parsed<MeshService>, &'a Port)>, proxies| Target {
         backend: backend.clone(),
         title: match member {
-            Some((service, _)) => format!("MeshService {} of zone {zone}", service.resource.display_name()),
+            Some((service, _)) => format!("MeshService {} of zone {zone}", ursa_rollout::service_name(&service.resource)),
             None => name::title(state, destination),
         },
         zone: zone.to_owned(),
@@ -121,6 +122,35 @@ pub(super) fn proxies(state: &MeshState<'_>, target: &Target<'_>) -> (Vec<Servin
     if !state.knows_proxies_of(&target.zone) {
         return (Vec::new(), vec![elsewhere(target, service)]);
     }
+    let (served, mut findings) = sidecars(state, target, port);
+    // Endpoints without a sidecar get no calls from other zones.
+    let others = (!target.is_other_zone).then(|| without_sidecar(target, service, port, served.is_empty()));
+    if let Some(finding) = others.flatten() {
+        findings.retain(|finding| !finding.has_failed());
+        findings.push(finding);
+    }
+    (served, findings)
+}
+
+/// Returns the finding about the ready endpoints of a Kubernetes Service that have no sidecar. `are_all` says that no proxy takes the call.
+fn without_sidecar(target: &Target<'_>, service: &Parsed<MeshService>, port: &Port, are_all: bool) -> Option<Finding> {
+    let (title, endpoints) = (&target.title, WithoutSidecar::of(&service.resource));
+    let called = endpoints.at(port.port).count();
+    if called > 0 {
+        let message = format!("Endpoints without a sidecar: {called} of {title} get calls in plain text, and no permission applies there");
+        return Some(Finding::warning(Step::Proxies, message, ""));
+    }
+    let refused = Some(endpoints.refused).filter(|refused| *refused > 0)?;
+    let message = format!("Endpoints without a sidecar: {refused} of {title} get no calls, because mutual TLS is strict");
+    let advice = "Give them a sidecar, or select them by a MeshTLS with `mode: Permissive`. To take the Service out of the mesh, give it \
+        the annotation `kuma.io/ignore: \"true\"`";
+    let finding = if are_all { Finding::failed } else { Finding::warning };
+    Some(finding(Step::Proxies, message, advice))
+}
+
+/// Returns the proxies of a MeshService that accept the call, and the problems of the others.
+fn sidecars(state: &MeshState<'_>, target: &Target<'_>, port: &Port) -> (Vec<ServingProxy>, Vec<Finding>) {
+    let title = &target.title;
     if target.proxies.is_empty() {
         let wanted = target
             .labels()
@@ -235,8 +265,11 @@ fn ready(target: &Target<'_>, port: &Port, proxies: &[&Arc<Parsed<Dataplane>>]) 
         let (name, inbound) = (proxy.resource.display_name(), inbound(proxy));
         let fault = inbound.as_ref().and_then(|inbound| PortFault::of(&proxy.resource, inbound.port));
         first_fault = first_fault.or(fault);
+        let is_withheld = target
+            .member
+            .is_some_and(|(service, _)| withholds(&service.resource, &proxy.resource));
         match inbound {
-            Some(inbound) if inbound.is_ready() && fault.is_none() => served.push(ServingProxy {
+            Some(inbound) if inbound.is_ready() && fault.is_none() && !is_withheld => served.push(ServingProxy {
                 proxy: Arc::clone(proxy),
                 section: inbound.section(),
                 statistics: format!("self_inbound_dp_{}", inbound.section()),

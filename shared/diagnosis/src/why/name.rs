@@ -137,7 +137,7 @@ fn numbers(destination: &Destination) -> String {
 /// The name of a service in messages.
 pub(super) fn title(state: &MeshState<'_>, destination: &Destination) -> String {
     let resource = destination.resource();
-    let name = format!("{} {}", resource.kind(), resource.display_name());
+    let name = format!("{} {}", resource.kind(), ursa_rollout::service_name(resource));
     match destination {
         Destination::Service(..) => format!("{name} of zone {}", state.zone(resource)),
         Destination::MultiZone(_) | Destination::External(_) => name,
@@ -304,7 +304,15 @@ fn missing(state: &MeshState<'_>, caller: &Parsed<Dataplane>, written: &ParsedNa
     }
     let names: BTreeSet<&str> = all().map(|destination| destination.resource().display_name()).collect();
     let names: Vec<&str> = names.into_iter().collect();
-    let advice = match nearest(first, &names) {
+    let near = nearest(first, &names);
+    if is_pod(caller) && !host.ends_with(".mesh.local") {
+        let message = format!("{host:?} is no service of the mesh, so Ursa cannot follow the call");
+        let guess = near.map(|near| format!("Did you mean {near}? ")).unwrap_or_default();
+        let advice = "If it is a Service of type ExternalName, ask about the name that it stands for. MeshPassthrough decides about a \
+            Service without sidecars, and about a server outside of the cluster";
+        return Finding::unknown(Step::Name, message, guess + advice);
+    }
+    let advice = match near {
         Some(near) => format!("Did you mean {near}?"),
         None if host.contains('.') && !host.ends_with(".mesh.local") => {
             "A server outside of the mesh is a service once there is a MeshExternalService for it; without one MeshPassthrough decides about the call"

@@ -1,5 +1,7 @@
 //! MeshService: a service of one zone. On VMs it is derived from the Dataplanes of one workload.
 
+use std::{collections::BTreeMap, net::IpAddr};
+
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -8,7 +10,7 @@ use super::{
 };
 use crate::{
     Resource,
-    labels::{DISPLAY_NAME, Labels},
+    labels::{DISPLAY_NAME, K8S_CONTROLLER, Labels, MANAGED_BY},
     validate::Violations,
 };
 
@@ -145,6 +147,51 @@ pub struct MeshServiceStatus {
     pub hostname_generators: Vec<serde_json::Value>,
     #[serde(default)]
     pub dataplane_proxies: ProxyCounts,
+    #[serde(default, skip_serializing_if = "WithoutSidecar::is_empty")]
+    pub without_sidecar: WithoutSidecar,
+}
+
+/// The ready endpoints of a Kubernetes Service that have no sidecar. This field of the status is an extension of Ursa.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct WithoutSidecar {
+    /// The endpoints that proxies of the service's zone call in plain text.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub called: Vec<PlainEndpoint>,
+    /// The number of endpoints that get no calls at some port, because mutual TLS is strict there.
+    pub refused: u32,
+}
+
+/// An endpoint that is called in plain text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlainEndpoint {
+    pub ip: IpAddr,
+    /// The endpoint's port for each port of the service.
+    pub ports: BTreeMap<u32, u16>,
+    /// The topology labels of the endpoint's node.
+    #[serde(default, skip_serializing_if = "Labels::is_empty")]
+    pub labels: Labels,
+}
+
+impl WithoutSidecar {
+    /// Reads the field from a MeshService's status. It is empty unless the service was generated from a Kubernetes Service.
+    pub fn of(service: &Resource) -> Self {
+        let status = service
+            .status
+            .as_ref()
+            .filter(|_| service.label(MANAGED_BY) == Some(K8S_CONTROLLER));
+        let field = status.and_then(|status| status.get("withoutSidecar"));
+        field.and_then(|field| Self::deserialize(field).ok()).unwrap_or_default()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.called.is_empty() && self.refused == 0
+    }
+
+    /// Returns the endpoints that are called for a port of the service, each with its own port.
+    pub fn at(&self, port: u32) -> impl Iterator<Item = (&PlainEndpoint, u16)> {
+        self.called.iter().filter_map(move |one| Some((one, *one.ports.get(&port)?)))
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use envoy_types::{
             cluster::v3::{
                 Cluster as Message, OutlierDetection as OutlierMessage,
                 cluster::{
-                    ClusterDiscoveryType, CommonLbConfig, DiscoveryType, DnsLookupFamily, EdsClusterConfig, LbPolicy,
+                    ClusterDiscoveryType, CommonLbConfig, DiscoveryType, DnsLookupFamily, EdsClusterConfig, LbPolicy, TransportSocketMatch,
                     common_lb_config::{LocalityConfigSpecifier, LocalityWeightedLbConfig, ZoneAwareLbConfig},
                 },
             },
@@ -21,7 +21,7 @@ use envoy_types::{
             },
         },
         extensions::{
-            transport_sockets::tls::v3::UpstreamTlsContext,
+            transport_sockets::{raw_buffer::v3::RawBuffer, tls::v3::UpstreamTlsContext},
             upstreams::http::v3::{
                 HttpProtocolOptions,
                 http_protocol_options::{ExplicitHttpConfig, UpstreamProtocolOptions, explicit_http_config::ProtocolConfig},
@@ -29,6 +29,7 @@ use envoy_types::{
         },
         r#type::v3::Percent,
     },
+    pb::google::protobuf::{Struct, Value, value::Kind},
     util::pack_any,
 };
 use ursa_zone_world::addresses::Socket;
@@ -43,6 +44,7 @@ use crate::plan::{
     balancer::Balancer,
     circuit_breaker::Outliers,
     cluster::{HttpVersion, Leg, Members, UpstreamHttp, UpstreamTls},
+    endpoint::PLAIN_TEXT,
 };
 
 /// The ALPN protocol that a sidecar offers when it connects to another sidecar. The receiving sidecar does not offer it, because Envoy
@@ -144,12 +146,30 @@ pub(super) fn encode(name: &str, cluster: &Cluster) -> Message {
             }),
         ..Message::default()
     };
+    message.transport_socket_matches.extend(cluster.has_plain_hosts.then(plain_text));
     crossing::keep_alive(&mut message, cluster);
     health_check::stop_at_proxy(&mut message, cluster);
     if let Some(leg) = cluster.leg {
         crossing::cluster(&mut message, leg);
     }
     message
+}
+
+/// Builds the transport socket of the hosts without a sidecar. All other hosts keep the cluster's TLS. Source: Envoy,
+/// `transport_socket_matches` in `config/cluster/v3/cluster.proto`.
+fn plain_text() -> TransportSocketMatch {
+    let (key, value) = PLAIN_TEXT;
+    let kind = Some(Kind::StringValue(value.into()));
+    TransportSocketMatch {
+        name: "plain-text".into(),
+        r#match: Some(Struct {
+            fields: [(key.to_owned(), Value { kind })].into(),
+        }),
+        transport_socket: Some(TransportSocket {
+            name: "envoy.transport_sockets.raw_buffer".into(),
+            config_type: Some(ConfigType::TypedConfig(pack_any(RawBuffer::default()))),
+        }),
+    }
 }
 
 /// Builds the settings for unhealthy hosts that differ from Envoy's defaults.

@@ -41,14 +41,14 @@ const PROXY_ONLY: &str = "ursa.io/proxy-only";
 /// sidecar's address, and so all callers, after 100 of them.
 ///
 /// An inbound connects to its application only after a complete TLS handshake, so the check presents no certificate. In TLS 1.3 the client
-/// finishes first (RFC 8446, section 2), so the check still verifies the proxy, also behind an ingress. If the mesh allows TLS 1.2, the
-/// check only opens a TCP connection.
+/// finishes first (RFC 8446, section 2), so the check still verifies the proxy, also behind an ingress. If the mesh allows TLS 1.2, or a
+/// host has no sidecar, the check only opens a TCP connection.
 pub(super) fn stop_at_proxy(message: &mut ClusterMessage, cluster: &Cluster) {
     let is_bare = |check: &HealthCheck| matches!(&check.question, Probe::Tcp { send: None, receive } if receive.is_empty());
     let Some(tls) = cluster.tls.as_ref().filter(|_| cluster.check.as_ref().is_some_and(is_bare)) else {
         return;
     };
-    let (name, config) = if tls.terms.oldest == TlsVersion::V13 {
+    let (name, config) = if tls.terms.oldest == TlsVersion::V13 && !cluster.has_plain_hosts {
         let accept = tls.sans.iter().cloned().map(TextMatch::Exact);
         let mut common = mesh_tls(&tls.identity, &tls.trust, &tls.terms, accept, &[ALPN]);
         common.tls_certificate_sds_secret_configs.clear();

@@ -406,6 +406,14 @@ pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
                 .collect(),
         }),
     };
+    let hashed = match tcp.hashed_state {
+        Some(key) => Some(hash_policy::PolicySpecifier::FilterState(hash_policy::FilterState {
+            key: key.into(),
+        })),
+        None => tcp
+            .hashes_source
+            .then_some(hash_policy::PolicySpecifier::SourceIp(hash_policy::SourceIp {})),
+    };
     TcpMessage {
         stat_prefix: tcp.stat_prefix.clone(),
         cluster_specifier: Some(specifier),
@@ -416,10 +424,8 @@ pub(super) fn tcp_proxy(tcp: &TcpProxy) -> TcpMessage {
             base_interval: Some(duration(b.base)),
             max_interval: b.max.map(duration),
         }),
-        hash_policy: Vec::from_iter(tcp.hashed_state.map(|key| HashPolicy {
-            policy_specifier: Some(hash_policy::PolicySpecifier::FilterState(hash_policy::FilterState {
-                key: key.into(),
-            })),
+        hash_policy: Vec::from_iter(hashed.map(|part| HashPolicy {
+            policy_specifier: Some(part),
         })),
         access_log: tcp
             .logs

@@ -52,6 +52,9 @@ pub struct Cluster {
     pub sends_addresses: bool,
     /// TLS to proxies of the mesh.
     pub tls: Option<UpstreamTls>,
+    /// Whether the hosts with the tag [`super::endpoint::PLAIN_TEXT`] are called without `tls`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_plain_hosts: bool,
     /// TLS to servers outside of the mesh. Never set together with `tls`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub server_tls: Option<ServerTls>,
@@ -120,6 +123,7 @@ impl Cluster {
             stat_name: None,
             sends_addresses: false,
             tls: None,
+            has_plain_hosts: false,
             server_tls: None,
         }
     }

@@ -6,6 +6,9 @@ use serde::Serialize;
 
 use super::Socket;
 
+/// The tag of a host without a sidecar. A label cannot have a space, so no Dataplane can give itself this tag.
+pub const PLAIN_TEXT: (&str, &str) = ("ursa.io/plain text", "true");
+
 /// A load assignment. Its key in the plan is the name of its cluster. It may be empty, which means that there is no host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Endpoints {

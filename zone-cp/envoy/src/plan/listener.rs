@@ -295,6 +295,7 @@ impl TcpProxy {
             max_connect_attempts: None,
             back_off: None,
             hashed_state: None,
+            hashes_source: false,
             purpose: None,
             permissions: None,
             decides_at_handshake: false,
@@ -366,6 +367,9 @@ pub struct TcpProxy {
     /// Key of the Envoy filter state object that is hashed to choose a host. It has an effect only if the cluster balances by hash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hashed_state: Option<&'static str>,
+    /// Whether the caller's IP address is hashed to choose a host, unless `hashed_state` is set.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub hashes_source: bool,
     /// A format string for a custom field of the PROXY protocol header. The field tells the `zone-ingress` program the purpose of the
     /// connection.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -11,11 +11,13 @@ fn object<K: serde::de::DeserializeOwned>(namespace: &str, name: &str, labels: V
 }
 
 /// Returns the checks of a cluster that has been read. The Pods of the namespaces `shop` and `kube-system` are to get a sidecar.
-fn read(pods: Vec<PartialObjectMeta<Pod>>) -> Checks {
+fn read(pods: Vec<Pod>) -> Checks {
     let checks = Checks::default();
     let namespaces = ["shop", "kube-system"].map(|name| object("", name, json!({})));
     checks.note_namespaces(Update::Listed(namespaces.into(), Availability::Served));
-    checks.note_unlabelled(Update::Listed(pods, Availability::Served));
+    for namespace in ["shop", "kube-system", "other"] {
+        checks.note_pods(namespace, pods.iter().filter(|pod| pod.namespace().unwrap() == namespace));
+    }
     checks
 }
 
@@ -28,26 +30,23 @@ fn found(checks: &Checks) -> Vec<(Verdict, String)> {
 #[test]
 fn a_pod_that_should_have_a_sidecar_is_named() {
     assert_eq!(found(&Checks::default())[0].0, Verdict::Unknown);
+    let bare: Pod = object("shop", "bare", json!({}));
+    let (mut ended, mut injected) = (bare.clone(), bare.clone());
+    ended.status = serde_json::from_value(json!({"phase": "Succeeded"})).unwrap();
+    injected.annotations_mut().insert(INJECTED.into(), "true".into());
     let checks = read(vec![
-        object("shop", "bare", json!({})),
+        bare,
+        ended,
+        injected,
         object("shop", "opted-out", json!({INJECTION: "disabled"})),
         object("shop", "build", json!({"openshift.io/build.name": "x"})),
         object("kube-system", "dns", json!({})),
         object("other", "outside", json!({})),
         object("other", "opted-in", json!({INJECTION: "enabled"})),
     ]);
-    let labelled: Pod = object("shop", "labelled", json!({MESH: "default"}));
-    let (mut ended, mut injected) = (labelled.clone(), labelled.clone());
-    ended.status = serde_json::from_value(json!({"phase": "Succeeded"})).unwrap();
-    injected.annotations_mut().insert(INJECTED.into(), "true".into());
-    checks.note_pods("shop", [labelled, ended, injected].iter());
-    assert_eq!(
-        found(&checks),
-        [(Verdict::Warning, "shop/labelled, other/opted-in, shop/bare".into())]
-    );
-    checks.note_pods("shop", std::iter::empty());
-    checks.note_unlabelled(Update::Deleted(Box::new(object("other", "opted-in", json!({})))));
-    checks.note_unlabelled(Update::Applied(Box::new(object("shop", "bare", json!({INJECTION: "disabled"})))));
+    assert_eq!(found(&checks), [(Verdict::Warning, "other/opted-in, shop/bare".into())]);
+    checks.note_pods("other", std::iter::empty());
+    checks.note_pods("shop", [object("shop", "bare", json!({INJECTION: "disabled"}))].iter());
     assert_eq!(found(&checks), []);
 }
 

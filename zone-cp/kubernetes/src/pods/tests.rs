@@ -1,10 +1,16 @@
+use k8s_openapi::api::core::v1::Node;
+use kube::core::PartialObjectMeta;
+use serde_json::{Value, json};
 use ursa_model::Timestamp;
-use ursa_state::{Changeset, Command, HistoryId, RequestId, State};
+use ursa_state::{Changeset, Command, Expect, HistoryId, RequestId, State};
 
-use super::{super::inject::SIDECAR, *};
-use crate::watch::Availability;
+use super::{objects::WatchEvent, *};
+use crate::{
+    inject::{INJECTED, SIDECAR},
+    watch::{Availability, Update},
+};
 
-fn pod(name: &str, ready: bool) -> Pod {
+pub(super) fn pod(name: &str, ready: bool) -> Pod {
     serde_json::from_value(json!({
         "metadata": {"name": name, "namespace": "shop", "labels": {"app": "web", "kuma.io/mesh": "default"}, "annotations": {INJECTED: "true"}},
         "spec": {"serviceAccountName": "web", "nodeName": "node-1", "containers": [{"name": "web", "ports": [{"name": "http", "containerPort": 8080}]}]},
@@ -16,14 +22,14 @@ fn pod(name: &str, ready: bool) -> Pod {
     .unwrap()
 }
 
-fn place() -> Installation {
+pub(super) fn place() -> Installation {
     Installation {
         namespace: "ursa-system".into(),
         zone: "east".into(),
     }
 }
 
-fn service() -> Service {
+pub(super) fn service() -> Service {
     serde_json::from_value(json!({
         "metadata": {"name": "web", "namespace": "shop"},
         "spec": {"clusterIP": "10.96.0.9", "selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": "http", "appProtocol": "http"}]},

@@ -23,8 +23,9 @@ const OPTIONAL_CRDS: [&str; 8] = [
     "ServiceImport",
 ];
 /// The kinds that older charts do not let the zone list. Every chart with the value `gateway.namespaces` grants the other kinds of Gateways.
-const ADDED_LATER: [&str; 8] = [
+const ADDED_LATER: [&str; 9] = [
     "Node",
+    "EndpointSlice",
     "HTTPRoute",
     "GRPCRoute",
     "ReferenceGrant",

@@ -329,7 +329,8 @@ fn completed(world: &World, mesh: &MeshWorld, stored: &Parsed<MeshService>, inst
     let old: MeshServiceStatus = stored.resource.status().unwrap_or_default();
     let mut spec = stored.spec.clone();
     let mut next = old.clone();
-    spec.state = state(dataplanes.iter().copied());
+    let is_called = |dataplane: &&Arc<Parsed<Dataplane>>| !service_labels::withholds(&stored.resource, &dataplane.resource);
+    spec.state = state(dataplanes.iter().copied().filter(is_called));
     // If the service has no proxies, keep its identities and TLS status. Its next proxies will most likely have the same ones.
     if dataplanes.is_empty() {
         (next.dataplane_proxies.healthy, next.dataplane_proxies.total) = (Some(0), Some(0));

@@ -77,7 +77,8 @@ pub fn signers(vault: Option<vault::Vault>, cert_manager: Option<CertManager>) -
                 }
                 Signer::CertManager(issuer) => {
                     let cert_manager = cert_manager.ok_or("cert-manager signs only for zones in Kubernetes")?;
-                    cert_manager.sign(&issuer, &request.csr_pem, lifetime).await
+                    let signed = cert_manager.sign(&issuer, &request.csr_pem, lifetime).await;
+                    signed.map_err(|error| error.to_string())
                 }
             }
         })

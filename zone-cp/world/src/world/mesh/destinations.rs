@@ -2,14 +2,17 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use ursa_model::{Kind, Kri, Resource, instances, kind::mesh_service::MeshService};
+use ursa_model::{
+    Kind, Kri, Resource, instances,
+    kind::mesh_service::{MeshService, WithoutSidecar},
+};
 use ursa_policy::Parsed;
 use ursa_state::View;
 
 use super::{MeshWorld, Permitted, Touched, is_touched, same_list};
 use crate::{
     changes::{Changes, Topic},
-    directory::is_virtual,
+    directory::{is_virtual, of_cluster},
     services::{is_local, scales_from_zero, takes_tls},
 };
 
@@ -35,6 +38,8 @@ fn differs_at_most_in_state(a: &Parsed<MeshService>, b: &Parsed<MeshService>) ->
             .eq(b.resource.labels.iter().filter(is_lasting))
         && a.resource.created == b.resource.created
         && takes_tls(a) == takes_tls(b)
+        && of_cluster(&a.resource) == of_cluster(&b.resource)
+        && WithoutSidecar::of(&a.resource).called == WithoutSidecar::of(&b.resource).called
 }
 
 impl MeshWorld {

@@ -1,0 +1,37 @@
+//! Makes an outbound follow its Kubernetes Service: session affinity, and endpoints without a sidecar.
+
+use ursa_model::{kind::mesh_service::WithoutSidecar, service_labels::SESSION_AFFINITY};
+use ursa_policy::Backend;
+use ursa_zone_world::services::is_local;
+
+use crate::plan::{Cluster, balancer::Balancer, cluster::HttpVersion};
+
+/// Whether all calls of one client go to one endpoint. Source:
+/// <https://kubernetes.io/docs/reference/networking/virtual-ips/#session-affinity>.
+pub(crate) fn has_affinity(to: &Backend<'_>) -> bool {
+    to.destination.service_labels().contains_key(SESSION_AFFINITY)
+}
+
+/// Changes the cluster of a destination's port. Call it after the policies and the other defaults are applied.
+pub(super) fn adapt(to: &Backend<'_>, cluster: &mut Cluster) {
+    if has_affinity(to) {
+        cluster.balancer.get_or_insert(Balancer::RingHash {
+            is_murmur: false,
+            smallest: None,
+            largest: None,
+        });
+    }
+    let mut local = to.destination.members().iter().filter(|service| is_local(&service.resource));
+    if !local.any(|service| WithoutSidecar::of(&service.resource).at(to.port.port).next().is_some()) {
+        return;
+    }
+    cluster.has_plain_hosts = cluster.tls.is_some();
+    // A cluster has one HTTP version, and a sidecar accepts both. So the applications without a sidecar decide. A gRPC server closes a
+    // connection that pings as often as proxies do.
+    if let Some(http) = &mut cluster.http {
+        http.pings = None;
+        if to.port.app_protocol == "http" {
+            http.version = HttpVersion::Http1;
+        }
+    }
+}

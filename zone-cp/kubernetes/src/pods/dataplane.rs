@@ -1,0 +1,131 @@
+//! Translates a Pod into a Dataplane. This module does no I/O. Source: Kuma,
+//! `pkg/plugins/runtime/k8s/controllers/{pod_converter,inbound_converter}.go`.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Pod, Service};
+use kube::ResourceExt;
+use ursa_model::{
+    Kind, Labels, ResourceKey,
+    kind::dataplane::{Dataplane, Gateway, Inbound, InboundState, NO_SERVICE_PORT, Networking, TransparentProxying},
+    labels,
+    service_labels::NOT_READY,
+};
+use ursa_state::View;
+use ursa_zone_world::phase::{self, Phase};
+
+use super::state::{address, is_ready};
+use crate::{
+    generated::{self, Translation, labels_of},
+    inject::{self, is_gateway, mesh_of},
+    objects::Installation,
+    protocols::PodProtocols,
+    reachable,
+    services::{TCP, is_endpoint, may_switch_to, ports, selects, target},
+};
+
+/// Ports of the sidecar, to which the Pod's connections are redirected.
+const INBOUND: u32 = 15006;
+const OUTBOUND: u32 = 15001;
+
+/// The inbounds of one Pod, by port.
+pub(crate) type Inbounds = BTreeMap<u16, Inbound>;
+
+fn state(is_ready: bool) -> InboundState {
+    if is_ready { InboundState::Ready } else { InboundState::NotReady }
+}
+
+/// Returns an inbound for each port of a Pod that a Service leads to, or may soon lead to.
+pub(super) fn inbounds(pod: &Pod, services: &[&Service], protocols: &PodProtocols<'_>) -> Inbounds {
+    let mut inbounds = Inbounds::new();
+    let soon = services.iter().filter(|service| may_switch_to(service, pod));
+    for service in services.iter().filter(|service| selects(service, pod)).chain(soon) {
+        for (number, name) in ports(service).filter_map(|port| target(pod, port)) {
+            let inbound = inbounds.entry(number).or_insert_with(|| Inbound {
+                port: number.into(),
+                name,
+                protocol: protocols.get(&number).map_or(TCP, |(protocol, _)| protocol).to_owned(),
+                state: state(is_ready(pod)),
+                ..Inbound::default()
+            });
+            if is_endpoint(service, pod) {
+                inbound.state = InboundState::Ready;
+            }
+        }
+    }
+    inbounds
+}
+
+/// Returns the labels of a Pod's Dataplane. `nodes` has the topology labels of each node.
+pub(crate) fn labels_of_pod(pod: &Pod, mesh: &str, nodes: &BTreeMap<String, Labels>, place: &Installation) -> Labels {
+    let spec = pod.spec.as_ref();
+    let account = spec.and_then(|spec| spec.service_account_name.as_deref()).unwrap_or("default");
+    let more = [(labels::WORKLOAD, account), (labels::K8S_SERVICE_ACCOUNT, account)];
+    let mut own = pod.labels().clone();
+    own.extend(
+        spec.and_then(|spec| nodes.get(spec.node_name.as_ref()?))
+            .cloned()
+            .unwrap_or_default(),
+    );
+    labels_of(
+        Kind::Dataplane,
+        mesh,
+        &pod.name_any(),
+        &pod.namespace().unwrap_or_default(),
+        &own,
+        &more,
+        place,
+    )
+}
+
+/// Builds a Pod's Dataplane, or says why it cannot have one. Returns `None` if the Pod still lacks data, such as its IP address.
+pub(super) fn of_pod(pod: &Pod, inbounds: &Inbounds, mut labels: Labels, view: &View) -> Option<Translation> {
+    let address = address(pod)?;
+    let key = ResourceKey::new(Kind::Dataplane, mesh_of(pod), &format!("{}.{}", pod.name_any(), pod.namespace()?)).ok()?;
+    let stored = view.get(&key);
+    let last_valid = || {
+        stored?
+            .spec::<Dataplane>()
+            .ok()?
+            .networking
+            .transparent_proxying?
+            .reachable_backends
+    };
+    let listed = pod.annotations().get(reachable::ANNOTATION);
+    let mut redirection = TransparentProxying {
+        redirect_port_outbound: OUTBOUND,
+        // Envoy gets no IPv6 listeners beside an IPv4 address. Otherwise calls to the Pod's second address would pass its inbounds by.
+        ip_family_mode: if address.contains(':') { "DualStack" } else { "IPv4" }.to_owned(),
+        reachable_backends: listed.and_then(|text| reachable::parse(text).ok().or_else(last_valid)),
+        ..TransparentProxying::default()
+    };
+    let mut networking = Networking {
+        address: address.to_owned(),
+        gateway: is_gateway(pod).then(Gateway::default),
+        ..Networking::default()
+    };
+    if !is_gateway(pod) {
+        redirection.redirect_port_inbound = INBOUND;
+        networking.inbound = inbounds.values().cloned().collect();
+        // Add a placeholder if no Service selects the Pod, because a Dataplane needs an inbound to get an identity.
+        networking.inbound.extend(inbounds.is_empty().then(|| Inbound {
+            port: NO_SERVICE_PORT,
+            protocol: TCP.to_owned(),
+            state: state(is_ready(pod)),
+            ..Inbound::default()
+        }));
+    }
+    if !is_ready(pod) && networking.inbound.iter().any(Inbound::is_ready) {
+        labels.insert(NOT_READY.to_owned(), "true".to_owned());
+    }
+    let is_alone = is_gateway(pod) && pod.annotations().contains_key(inject::PROXY_ALONE);
+    networking.transparent_proxying = (!is_alone).then_some(redirection);
+    let mut translation = generated::put(key, labels, &Dataplane { networking });
+    // If the stored Dataplane is draining, keep it in that phase. Only the control plane sets the phase, so it cannot be derived from the Pod.
+    if let (Ok(put), Some(stored)) = (&mut translation, stored.filter(|stored| Phase::of(stored) == Phase::Draining)) {
+        put.labels
+            .extend(stored.label(phase::LABEL).map(|label| (phase::LABEL.to_owned(), label.to_owned())));
+        put.spec = Phase::Draining.apply(&put.spec, true);
+    }
+    Some(translation)
+}

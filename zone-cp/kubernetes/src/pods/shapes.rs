@@ -1,0 +1,302 @@
+//! Tests the resources and events that each shape of Service gives.
+
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use serde_json::{Value, json};
+use ursa_model::{
+    kind::mesh_service::{MeshService, TargetPort, WithoutSidecar, is_behind},
+    service_labels::{NOT_READY, withholds},
+};
+use ursa_state::{Expect, State};
+
+use super::{
+    objects::{WatchEvent, trim},
+    tests::{place, pod, service},
+    *,
+};
+use crate::watch::{Availability, Update};
+
+/// A cluster, and the store of its zone.
+struct Zone {
+    cluster: Cluster,
+    view: View,
+}
+
+impl Zone {
+    /// Creates a zone whose mesh has strict mutual TLS.
+    fn new(services: Vec<Service>) -> Self {
+        let mut zone = Self {
+            cluster: Cluster::default(),
+            view: State::default().view().clone(),
+        };
+        zone.cluster
+            .hear(WatchEvent::Services(Update::Listed(services, Availability::Served)));
+        zone.write(Kind::MeshIdentity, json!({"selector": {"dataplane": {"matchLabels": {}}}}));
+        zone
+    }
+
+    fn store(&mut self, mut ops: Vec<Op>) {
+        for op in &mut ops {
+            if let Op::Put(put) = op {
+                put.owner = None;
+            }
+        }
+        if !ops.is_empty() {
+            self.view = self.view.preview(ops).unwrap().0;
+        }
+    }
+
+    fn write(&mut self, kind: Kind, spec: Value) {
+        self.store(vec![Op::Put(Put {
+            key: ResourceKey::new(kind, "default", "only").unwrap(),
+            labels: Labels::new(),
+            spec,
+            status: None,
+            owner: None,
+            expect: Expect::Any,
+        })]);
+    }
+
+    fn tls_mode(&mut self, target: Value, mode: &str) {
+        self.write(Kind::MeshTLS, json!({"targetRef": target, "rules": [{"default": {"mode": mode}}]}));
+    }
+
+    /// Replaces the Pods, and reconciles. Returns the differences of all Services.
+    fn with(&mut self, pods: &[&Pod]) -> String {
+        let mut pods = Vec::from_iter(pods.iter().copied().cloned());
+        pods.iter_mut().for_each(trim);
+        self.cluster.hear(WatchEvent::Pods(Update::Listed(pods, Availability::Served)));
+        let wanted = self.cluster.wanted("shop", &self.view, &place());
+        assert_eq!(wanted.wrong, BTreeMap::new());
+        self.store(wanted.ops);
+        assert_eq!(
+            self.cluster.wanted("shop", &self.view, &place()).ops,
+            [],
+            "a second pass writes nothing"
+        );
+        Vec::from_iter(wanted.differences.into_values()).join("\n")
+    }
+
+    fn get(&self, kind: Kind, name: &str) -> Option<&Resource> {
+        let key = ResourceKey::new(kind, "default", &format!("{name}.shop")).unwrap();
+        self.view.get(&key).map(AsRef::as_ref)
+    }
+
+    fn spec(&self, name: &str) -> MeshService {
+        self.get(Kind::MeshService, name).unwrap().spec().unwrap()
+    }
+
+    /// Returns the addresses that `web:80` calls in plain text, and the number of refused ones.
+    fn plain(&self) -> (Vec<String>, u32) {
+        let found = WithoutSidecar::of(self.get(Kind::MeshService, "web").unwrap());
+        (
+            found.at(80).map(|(one, port)| format!("{}:{port}", one.ip)).collect(),
+            found.refused,
+        )
+    }
+
+    fn list(&mut self, slices: &[(&str, u16)]) {
+        let slice = |(ip, port): &(&str, u16)| -> EndpointSlice {
+            let metadata = json!({"name": ip, "namespace": "shop", "labels": {"kubernetes.io/service-name": "web"}});
+            let endpoints = json!([{"addresses": [ip]}, {"addresses": ["10.9.9.9"], "conditions": {"ready": false}}]);
+            serde_json::from_value(json!({"metadata": metadata, "addressType": "IPv4", "ports": [{"port": port}], "endpoints": endpoints}))
+                .unwrap()
+        };
+        self.cluster.hear(WatchEvent::Slices(Update::Listed(
+            slices.iter().map(slice).collect(),
+            Availability::Served,
+        )));
+    }
+}
+
+fn shaped(name: &str, spec: Value) -> Service {
+    let mut all = json!(service());
+    all["metadata"]["name"] = name.into();
+    json_patch::merge(&mut all["spec"], &spec);
+    serde_json::from_value(all).unwrap()
+}
+
+fn at(ip: &str, mut pod: Pod) -> Pod {
+    pod.status.as_mut().unwrap().pod_ip = Some(ip.into());
+    pod
+}
+
+fn bare(name: &str, ip: &str, ready: bool) -> Pod {
+    let mut pod = at(ip, pod(name, ready));
+    pod.labels_mut().remove(MESH);
+    pod.annotations_mut().clear();
+    pod
+}
+
+#[test]
+fn a_pod_without_a_sidecar_gets_calls_only_where_plain_text_is_allowed() {
+    let (own, left, starting) = (
+        pod("web-1", true),
+        bare("web-2", "10.0.0.8", true),
+        bare("web-3", "10.0.0.9", false),
+    );
+    let mut zone = Zone::new(vec![service()]);
+    assert_eq!(zone.with(&[&own, &starting]), "");
+    let called = (vec!["10.0.0.8:8080".to_owned()], 0);
+    let of_app = |app: &str, section: &str| json!({"kind": "Dataplane", "labels": {"app": app}, "sectionName": section});
+    for (target, mode, is_called) in [
+        (json!({"kind": "Mesh"}), "Strict", false),
+        (json!({"kind": "Mesh"}), "Permissive", true),
+        (of_app("db", "http"), "Permissive", false),
+        (of_app("web", "admin"), "Permissive", false),
+        (of_app("web", "http"), "Permissive", true),
+    ] {
+        zone.tls_mode(target.clone(), mode);
+        for pods in [&[&own, &left, &starting][..], &[&left]] {
+            let told = zone.with(pods);
+            assert_eq!(zone.plain(), if is_called { called.clone() } else { (Vec::new(), 1) }, "{target}");
+            assert!(told.contains(if is_called { "plain text" } else { "get no calls" }), "{told}");
+        }
+    }
+    zone.tls_mode(json!({"kind": "Mesh"}), "Strict");
+    zone.write(
+        Kind::MeshIdentity,
+        json!({"selector": {"dataplane": {"matchLabels": {"app": "db"}}}}),
+    );
+    zone.with(&[&left]);
+    assert_eq!(zone.plain(), called, "no identity selects it");
+}
+
+#[test]
+fn a_service_enters_a_strict_mesh_only_when_a_sidecar_can_take_its_calls() {
+    let (old, mut zone) = (bare("web-0", "10.0.0.8", true), Zone::new(vec![service()]));
+    assert_eq!(zone.with(&[&old, &pod("web-1", false)]), "");
+    assert!(zone.get(Kind::MeshService, "web").is_none() && zone.get(Kind::Dataplane, "web-1").is_some());
+    zone.with(&[&old, &pod("web-1", true)]);
+    assert_eq!(zone.plain(), (Vec::new(), 1));
+}
+
+#[test]
+fn past_the_limit_a_service_says_that_it_leaves_endpoints_out() {
+    let mut zone = Zone::new(vec![service()]);
+    zone.tls_mode(json!({"kind": "Mesh"}), "Permissive");
+    let many = Vec::from_iter((0..2001).map(|n| bare(&format!("old-{n}"), &format!("10.1.{}.{}", n / 250, n % 250), true)));
+    let own = pod("web-1", true);
+    assert!(zone.with(&Vec::from_iter(many.iter().chain([&own]))).contains("only 2000"));
+    assert_eq!(zone.plain().0.len(), 2000);
+}
+
+#[test]
+fn a_service_without_a_selector_calls_the_pods_that_its_slices_list() {
+    let mut zone = Zone::new(vec![shaped("web", json!({"selector": null}))]);
+    let (listed, other) = (pod("web-1", false), at("10.0.0.8", pod("web-2", true)));
+    zone.list(&[("192.0.2.1", 5432)]);
+    assert_eq!(zone.with(&[&listed, &other]), "");
+    assert!(zone.get(Kind::MeshService, "web").is_none(), "it lists no Pod of the mesh");
+
+    zone.list(&[("10.0.0.7", 9000), ("192.0.2.1", 5432)]);
+    zone.tls_mode(json!({"kind": "Mesh"}), "Permissive");
+    zone.with(&[&listed, &other]);
+    let (stored, spec) = (zone.get(Kind::MeshService, "web").unwrap(), zone.spec("web"));
+    let [first, second] = ["web-1", "web-2"].map(|name| zone.get(Kind::Dataplane, name).unwrap());
+    assert!(is_behind(stored, &spec.selector, first) && !withholds(stored, first) && !is_behind(stored, &spec.selector, second));
+    assert_eq!(first.spec["networking"]["inbound"], json!([{"port": 9000, "protocol": "http"}]));
+    assert_eq!(
+        (spec.ports[0].target(), zone.plain()),
+        (TargetPort::Number(9000), (vec!["192.0.2.1:5432".into()], 0))
+    );
+
+    let mut forger = other.clone();
+    forger
+        .labels_mut()
+        .extend(spec.selector.dataplane_labels.clone().unwrap().match_labels);
+    zone.with(&[&listed, &forger]);
+    assert_eq!(
+        zone.get(Kind::Dataplane, "web-2").unwrap().spec["networking"]["inbound"]
+            .to_string()
+            .matches("9000")
+            .count(),
+        0
+    );
+
+    zone.list(&[("10.0.0.7", 9000), ("10.0.0.8", 9001)]);
+    assert!(zone.with(&[&listed, &other]).contains("different ports"));
+    forger.metadata.namespace = Some("bank".into());
+    assert!(zone.with(&[&listed, &forger]).contains("another namespace"));
+}
+
+#[test]
+fn a_port_with_two_names_is_reached_by_both() {
+    let with_ports = |name: &str, ip: &str, number: u16| {
+        let mut pod = at(ip, pod(name, true));
+        let ports = json!([{"name": "http", "containerPort": number}, {"name": "metrics", "containerPort": number}]);
+        pod.spec.as_mut().unwrap().containers[0].ports = serde_json::from_value(ports).unwrap();
+        pod
+    };
+    let mut zone = Zone::new(vec![
+        service(),
+        shaped("web-metrics", json!({"ports": [{"port": 90, "targetPort": "metrics"}]})),
+    ]);
+    let first = with_ports("web-1", "10.0.0.7", 8080);
+    assert_eq!(zone.with(&[&first]), "");
+    let targets = ["web", "web-metrics"].map(|name| zone.spec(name).ports[0].target());
+    assert_eq!(targets, [TargetPort::Name("http".into()), TargetPort::Number(8080)]);
+    assert!(
+        zone.with(&[&first, &with_ports("web-2", "10.0.0.8", 8081)])
+            .contains("give the port one name")
+    );
+}
+
+#[test]
+fn only_the_service_that_publishes_them_calls_pods_that_are_not_ready() {
+    let mut zone = Zone::new(vec![service(), shaped("peers", json!({"publishNotReadyAddresses": true}))]);
+    for ready in [false, true] {
+        zone.with(&[&pod("web-1", ready)]);
+        let dataplane = zone.get(Kind::Dataplane, "web-1").unwrap();
+        let is_withheld = ["web", "peers"].map(|name| withholds(zone.get(Kind::MeshService, name).unwrap(), dataplane));
+        assert_eq!((is_withheld, dataplane.label(NOT_READY).is_some()), ([!ready, false], !ready));
+    }
+}
+
+#[test]
+fn at_the_address_of_a_pod_a_port_means_what_it_means_without_the_mesh() {
+    let headless = |name, ports| shaped(name, json!({"clusterIP": "None", "ports": ports}));
+    let first = headless(
+        "a",
+        json!([{"name": "x", "port": 9000, "targetPort": 9100}, {"name": "y", "port": 80, "targetPort": 8080}]),
+    );
+    let mut zone = Zone::new(vec![first, headless("b", json!([{"port": 9000}]))]);
+    zone.with(&[&pod("web-1", true)]);
+    let of_pod = zone
+        .view
+        .list(Kind::MeshService)
+        .filter(|service| service.name().starts_with("web-1"));
+    let ports = of_pod.flat_map(|service| service.spec::<MeshService>().unwrap().ports);
+    let mut ports = Vec::from_iter(ports.map(|port| json!([port.port, port.target()]).to_string()));
+    ports.sort();
+    assert_eq!(ports, ["[80,8080]", "[8080,8080]", "[9000,9000]", "[9100,9100]"]);
+}
+
+#[test]
+fn a_service_is_told_of_each_field_that_works_differently() {
+    let dual = json!({"clusterIP": "fd00::9", "clusterIPs": ["fd00::9", "10.96.0.9"]});
+    // The fields, the words of the event, and whether a Permissive MeshTLS ends the difference.
+    for (fields, words, needs_strict) in [
+        (json!({"type": "NodePort"}), "node ports", true),
+        (json!({"externalIPs": ["192.0.2.1"]}), "external IPs", true),
+        (json!({"clusterIP": "None", "ports": null}), "lists no ports", true),
+        (json!({"internalTrafficPolicy": "Local"}), "only a preference", false),
+        (
+            json!({"type": "ExternalName", "externalName": "web.shop.svc.west.mesh.local."}),
+            "does not resolve",
+            false,
+        ),
+        (json!({"clusterIP": "fd00::9", "selector": {"app": "none"}}), "IPv6", false),
+        (dual.clone(), "IPv6", false),
+    ] {
+        let mut zone = Zone::new(vec![shaped("web", fields.clone())]);
+        assert!(zone.with(&[&pod("web-1", true)]).contains(words), "{fields}");
+        zone.tls_mode(json!({"kind": "Mesh"}), "Permissive");
+        assert_eq!(zone.with(&[&pod("web-1", true)]).is_empty(), needs_strict, "{fields}");
+    }
+    let mut zone = Zone::new(vec![shaped("web", dual)]);
+    zone.with(&[&pod("web-1", true)]);
+    assert_eq!(
+        zone.get(Kind::MeshService, "web").unwrap().status.as_ref().unwrap()["vips"],
+        json!([{"ip": "10.96.0.9"}])
+    );
+}

@@ -1,0 +1,197 @@
+//! Watches the cluster, and reconciles each namespace in which something has changed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashSet},
+    mem::{Discriminant, discriminant},
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use kube::{Api, Client, ResourceExt};
+use tokio::sync::mpsc;
+use tracing::warn;
+use ursa_model::{Kind, ResourceKey, labels};
+use ursa_plane::{Host, Plane};
+use ursa_runtime::{Backoff, CancellationToken, tasks::OnExit};
+use ursa_state::{
+    View,
+    events::{Reason, Recorder, Report, Subject},
+};
+
+use super::objects::{Cluster, WatchEvent, of_namespace, trim};
+use crate::{
+    checks::Checks,
+    export,
+    generated::{self, is_ours},
+    inject::MESH,
+    objects::Installation,
+    watch::{Access, Update, Watch},
+};
+
+/// Number of watched kinds.
+const KINDS: usize = 5;
+/// The field selector of the Pods that have not ended.
+const NOT_ENDED: &str = "status.phase!=Succeeded,status.phase!=Failed";
+/// The label selector that leaves out the EndpointSlices of Services with a selector. The Pods themselves tell the same, and in order: a new
+/// Pod is ready before the old one is deleted. Source: <https://kubernetes.io/docs/concepts/services-networking/endpoint-slices/#management>.
+const NOT_OF_SELECTOR: &str = "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
+
+/// Starts the task that keeps Dataplanes and MeshServices in step with Pods and Services.
+pub(crate) fn start(client: &Client, access: &Access, place: Installation, addresses: &[String], checks: Checks, host: &Host) {
+    fn watch<K>(what: &str, api: Api<K>, labels: Option<&str>, access: &Access) -> Watch<K> {
+        Watch {
+            what: what.into(),
+            api,
+            labels: labels.map(str::to_owned),
+            name: None,
+            access: access.clone(),
+        }
+    }
+    let (to, heard) = mpsc::channel(1024);
+    host.tasks.spawn("kubernetes-exports", OnExit::Ignore, |cancel| {
+        let api = Api::all_with(client.clone(), &export::api_resource("ServiceExport"));
+        watch("ServiceExport", api, None, access).run(to.clone(), WatchEvent::Exports, cancel)
+    });
+    host.tasks.spawn("kubernetes-nodes", OnExit::Ignore, |cancel| {
+        watch("Node", Api::all(client.clone()), None, access).run(to.clone(), WatchEvent::Nodes, cancel)
+    });
+    host.tasks.spawn("kubernetes-pods", OnExit::Ignore, |cancel| {
+        watch("Pod", Api::all(client.clone()), None, access).run_where(Some(NOT_ENDED), trim, to.clone(), WatchEvent::Pods, cancel)
+    });
+    host.tasks.spawn("kubernetes-services", OnExit::Ignore, |cancel| {
+        watch("Service", Api::all(client.clone()), None, access).run(to.clone(), WatchEvent::Services, cancel)
+    });
+    host.tasks.spawn("kubernetes-slices", OnExit::Ignore, |cancel| {
+        watch("EndpointSlice", Api::all(client.clone()), Some(NOT_OF_SELECTOR), access).run(to.clone(), WatchEvent::Slices, cancel)
+    });
+    let task = Task {
+        cluster: Cluster {
+            addresses: addresses.to_vec(),
+            ..Cluster::default()
+        },
+        checks,
+        plane: host.plane.clone(),
+        events: host.events.clone(),
+        place,
+        listed: HashSet::new(),
+        stale: BTreeSet::new(),
+        unchecked: BTreeSet::new(),
+        in_mesh: BTreeSet::new(),
+        reported: BTreeMap::new(),
+    };
+    host.tasks
+        .spawn("kubernetes-mesh", OnExit::Shutdown, |cancel| task.run(heard, cancel));
+}
+
+struct Task {
+    cluster: Cluster,
+    checks: Checks,
+    plane: Plane,
+    events: Recorder,
+    place: Installation,
+    /// The kinds that have received their first list. Until all have, objects that are not loaded yet would look deleted.
+    listed: HashSet<Discriminant<WatchEvent>>,
+    /// The namespaces to reconcile.
+    stale: BTreeSet<String>,
+    /// The namespaces whose Pods have changed since the health checks saw them.
+    unchecked: BTreeSet<String>,
+    /// The namespaces that have generated resources. In the others, a Pod outside of the mesh changes nothing.
+    in_mesh: BTreeSet<String>,
+    /// The reported problems, by namespace, so that each is reported once.
+    reported: BTreeMap<String, BTreeSet<(ResourceKey, String)>>,
+}
+
+impl Task {
+    fn hear(&mut self, event: WatchEvent) {
+        use Update::{Applied, Deleted, Listed};
+        use WatchEvent::{Exports, Nodes, Pods, Services, Slices};
+        if let Pods(Listed(..)) | Services(Listed(..)) | Slices(Listed(..)) | Exports(Listed(..)) | Nodes(Listed(..)) = event {
+            self.listed.insert(discriminant(&event));
+        }
+        let is_outside = matches!(&event, Pods(Applied(pod) | Deleted(pod)) if !pod.labels().contains_key(MESH));
+        for namespace in self.cluster.hear(event) {
+            if !is_outside || self.in_mesh.contains(&namespace) {
+                self.stale.insert(namespace.clone());
+            }
+            self.unchecked.insert(namespace);
+        }
+    }
+
+    /// Marks the namespaces that the store's changes after revision `since` affect.
+    fn follow_store(&mut self, view: &View, since: u64) {
+        let changes = || view.changes_since(since).into_iter().flatten().flat_map(|changes| &changes.changes);
+        // Pods may have been waiting for their Mesh. The other two kinds decide whether Pods without a sidecar get calls.
+        if changes().any(|change| matches!(change.key.kind(), Kind::Mesh | Kind::MeshTLS | Kind::MeshIdentity)) {
+            self.stale.extend(self.in_mesh.iter().cloned());
+        }
+        // Somebody may have changed a generated resource.
+        let resources = changes().filter_map(|change| change.before.as_ref().or(change.after.as_ref()));
+        let generated = resources.filter(|resource| is_ours(resource, &self.place));
+        self.stale
+            .extend(generated.filter_map(|r| r.label(labels::K8S_NAMESPACE)).map(str::to_owned));
+    }
+
+    /// Reconciles the stale namespaces. Returns `false` if the caller must retry.
+    async fn reconcile(&mut self, view: &View) -> bool {
+        for namespace in std::mem::take(&mut self.unchecked) {
+            self.checks.note_pods(&namespace, of_namespace(&self.cluster.pods, &namespace));
+        }
+        let mut ops = Vec::new();
+        for namespace in &self.stale {
+            let wanted = self.cluster.wanted(namespace, view, &self.place);
+            match wanted.has_resources {
+                true => self.in_mesh.insert(namespace.clone()),
+                false => self.in_mesh.remove(namespace),
+            };
+            ops.extend(wanted.ops);
+            let (before, mut now) = (self.reported.remove(namespace).unwrap_or_default(), BTreeSet::new());
+            let differences = wanted
+                .differences
+                .into_iter()
+                .map(|(key, why)| (key, (Reason::ServiceDiffers, why)));
+            for (key, (reason, why)) in wanted.wrong.into_iter().chain(differences) {
+                let problem = (key, why);
+                if let (false, (key, why)) = (before.contains(&problem), &problem) {
+                    warn!(%key, why, "a Pod or Service is not correctly in the mesh");
+                    self.events.record(Report::new(reason, Subject::from(key), why.clone()));
+                }
+                now.insert(problem);
+            }
+            self.reported.extend((!now.is_empty()).then(|| (namespace.clone(), now)));
+        }
+        let is_stored = generated::store(&self.plane, &self.events, &ops).await;
+        if is_stored {
+            self.stale.clear();
+        }
+        is_stored
+    }
+
+    fn run(mut self, mut heard: mpsc::Receiver<WatchEvent>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut views = self.plane.store.subscribe();
+            let mut looked = views.borrow().revision();
+            let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+            loop {
+                let view = views.borrow_and_update().clone();
+                self.follow_store(&view, std::mem::replace(&mut looked, view.revision()));
+                let failed = self.listed.len() == KINDS && !self.reconcile(&view).await;
+                if !failed {
+                    backoff.reset();
+                }
+                let next = tokio::select! {
+                    biased;
+                    () = cancel.cancelled() => return,
+                    _ = backoff.wait(&cancel), if failed => continue,
+                    next = heard.recv() => next,
+                    changed = views.changed() => if changed.is_err() { return } else { continue },
+                };
+                let Some(next) = next else { return };
+                self.hear(next);
+                // Handle all queued events in one pass.
+                while let Ok(next) = heard.try_recv() {
+                    self.hear(next);
+                }
+            }
+        })
+    }
+}
