@@ -9,17 +9,20 @@
 #        KUBECONFIGS="one two" takes clusters of yours, and this machine is the third zone: all three reach each other, kubectl, helm, curl and Go are
 #        there, and the clusters have the images IMAGE (localhost/ursa:0.1.0) and SIDECAR (localhost/ursa-proxy:0.1.0), and get SHELL_IMAGE
 #        (busybox:1). VALUES="--set a=b" are for the global. ROUNDS=20 new Pods show how soon they are called.
+#        CLUSTERS="1 2" are the numbers of the test clusters.
 # Out:   OUT (target/demo-kubernetes): report.json, logs. Exit 0 if all was as it should be.
+#        log/calls-STEP-ZONE has the time and error of each failed call. After such a call, log/cluster-STEP-N has the events and the Pods' logs.
 # Note:  a cluster that has a mesh already is refused. In clusters that go on, all of it is removed at the end.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 [ $# -ge 2 ] || usage
 : "${KUBECONFIGS:=}" "${CHECK:=}" "${VALUES:=}" "${PATIENCE:=180}" "${ROUNDS:=1}"
+read -ra numbers <<<"${CLUSTERS:-1 2}"
 [ "$CHECK" != 0 ] || CHECK=
 [ "$KUBECONFIGS" ] || as_root "$@"
 programs=$(readlink -f "$1") envoy=$(readlink -f "$2") out=${3:-target/demo-kubernetes}
 for program in "$programs"/{global-cp,zone-cp,zone-ingress,dataplane,echo-workload} "$envoy"; do [ -x "$program" ] || die "$program is missing"; done
-rm -rf "$out/data"
+rm -rf "$out/data" "$out"/log/{calls,cluster}-*
 mkdir -p "$out"/{data,log}
 out=$(readlink -f "$out")
 source "$HERE/../../kubernetes/lib.sh"       # k, secret, web
@@ -61,24 +64,24 @@ images() {
 }
 test_bed() {
   local n since imports=()
-  for n in 1 2; do
+  for n in "${numbers[@]}"; do
     cluster "$n"
     node_pid >/dev/null || started+=("$n")
   done
   since=$(now)
   images >"$out/log/images" 2>&1 &
-  "$HERE/up.sh" 1 2 >"$out/log/clusters"
+  "$HERE/up.sh" "${numbers[@]}" >"$out/log/clusters"
   did "two Kubernetes clusters are ready" "$since"
   since=$(now)
   wait $!
-  for n in 1 2; do
+  for n in "${numbers[@]}"; do
     "$HERE/in.sh" "$n" sh -c 'for image in "$0"/*.tar; do ctr images import "$image" || exit; done' "$out/images" >"$out/log/import-$n" 2>&1 &
     imports+=($!)
   done
   for n in "${imports[@]}"; do wait "$n"; done
   did "they have the images of Ursa" "$since"
   vm
-  PATH=$BIN:$PATH KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig"
+  PATH=$BIN:$PATH KUBECONFIGS="$TOP/state/c${numbers[0]}/conf/admin.kubeconfig $TOP/state/c${numbers[1]}/conf/admin.kubeconfig"
   IMAGE=localhost/ursa:demo SIDECAR=localhost/ursa-proxy:demo SHELL_IMAGE=localhost/probe:1 VALUES="--set storage.initOwner=true $VALUES"
 }
 
@@ -332,11 +335,12 @@ constant_calls() {
   case $1 in
     vm) "${machine[@]}" sh -c "$calls" sh "curl -sSf -m 20" "$out/data/$stop" "${urls[@]}" ;;
     *) on "${1#kube-}" kubectl -n "$shop" exec deploy/web -c app -- sh -c "$calls" sh "busybox timeout 20 wget -q -O-" "/tmp/$stop" "${urls[@]}" ;;
-  esac >"$out/log/calls-$1" 2>&1 &
+  esac >"$results-$1" 2>&1 &
   callers+=($!)
 }
+# start_calls STEP
 start_calls() {
-  callers=() stop=stop-$(now)
+  callers=() stop=stop-$(now) results=$out/log/calls-$1
   constant_calls kube-1 kube-2 vm
   constant_calls kube-2 kube-1 vm
   constant_calls vm kube-1 kube-2
@@ -349,13 +353,27 @@ stop_calls() {
   done
   wait "${callers[@]}"
 }
+# check_calls STEP WHAT LOG: the log has no failed call. Otherwise it prints the first ones, and saves what the clusters know, because they end with the demo.
+check_calls() {
+  local lost all n space
+  lost=$(grep -c '^failed' "$3" || true) all=$(sed -n 's/^calls: //p' "$3")
+  check "$2" "$lost of ${all:-$(wc -l <"$3")}" [ "$lost" = 0 ]
+  grep -m 5 '^failed' "$3" || return 0
+  for n in 1 2; do
+    {
+      on $n kubectl get events -A --sort-by .lastTimestamp -o custom-columns=FIRST:.firstTimestamp,LAST:.lastTimestamp,OBJECT:.involvedObject.name,REASON:.reason,MESSAGE:.message
+      # No Pod has this label, so the selector selects all.
+      for space in "$zone" "$shop"; do on $n kubectl -n "$space" logs -l '!ursa.io/none' --all-containers --prefix --timestamps --ignore-errors --tail 1000; done
+    } >"$out/log/cluster-$1-$n" 2>&1 || true
+  done
+}
 uid() { k get pod "$1" -o 'jsonpath={.metadata.uid}'; }
 is_back() { [ "$(uid "$1")" != "$2" ] && k wait --for condition=Ready "pod/$1" --timeout 5s; }
 active() { on 1 kubectl -n "$zone" get lease ursa-zone-cp -o 'jsonpath={.spec.holderIdentity}'; }
 stands_in() { local now; now=$(active) && [ "$now" ] && [ "$now" != "$1" ]; }
 
 step "4. Control planes are lost and upgraded, under constant calls in all directions"
-start_calls
+start_calls 4
 before=$(uid ursa-global-0)
 k delete pod ursa-global-0 --grace-period 0 --force >/dev/null 2>&1
 until_ok "a Pod of the global is killed: it is back" is_back ursa-global-0 "$before"
@@ -370,10 +388,7 @@ did "helm upgrade of the global and of zone kube-2, with new Pods" "$since"
 until_ok "zone kube-2 runs in them" on 2 kubectl -n "$zone" rollout status deployment --timeout 5s
 until_ok "the nodes of the global run in them, one after the other" global_ready
 stop_calls
-for from in "${zones[@]}"; do
-  lost=$(grep -c '^failed' "$out/log/calls-$from" || true)
-  check "no call from $from fails" "$lost of $(sed -n 's/^calls: //p' "$out/log/calls-$from")" [ "$lost" = 0 ]
-done
+for from in "${zones[@]}"; do check_calls 4 "no call from $from fails" "$results-$from"; done
 
 # --- 5 to 7 -------------------------------------------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ is_rolled_out() { on "$1" kubectl -n "$shop" rollout status statefulset/etcd --t
 write_all_the_time() {
   local put=(request http://127.0.0.1:12379 kv/put '{"key": "YQ==", "value": "YQ=="}')
   until [ -e "$out/data/stop-etcd" ]; do
-    "${put[@]}" || { echo repeated && "${put[@]}"; } || echo failed
+    "${put[@]}" || { date "+repeated: %T" && "${put[@]}"; } || date "+failed: %T"
     echo
     sleep 0.1
   done
@@ -20,7 +20,7 @@ mkdir -p "$out/data/etcd-image/usr/bin"
 cp "$BIN/kube" "$out/data/etcd-image/usr/bin/etcd"
 "$HERE/../../images/image.py" "$out/data/etcd.tar" localhost/etcd:1 "$out/data/etcd-image" 0 etcd
 for n in 1 2; do
-  "$HERE/in.sh" $n ctr images import "$out/data/etcd.tar" >/dev/null
+  "$HERE/in.sh" "${numbers[n - 1]}" ctr images import "$out/data/etcd.tar" >/dev/null
   on $n kubectl -n "$shop" apply -f "$manifest" >/dev/null
 done
 workload etcd 9905 "" "{port: 2380, servicePort: 12380, serviceAddress: 127.0.0.1, name: peer}"

@@ -24,7 +24,7 @@ timeout_in() { on "$1" kubectl -n "$zone" get meshtimeouts -l kuma.io/display-na
 has_timeouts() { [ "$(timeout_in 1),$(timeout_in 2)" = "$1" ]; }
 has_no_fault() { [ ! "$(on "$1" kubectl -n "$zone" get meshfaultinjections -l kuma.io/origin=global -o name)" ]; }
 
-start_calls
+start_calls 5
 commit_timeout 20s
 flux "${PATIENCE}s" &
 until_ok "a commit is in wave 1: kube-1 has it, kube-2 does not" has_timeouts 20s,
@@ -46,5 +46,4 @@ until_ok "kube-1 no longer has it" has_no_fault 1
 rm "$out/data/git/broken.yaml"
 check "without its file, all is well again" "kstatus says Current" flux "${PATIENCE}s"
 stop_calls
-lost=$(grep -c ^failed "$out/log/calls-kube-1" || true)
-check "the bad commit has not reached the other zones" "$lost calls to them failed" [ "$lost" = 0 ]
+check_calls 5 "the bad commit has not reached the other zones: no call to them fails" "$results-kube-1"
