@@ -77,7 +77,8 @@ spec:
           image: $SHELL_IMAGE
           command: [sh, -c, "echo $1 > /tmp/index.html; exec busybox httpd -f -p 8080 -h /tmp"]
           ports: [{ name: http, containerPort: 8080 }]
-          readinessProbe: { httpGet: { path: /, port: http }, periodSeconds: 1 }
+          # With the default timeout of 1 s, a busy machine takes both Pods out at once.
+          readinessProbe: { httpGet: { path: /, port: http }, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 6 }
 YAML
 }
 

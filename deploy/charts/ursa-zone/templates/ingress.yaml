@@ -131,7 +131,8 @@ spec:
             {{- if $.Values.monitoring.podMonitor.enabled }}
             - { name: diagnostics, containerPort: 5680 }
             {{- end }}
-          readinessProbe: { httpGet: { path: /ready, port: ready }, periodSeconds: 2, failureThreshold: 2 }
+          {{- /* The timeout is a sidecar's. With the default of 1 s, busy ingresses all become unready, and the zone withdraws its address. */}}
+          readinessProbe: { httpGet: { path: /ready, port: ready }, periodSeconds: 2, timeoutSeconds: 3, failureThreshold: 2 }
           resources: {{- toYaml $ingress.resources | nindent 12 }}
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
           volumeMounts:
