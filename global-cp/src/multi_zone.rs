@@ -16,7 +16,7 @@ use ursa_model::{
     Kind, Labels, Resource, ResourceKey, Timestamp,
     kind::mesh_service::{MAX_PORTS, MeshService},
     labels::{self, Site},
-    service_labels::{Group, MULTI_ZONE, MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE},
+    service_labels::{Group, MULTI_ZONE, MULTI_ZONE_GENERATOR, MULTI_ZONE_NAMESPACE, MULTI_ZONE_SERVICE, conflict_order},
 };
 use ursa_plane::Plane;
 use ursa_runtime::{Backoff, CancellationToken};
@@ -69,9 +69,9 @@ fn wanted(view: &View) -> Corrections {
 }
 
 /// Builds the MeshMultiZoneService for a group of services, with the ports of all of them. If several services have the same port, the
-/// oldest service decides the port's protocol.
+/// first one by [`conflict_order`] decides the port's protocol.
 fn generated(mesh: &str, group: Group<'_>, mut services: Vec<&Resource>, left_out: &mut BTreeSet<(ResourceKey, String)>) -> Option<Put> {
-    services.sort_by_key(|service| service.created);
+    services.sort_by_cached_key(|service| conflict_order(service));
     let is_exported = services.iter().any(|service| service.label(labels::EXPORTED) == Some("true"));
     let mut protocols: BTreeMap<u32, String> = BTreeMap::new();
     for service in services {
@@ -174,7 +174,9 @@ async fn store(plane: &Plane) {
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
     use serde_json::Value;
+    use ursa_model::service_labels::EXPORT_PART;
     use ursa_state::State;
 
     use super::*;
@@ -202,6 +204,21 @@ mod tests {
             labels,
             json!({"ports": ports}),
         )
+    }
+
+    #[test]
+    fn the_oldest_export_decides_the_protocol_even_if_its_service_came_later() {
+        let exported = |zone: &str, year: u16, protocol: &str| {
+            let Op::Put(mut put) = web(zone, None, &[(80, protocol)]) else {
+                unreachable!()
+            };
+            let export = URL_SAFE_NO_PAD.encode(json!({"created": format!("{year}-01-01T00:00:00Z")}).to_string());
+            put.labels.insert(format!("{EXPORT_PART}0"), format!("x{export}x"));
+            Op::Put(put)
+        };
+        let view = State::default().view().preview(vec![exported("a", 2027, "tcp")]).unwrap().0;
+        let view = view.preview(vec![exported("b", 2026, "http")]).unwrap().0;
+        assert_eq!(Vec::from_iter(wanted(&view).left_out.iter().map(|(key, _)| key.name())), ["a"]);
     }
 
     #[test]

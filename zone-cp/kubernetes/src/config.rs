@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
+use k8s_openapi::api::core::v1::ResourceRequirements;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use ursa_plane::config::Listen;
+
+use crate::inject::resources::requirements;
 
 /// Settings for a zone that runs in a Kubernetes cluster. The cluster stores its resources, so `data_dir` may be deleted with the Pod.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -23,7 +25,9 @@ pub struct Config {
     /// The image of the sidecars that Pods get.
     pub sidecar_image: String,
     /// The `resources` of a sidecar's container.
-    pub sidecar_resources: Value,
+    pub sidecar_resources: ResourceRequirements,
+    /// The `resources` of the init container that redirects a Pod's traffic. Default: those of the sidecar.
+    pub init_resources: Option<ResourceRequirements>,
     /// Names of ContainerPatches for the sidecars of all Pods. Default: none.
     pub container_patches: Vec<String>,
     /// Whether the socket of the SPIRE agent is mounted into sidecars. A Pod can override this. Default false.
@@ -65,7 +69,8 @@ impl Default for Config {
             pod: String::new(),
             service: "ursa-zone-cp".into(),
             sidecar_image: "localhost/ursa-proxy:".to_owned() + env!("CARGO_PKG_VERSION"),
-            sidecar_resources: json!({"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "512Mi"}}),
+            sidecar_resources: requirements("50m", "64Mi", "512Mi"),
+            init_resources: None,
             container_patches: Vec::new(),
             spire: false,
             cni: false,

@@ -13,15 +13,15 @@ use kube::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use ursa_model::{Labels, labels::EXPORTED, service_labels::MULTI_ZONE};
+use ursa_model::{
+    Labels,
+    labels::EXPORTED,
+    service_labels::{self, EXPORT_PART, MAX_EXPORT_PARTS, MULTI_ZONE},
+};
 
-/// Name prefix of the labels that hold the encoded export. The part's number follows it.
-const PART: &str = "export.ursa.io/part-";
 /// Number of data characters in one label value. The letter `x` is added before and after the data, because a label value cannot begin or
 /// end with `-` or `_`.
 const PART_LENGTH: usize = 61;
-/// Maximum number of labels of one export. That is 4,500 bytes of JSON, or about 80 ports.
-const MAX_PARTS: usize = 100;
 /// The fields of a Service that all exports should agree on, each with the reason that is reported if they conflict.
 const SETTINGS: [(&str, &str); 5] = [
     ("type", "TypeConflict"),
@@ -64,7 +64,7 @@ pub(super) struct Port {
 
 /// Whether a label is a part of an export.
 pub(super) fn is_label(key: &str) -> bool {
-    key == EXPORTED || key.starts_with(PART)
+    key == EXPORTED || key.starts_with(EXPORT_PART)
 }
 
 impl Export {
@@ -90,16 +90,15 @@ impl Export {
     pub(super) fn to_labels(&self) -> Option<Labels> {
         let text = URL_SAFE_NO_PAD.encode(json!(self).to_string());
         let parts = text.as_bytes().chunks(PART_LENGTH).enumerate();
-        let parts = parts.map(|(n, part)| (format!("{PART}{n}"), format!("x{}x", String::from_utf8_lossy(part))));
+        let parts = parts.map(|(n, part)| (format!("{EXPORT_PART}{n}"), format!("x{}x", String::from_utf8_lossy(part))));
         let flags = [EXPORTED, MULTI_ZONE].map(|key| (key.to_owned(), "true".to_owned()));
-        (text.len() <= MAX_PARTS * PART_LENGTH).then(|| parts.chain(flags).collect())
+        (text.len() <= MAX_EXPORT_PARTS * PART_LENGTH).then(|| parts.chain(flags).collect())
     }
 
     /// Decodes the export in a MeshService's labels. Returns `None` if the labels are invalid, which is possible because another zone wrote
     /// them.
     pub(super) fn from_labels(labels: &Labels) -> Option<Self> {
-        let parts = (0..MAX_PARTS).map_while(|n| labels.get(&format!("{PART}{n}"))?.strip_prefix('x')?.strip_suffix('x'));
-        serde_json::from_slice(&URL_SAFE_NO_PAD.decode(parts.collect::<String>()).ok()?).ok()
+        service_labels::export(labels)
     }
 
     pub(super) fn is_headless(&self) -> bool {
@@ -111,10 +110,6 @@ impl Export {
         let is = |field: &str, value: &str| self.settings.get(field).is_some_and(|set| set == value);
         let all = [
             (self.ports.iter().any(|port| port.protocol != "TCP"), "Only TCP ports can be called"),
-            (
-                is("sessionAffinity", "ClientIP"),
-                "sessionAffinity has no effect: write a MeshLoadBalancingStrategy",
-            ),
             (
                 is("internalTrafficPolicy", "Local"),
                 "internalTrafficPolicy has no effect: set trafficDistribution",

@@ -22,6 +22,11 @@ pub(crate) fn spec<T: DeserializeOwned + Default>(object: &DynamicObject) -> T {
     T::deserialize(&object.data["spec"]).unwrap_or_default()
 }
 
+/// Parses the status of an object, and returns an empty status if parsing fails.
+pub(crate) fn status<T: DeserializeOwned + Default>(object: &DynamicObject) -> T {
+    T::deserialize(&object.data["status"]).unwrap_or_default()
+}
+
 /// A reference to another object: a parent, a backend, a certificate or a kind of route. The default group and kind depend on where the reference is used.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

@@ -83,6 +83,15 @@ struct Reconciler {
     applied: BTreeMap<String, Vec<(Type, Value)>>,
 }
 
+/// Why an object of a Gateway's workload is not written. The text is for the Gateway's status.
+#[derive(Debug, thiserror::Error)]
+enum WriteError {
+    #[error("{object} cannot be written: another object has this name; give the Gateway another name")]
+    Taken { object: String },
+    #[error("{object} cannot be written: {}", Chain(&**.cause))]
+    Api { object: String, cause: Box<kube::Error> },
+}
+
 fn concerns(change: &Change) -> bool {
     let is_made = change
         .before
@@ -149,7 +158,7 @@ impl Reconciler {
                 .iter()
                 .all(|kind| gateway.made(inventory, *kind).is_some());
             if !is_there || before.as_ref() != Some(&gateway.workload) {
-                gateway.failure = self.apply(gateway).await.err();
+                gateway.failure = self.apply(gateway).await.err().map(|error| error.to_string());
             }
             match gateway.failure {
                 Some(_) => is_done = false,
@@ -175,15 +184,18 @@ impl Reconciler {
     }
 
     /// Writes a Gateway's workload. It never takes over an object of the same name that somebody else created.
-    async fn apply(&self, gateway: &Gateway<'_>) -> Result<(), String> {
+    async fn apply(&self, gateway: &Gateway<'_>) -> Result<(), WriteError> {
+        let name = &workload::name(gateway.name().1);
         for (kind, object) in &gateway.workload {
-            let name = object["metadata"]["name"].as_str().unwrap_or_default();
             let api = self.api(*kind, gateway.object);
-            let refused = |why: String| format!("{} {name} cannot be written: {why}", kind.resource().kind);
-            let failed = |error: kube::Error| refused(Chain(&error).to_string());
+            let called = || format!("{} {name}", kind.kind());
+            let failed = |cause: kube::Error| WriteError::Api {
+                object: called(),
+                cause: cause.into(),
+            };
             let there = api.get_metadata_opt(name).await.map_err(failed)?;
             if there.is_some_and(|there| !there.labels().contains_key(OWNER)) {
-                return Err(refused("another object has this name; give the Gateway another name".into()));
+                return Err(WriteError::Taken { object: called() });
             }
             api.patch(name, &PatchParams::apply(MANAGER).force(), &Patch::Apply(object))
                 .await

@@ -76,7 +76,11 @@ use ursa_plane::Host;
 use ursa_runtime::{lease::within, tasks::ExitStatus};
 
 use self::active::{Active, Candidate};
-pub use self::{cert_manager::CertManager, config::Config, scale::Scaler};
+pub use self::{
+    cert_manager::{CertManager, SignError},
+    config::Config,
+    scale::Scaler,
+};
 
 /// The field manager of this program's writes.
 const MANAGER: &str = "ursa-zone-cp";
@@ -172,6 +176,7 @@ impl Cluster {
                 spire: self.config.spire,
                 cni: self.config.cni,
                 resources: self.config.sidecar_resources.clone(),
+                init_resources: self.config.init_resources.clone(),
                 ca_pem: host.tls.ca_pem().to_owned(),
             };
             gateways::start(

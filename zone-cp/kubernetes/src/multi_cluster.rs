@@ -7,16 +7,29 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Namespace, Service};
+use k8s_openapi::{
+    api::core::v1::{Namespace, Service},
+    apimachinery::pkg::apis::meta::v1::Condition,
+};
 use kube::{
     Api, Client, Error, ResourceExt,
     api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams},
 };
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use tokio::sync::mpsc;
 use tracing::warn;
 use ursa_backend::Backend;
-use ursa_model::{Kind, Resource, hash::hashed, labels::EXPORTED, service_labels::Group};
+use ursa_model::{
+    Kind, Resource,
+    hash::hashed,
+    kind::{
+        mesh_multi_zone_service::MeshMultiZoneService,
+        mesh_service::{MeshService, MeshServiceStatus},
+    },
+    labels::EXPORTED,
+    service_labels::{Group, conflict_order},
+};
 use ursa_plane::{Host, Plane};
 use ursa_runtime::{
     Backoff, CancellationToken,
@@ -28,10 +41,11 @@ use ursa_state::View;
 
 use super::{
     MANAGER,
-    export::{self, Export},
+    export::{self, Export, Port},
+    gateway_api,
     generated::is_ours,
     objects::Installation,
-    routes::status::{Conditions, now},
+    routes::status::{Conditions, Status, now},
     service_routes::write_status,
     services,
     watch::{Access, Availability, Update, Watch},
@@ -48,17 +62,99 @@ const HASH: &str = "ursa.io/content-hash";
 /// The namespace and name of an object.
 type Name = (String, String);
 
+/// The spec of a ServiceImport.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ImportSpec<'a> {
+    #[serde(flatten)]
+    settings: &'a Map<String, Value>,
+    ports: &'a [Port],
+    ip_families: [&'static str; 1],
+    ips: Vec<String>,
+}
+
+/// The status of a ServiceImport.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ImportStatus {
+    clusters: Vec<ClusterStatus>,
+    endpoint_slice_objects: String,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct ClusterStatus {
+    cluster: String,
+}
+
 /// A service that some zone exports.
 struct Import<'a> {
     merged: Export,
     /// The reasons of the conflicts between the exports.
     conflicts: Vec<&'static str>,
     /// The zones that export it, the oldest export first.
-    zones: Vec<&'a str>,
+    zones: Vec<(&'a str, Membership)>,
     /// This Kubernetes cluster's own export of the service, if it exports the service.
-    own: Option<Export>,
+    own: Option<(Export, Membership)>,
     /// The MeshMultiZoneService, once the global control plane has generated it.
     joined: Option<&'a Resource>,
+}
+
+/// Whether an exported service gets calls. It does only if the MeshMultiZoneService has each of its ports, with the same protocol
+/// (`shared/policy/src/destinations.rs`).
+#[derive(Debug, PartialEq)]
+enum Membership {
+    Joined,
+    /// The global control plane has not added the service's ports yet.
+    Pending,
+    /// The service of another zone decides the protocol of this port.
+    LeftOut {
+        port: u32,
+        own: String,
+        other: String,
+    },
+}
+
+impl Membership {
+    fn of(service: &Resource, joined: Option<&Resource>) -> Self {
+        let shared = joined.and_then(|joined| joined.spec::<MeshMultiZoneService>().ok());
+        let (Ok(own), Some(shared)) = (service.spec::<MeshService>(), shared) else {
+            return Self::Pending;
+        };
+        let mut membership = Self::Joined;
+        for own in own.ports {
+            match shared.ports.iter().find(|shared| shared.port == own.port) {
+                None => membership = Self::Pending,
+                Some(shared) if shared.app_protocol == own.app_protocol => {}
+                Some(shared) => {
+                    return Self::LeftOut {
+                        port: own.port,
+                        own: own.app_protocol,
+                        other: shared.app_protocol.clone(),
+                    };
+                }
+            }
+        }
+        membership
+    }
+
+    fn is_left_out(&self) -> bool {
+        matches!(self, Self::LeftOut { .. })
+    }
+
+    /// Builds the condition `Ready` of a valid export.
+    fn ready(&self, export: &Export, conditions: &Conditions<'_>) -> Condition {
+        match self {
+            Self::Joined => conditions.stated("Ready", true, "Exported", &export.without_effect().join(". ")),
+            Self::Pending => conditions.stated("Ready", false, "Pending", "The global control plane has not joined the service yet"),
+            Self::LeftOut { port, own, other } => {
+                let message = format!(
+                    "This Service gets no calls from other zones: its port {port} uses {own}, but {other} in another zone. \
+                     Set the same appProtocol in all zones"
+                );
+                conditions.stated("Ready", false, "Failed", &message)
+            }
+        }
+    }
 }
 
 /// Finds the services that any zone exports. Several meshes may export a service of the same name. In that case, it uses the mesh in which
@@ -77,17 +173,19 @@ fn imports<'a>(view: &'a View, place: &Installation) -> BTreeMap<Name, Import<'a
         .filter_map(|joined| Some(((joined.mesh(), Group::of_generated(joined)?), &**joined)))
         .collect();
     let import = |(group, mut all): (Group<'a>, Vec<(&'a Resource, Export)>)| {
-        all.sort_by_cached_key(|(service, export)| (export.created.clone(), service.zone()));
+        all.sort_by_cached_key(|(service, _)| conflict_order(service));
         let own = all.iter().find(|(service, _)| is_ours(service, place)).cloned();
         let mesh = own.as_ref().or(all.first())?.0.mesh();
         all.retain(|(service, _)| service.mesh() == mesh);
         let (merged, conflicts) = Export::merge(&all.first()?.1, all.iter().map(|(_, export)| export));
+        let joined = joined.get(&(mesh, group)).copied();
+        let zone = |(service, _): &(&'a Resource, Export)| Some((service.zone()?, Membership::of(service, joined)));
         let import = Import {
             merged,
             conflicts,
-            zones: all.iter().filter_map(|(service, _)| service.zone()).collect(),
-            own: own.map(|(_, export)| export),
-            joined: joined.get(&(mesh, group)).copied(),
+            zones: all.iter().filter_map(zone).collect(),
+            own: own.map(|(service, export)| (export, Membership::of(service, joined))),
+            joined,
         };
         Some(((group.namespace.to_owned(), group.name.to_owned()), import))
     };
@@ -241,34 +339,31 @@ impl Importer {
     async fn write_import(&self, name: &Name, import: &Import<'_>, existing: Option<&DynamicObject>) -> bool {
         let Some(joined) = import.joined else { return true };
         // Retry if the service has no address yet. The zone assigns one shortly after it stores the service.
-        let Some(address) = self.plane.status(joined).map(|status| status["vips"][0]["ip"].clone()) else {
-            return false;
+        let Some(assigned) = self.plane.status(joined) else { return false };
+        let vips = MeshServiceStatus::deserialize(&assigned).unwrap_or_default().vips;
+        let Some(vip) = vips.into_iter().next() else { return false };
+        let merged = &import.merged;
+        let spec = ImportSpec {
+            settings: &merged.settings,
+            ports: &merged.ports,
+            ip_families: ["IPv4"],
+            ips: Vec::from_iter((!merged.is_headless()).then_some(vip.ip)),
         };
-        let (
-            resource,
-            Export {
-                settings,
-                ports,
-                labels,
-                annotations,
-                ..
-            },
-        ) = (export::api_resource(IMPORT), &import.merged);
-        let mut spec = json!(settings);
-        (spec["ports"], spec["ipFamilies"]) = (json!(ports), json!(["IPv4"]));
-        spec["ips"] = if import.merged.is_headless() { json!([]) } else { json!([address]) };
-        let metadata = json!({"name": name.1, "labels": labels, "annotations": annotations});
-        let mut object = json!({"apiVersion": resource.api_version, "kind": IMPORT, "metadata": metadata, "spec": spec});
-        let clusters = Vec::from_iter(import.zones.iter().map(|zone| json!({"cluster": zone})));
-        let status = json!({"status": {"clusters": clusters, "endpointSliceObjects": "Absent"}});
-        let hash = hashed("", "v", &[&object.to_string(), &status.to_string()]);
-        if existing.is_some_and(|found| {
-            found.annotations().get(HASH) == Some(&hash) && found.data["status"]["clusters"] == status["status"]["clusters"]
-        }) {
+        let mut object = DynamicObject::new(&name.1, &export::api_resource(IMPORT)).data(json!({"spec": spec}));
+        (object.metadata.labels, object.metadata.annotations) = (Some(merged.labels.clone()), Some(merged.annotations.clone()));
+        let serving = import.zones.iter().filter(|(_, membership)| !membership.is_left_out());
+        let wanted = ImportStatus {
+            clusters: serving.map(|(zone, _)| ClusterStatus { cluster: (*zone).into() }).collect(),
+            endpoint_slice_objects: "Absent".into(),
+        };
+        let status = json!({"status": wanted});
+        let hash = hashed("", "v", &[&json!(object).to_string(), &status.to_string()]);
+        let has_clusters = |found| gateway_api::status::<ImportStatus>(found).clusters == wanted.clusters;
+        if existing.is_some_and(|found| found.annotations().get(HASH) == Some(&hash) && has_clusters(found)) {
             return true;
         }
-        object["metadata"]["labels"][MANAGED_BY] = MANAGER.into();
-        object["metadata"]["annotations"][HASH] = hash.into();
+        object.labels_mut().insert(MANAGED_BY.into(), MANAGER.into());
+        object.annotations_mut().insert(HASH.into(), hash);
         let api = self.imports_in(&name.0);
         is_done(
             api.patch(&name.1, &PatchParams::apply(MANAGER).force(), &Patch::Apply(&object))
@@ -298,10 +393,10 @@ impl Importer {
     }
 
     async fn write_export_status(&self, name: &Name, export: &DynamicObject, import: Option<&Import<'_>>) -> bool {
-        let (before, now) = (&export.data["status"]["conditions"], now());
+        let (before, now) = (gateway_api::status::<Status>(export), now());
         let conditions = Conditions {
             object: export,
-            before,
+            before: &before.conditions,
             now: &now,
         };
         let exported = import.and_then(|import| Some((import, import.own.as_ref()?)));
@@ -312,29 +407,88 @@ impl Importer {
                 Err(_) => return false,
             },
         };
-        let mut all: Vec<Value> = vec![match valid {
+        let mut all = vec![match valid {
             Ok(()) => conditions.stated("Valid", true, "Valid", ""),
             Err((reason, message)) => conditions.stated("Valid", false, reason, message),
         }];
         all.push(match exported {
             _ if valid.is_err() => conditions.stated("Ready", false, "Failed", "The export is not valid"),
             _ if !self.is_federated => conditions.stated("Ready", false, "Failed", "This zone has no global control plane"),
-            Some((import, own)) if import.joined.is_some() => {
-                conditions.stated("Ready", true, "Exported", &own.without_effect().join(". "))
-            }
-            _ => conditions.stated("Ready", false, "Pending", "The global control plane has not joined the service yet"),
+            Some((_, (own, membership))) => membership.ready(own, &conditions),
+            None => Membership::Pending.ready(&Export::default(), &conditions),
         });
         all.extend(exported.map(|(import, _)| match import.conflicts.is_empty() {
             true => conditions.stated("Conflict", false, "NoConflicts", ""),
             false => {
                 let message = format!(
                     "The exports of these zones differ, and the first one wins: {}",
-                    import.zones.join(", ")
+                    Vec::from_iter(import.zones.iter().map(|(zone, _)| *zone)).join(", ")
                 );
                 conditions.stated("Conflict", true, &import.conflicts.join(","), &message)
             }
         }));
-        before.as_array() == Some(&all)
-            || write_status(&self.client, &export::api_resource(EXPORT), export, json!({"conditions": all})).await
+        let wanted = Status { conditions: all };
+        before == wanted || write_status(&self.client, &export::api_resource(EXPORT), export, json!(wanted)).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ursa_model::{Labels, ResourceKey, labels, service_labels::*};
+    use ursa_state::{Expect, Op, Put, State};
+
+    use super::*;
+
+    fn put(kind: Kind, name: &str, mut labels: Labels, more: &[(&str, &str)], spec: Value) -> Op {
+        let shared = [(MULTI_ZONE_NAMESPACE, "shop"), (EXPORTED, "true")];
+        labels.extend(
+            more.iter()
+                .chain(&shared)
+                .map(|(key, value)| ((*key).to_owned(), (*value).to_owned())),
+        );
+        Op::Put(Put {
+            key: ResourceKey::new(kind, "default", name).unwrap(),
+            labels,
+            spec,
+            status: None,
+            owner: None,
+            expect: Expect::Any,
+        })
+    }
+
+    #[test]
+    fn an_export_is_ready_only_if_the_global_control_plane_has_chosen_its_protocol() {
+        let exported = |zone: &str, year: u16, port: u32, protocol: &str| {
+            let created = format!("{year}-01-01T00:00:00Z");
+            let export = Export {
+                created,
+                ..Export::default()
+            };
+            let more = [(labels::DISPLAY_NAME, "web"), (labels::ZONE, zone)];
+            let spec = json!({"ports": [{"port": port, "appProtocol": protocol}]});
+            put(Kind::MeshService, zone, export.to_labels().unwrap(), &more, spec)
+        };
+        // An older global control plane has chosen the protocol of the newer export.
+        let generated = [(labels::MANAGED_BY, MULTI_ZONE_GENERATOR), (MULTI_ZONE_SERVICE, "web")];
+        let spec = json!({"selector": {"meshService": {"matchLabels": {}}}, "ports": [{"port": 80, "appProtocol": "tcp"}]});
+        let ops = vec![
+            exported("a", 2027, 80, "tcp"),
+            exported("b", 2026, 80, "http"),
+            exported("c", 2028, 81, "tcp"),
+            put(Kind::MeshMultiZoneService, "web", Labels::new(), &generated, spec),
+        ];
+        let view = State::default().view().preview(ops).unwrap().0;
+        let imports = imports(&view, &crate::objects::tests::place());
+        let (object, now) = (DynamicObject::new("web", &export::api_resource(EXPORT)), now());
+        let conditions = Conditions {
+            object: &object,
+            before: &[],
+            now: &now,
+        };
+        let zones = imports.values().flat_map(|import| &import.zones).map(|(zone, membership)| {
+            let ready = membership.ready(&Export::default(), &conditions);
+            format!("{zone} {} {}", ready.status, ready.reason)
+        });
+        assert_eq!(Vec::from_iter(zones), ["b False Failed", "a True Exported", "c False Pending"]);
     }
 }

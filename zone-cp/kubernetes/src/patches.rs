@@ -2,12 +2,13 @@
 //! control plane's namespace. A Pod lists its patches in an annotation, and the zone's configuration may list patches for all Pods. Source:
 //! Kuma, `pkg/plugins/runtime/k8s/webhooks/injector/injector.go`, `pkg/plugins/resources/k8s/native/api/v1alpha1/container_patch.go`.
 
+use k8s_openapi::api::core::v1::{Container, Pod};
 use kube::{
-    Api, Client,
+    Api, Client, ResourceExt,
     api::{ApiResource, DynamicObject},
     core::GroupVersionKind,
 };
-use serde::Deserialize;
+use serde::{Deserialize, de::Error as _};
 use serde_json::{Value, json};
 use ursa_model::json_patches;
 use ursa_model::{
@@ -35,6 +36,33 @@ pub(super) struct Patches {
     pub(super) redirect: Vec<(String, JsonPatch)>,
 }
 
+/// Why the ContainerPatches of a Pod cannot be applied. The text is for the user who creates the Pod.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("cannot read ContainerPatch {name}; try again: {}", Chain(&**.cause))]
+    Unreadable { name: String, cause: Box<kube::Error> },
+    #[error("there is no ContainerPatch {name} in namespace {namespace}")]
+    Missing { name: String, namespace: String },
+    #[error("ContainerPatch {name}: {field}[{index}]: {cause}")]
+    Invalid {
+        name: String,
+        field: &'static str,
+        index: usize,
+        cause: serde_json::Error,
+    },
+    #[error("ContainerPatch {name} does not fit container {container:?}: {why}")]
+    Unfit { name: String, container: String, why: String },
+}
+
+impl Error {
+    pub(super) fn is_retryable(&self) -> bool {
+        match self {
+            Self::Unreadable { .. } => true,
+            Self::Missing { .. } | Self::Invalid { .. } | Self::Unfit { .. } => false,
+        }
+    }
+}
+
 #[derive(Deserialize)]
 struct Operation {
     op: JsonOperation,
@@ -57,13 +85,8 @@ impl ContainerPatches {
     }
 
     /// Loads the patches for a Pod. The patches that apply to all Pods come first.
-    ///
-    /// # Errors
-    /// The HTTP status and a message for the user who creates the Pod.
-    pub(super) async fn of_pod(&self, pod: &Value) -> Result<Patches, (u16, String)> {
-        let named = pod
-            .pointer("/metadata/annotations")
-            .and_then(|annotations| annotations[NAMED].as_str());
+    pub(super) async fn of_pod(&self, pod: &Pod) -> Result<Patches, Error> {
+        let named = pod.annotations().get(NAMED);
         let named = named
             .into_iter()
             .flat_map(|names| names.split(','))
@@ -76,23 +99,33 @@ impl ContainerPatches {
                 true => self.api.get_opt(name).await,
                 false => Ok(None),
             };
-            let found = found.map_err(|error| (503, format!("cannot read ContainerPatch {name}; try again: {}", Chain(&error))))?;
-            let found = found.ok_or_else(|| (422, format!("there is no ContainerPatch {name} in namespace {}", self.namespace)))?;
-            patches
-                .take(name, &found.data["spec"])
-                .map_err(|why| (422, format!("ContainerPatch {name}: {why}")))?;
+            let found = found.map_err(|cause| Error::Unreadable {
+                name: name.into(),
+                cause: cause.into(),
+            })?;
+            let found = found.ok_or_else(|| Error::Missing {
+                name: name.into(),
+                namespace: self.namespace.clone(),
+            })?;
+            patches.take(name, &found.data["spec"])?;
         }
         Ok(patches)
     }
 }
 
 impl Patches {
-    fn take(&mut self, name: &str, spec: &Value) -> Result<(), String> {
+    /// Adds the operations in the `spec` of the ContainerPatch `name`.
+    pub(super) fn take(&mut self, name: &str, spec: &Value) -> Result<(), Error> {
         for (field, to) in [("sidecarPatch", &mut self.sidecar), ("initPatch", &mut self.redirect)] {
-            for (at, given) in spec[field].as_array().into_iter().flatten().enumerate() {
-                let wrong = |why: String| format!("{field}[{at}]: {why}");
-                let given = Operation::deserialize(given).map_err(|error| wrong(error.to_string()))?;
-                let value = given.value.map(read).transpose().map_err(wrong)?;
+            for (index, given) in spec[field].as_array().into_iter().flatten().enumerate() {
+                let invalid = |cause| Error::Invalid {
+                    name: name.into(),
+                    field,
+                    index,
+                    cause,
+                };
+                let given = Operation::deserialize(given).map_err(invalid)?;
+                let value = given.value.map(read).transpose().map_err(invalid)?;
                 let patch = JsonPatch {
                     op: given.op,
                     path: given.path,
@@ -107,25 +140,28 @@ impl Patches {
 }
 
 /// Parses a patch value. A string may contain JSON, or be a plain string.
-fn read(given: Value) -> Result<Value, String> {
+fn read(given: Value) -> serde_json::Result<Value> {
     let Some(text) = given.as_str() else { return Ok(given) };
     match serde_json::from_str(text) {
         Ok(value) => Ok(value),
-        Err(error) if text.trim_start().starts_with(['{', '[', '"']) => Err(format!("value is not JSON: {error}")),
+        Err(error) if text.trim_start().starts_with(['{', '[', '"']) => {
+            Err(serde_json::Error::custom(format!("value is not JSON: {error}")))
+        }
         Err(_) => Ok(given),
     }
 }
 
-/// Applies the patches to a container.
-///
-/// # Errors
-/// A patch does not fit the container.
-pub(super) fn apply(container: &mut Value, patches: &[(String, JsonPatch)]) -> Result<(), String> {
+/// Returns the container with the patches applied.
+pub(super) fn apply(container: &Container, patches: &[(String, JsonPatch)]) -> Result<Value, Error> {
+    let mut patched = json!(container);
     for (name, patch) in patches {
-        json_patches::apply(container, patch)
-            .map_err(|why| format!("ContainerPatch {name} does not fit container {}: {why}", container["name"]))?;
+        json_patches::apply(&mut patched, patch).map_err(|why| Error::Unfit {
+            name: name.clone(),
+            container: container.name.clone(),
+            why,
+        })?;
     }
-    Ok(())
+    Ok(patched)
 }
 
 /// Returns the CRD of ContainerPatch. See [`super::crds`].
@@ -163,6 +199,10 @@ pub(super) fn definition() -> Value {
 mod tests {
     use super::*;
 
+    fn typed(container: Value) -> Container {
+        serde_json::from_value(container).unwrap()
+    }
+
     #[test]
     fn a_container_is_changed_as_the_patches_say() {
         let mut patches = Patches::default();
@@ -171,17 +211,17 @@ mod tests {
             {"op": "add", "path": "/securityContext/capabilities/add/-", "value": "\"NET_BIND_SERVICE\""},
         ], "initPatch": [{"op": "remove", "path": "/resources"}]});
         patches.take("more", &spec).unwrap();
-        let mut container = json!({"name": "kuma-sidecar", "resources": {"limits": {"memory": "512Mi"}}});
-        apply(&mut container, &patches.sidecar).unwrap();
+        let container = json!({"name": "kuma-sidecar", "resources": {"limits": {"memory": "512Mi"}}});
+        let container = apply(&typed(container), &patches.sidecar).unwrap();
         assert_eq!(container["resources"]["limits"]["memory"], "1Gi");
         assert_eq!(container["securityContext"]["capabilities"]["add"], json!(["NET_BIND_SERVICE"]));
-        apply(&mut container, &patches.redirect).unwrap();
+        let container = apply(&typed(container), &patches.redirect).unwrap();
         assert!(container.get("resources").is_none());
-        let why = apply(&mut container, &patches.sidecar).unwrap_err();
+        let why = apply(&typed(container), &patches.sidecar).unwrap_err().to_string();
         assert!(why.contains("more") && why.contains("/resources/limits/memory"), "{why}");
         let broken = json!({"sidecarPatch": [{"op": "add", "path": "/resources", "value": "{\"limits\": "}]});
-        let why = patches.take("bad", &broken).unwrap_err();
-        assert!(why.starts_with("sidecarPatch[0]: value is not JSON"), "{why}");
+        let why = patches.take("bad", &broken).unwrap_err().to_string();
+        assert!(why.starts_with("ContainerPatch bad: sidecarPatch[0]: value is not JSON"), "{why}");
     }
 
     #[test]
@@ -194,8 +234,7 @@ mod tests {
             {"op": "add", "path": "/ports", "value": "[]"},
         ]});
         patches.take("more", &spec).unwrap();
-        let mut container = json!({"name": "kuma-sidecar"});
-        apply(&mut container, &patches.sidecar).unwrap();
+        let container = apply(&typed(json!({"name": "kuma-sidecar"})), &patches.sidecar).unwrap();
         assert_eq!(
             container,
             json!({"name": "kuma-sidecar", "resources": resources, "image": "busybox", "ports": []})

@@ -5,6 +5,7 @@
 //! <https://github.com/kubernetes-sigs/cli-utils/blob/master/pkg/kstatus/README.md>; Kubernetes, `PrepareForUpdate` in
 //! `staging/src/k8s.io/apiextensions-apiserver/pkg/registry/customresource/strategy.go`.
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{
     Api, Client, Error, ResourceExt,
     api::{DynamicObject, Patch, PatchParams},
@@ -16,6 +17,7 @@ use ursa_model::Kind;
 use ursa_runtime::error::Chain;
 
 use super::{
+    gateway_api::status,
     objects,
     routes::status::{Conditions, now},
 };
@@ -61,9 +63,19 @@ pub(super) struct Confirmation {
     pub(super) message: String,
 }
 
+/// The status fields that say how far an object is.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Status {
+    observed_generation: Option<i64>,
+    conditions: Vec<Condition>,
+    #[serde(flatten)]
+    submission: Submission,
+}
+
 impl Submission {
     pub(super) fn of(object: &DynamicObject) -> Self {
-        Self::deserialize(&object.data["status"]).unwrap_or_default()
+        status(object)
     }
 }
 
@@ -72,8 +84,7 @@ impl Progress {
         matches!(self, Self::Reconciling(..))
     }
 
-    fn conditions(&self, object: &DynamicObject, now: &str) -> Vec<Value> {
-        let before = &object.data["status"]["conditions"];
+    fn conditions(&self, object: &DynamicObject, before: &[Condition], now: &Time) -> Vec<Condition> {
         let conditions = Conditions { object, before, now };
         let stated = |kind, holds, reason, message: &str| {
             conditions.stated(kind, holds, reason, &String::from_iter(message.chars().take(MAX_MESSAGE)))
@@ -106,17 +117,19 @@ impl Progress {
     }
 
     /// Returns the merge patch that gives an object this status, or `None` if the object already has it.
-    fn patch(&self, object: &DynamicObject, submission: &Submission, now: &str) -> Option<Value> {
-        let (before, mut conditions) = (&object.data["status"], self.conditions(object, now));
-        if is_current(object) && before["conditions"].as_array() == Some(&conditions) && Submission::of(object) == *submission {
+    fn patch(&self, object: &DynamicObject, submission: &Submission, now: &Time) -> Option<Value> {
+        let before = status::<Status>(object).conditions;
+        let mut conditions = self.conditions(object, &before, now);
+        if is_current(object) && before == conditions && Submission::of(object) == *submission {
             return None;
         }
-        let next = object.metadata.generation.unwrap_or_default() + 1;
-        conditions
-            .iter_mut()
-            .for_each(|condition| condition["observedGeneration"] = next.into());
-        let mut status = json!(submission);
-        (status["observedGeneration"], status["conditions"]) = (next.into(), conditions.into());
+        let next = Some(object.metadata.generation.unwrap_or_default() + 1);
+        conditions.iter_mut().for_each(|condition| condition.observed_generation = next);
+        let status = Status {
+            observed_generation: next,
+            conditions,
+            submission: submission.clone(),
+        };
         Some(json!({"metadata": {"resourceVersion": object.resource_version()}, "status": status}))
     }
 
@@ -142,18 +155,19 @@ impl Progress {
 
 /// Whether the object's status was written for the object's current generation.
 pub(super) fn is_current(object: &DynamicObject) -> bool {
-    object.data["status"]["observedGeneration"].as_i64() == object.metadata.generation
+    status::<Status>(object).observed_generation == object.metadata.generation
 }
 
 /// Whether the object's status was written for its current generation, and says that the object is ready or has stalled.
 pub(super) fn has_settled(object: &DynamicObject) -> bool {
-    let mut conditions = object.data["status"]["conditions"].as_array().into_iter().flatten();
-    is_current(object) && !conditions.any(|condition| condition["type"] == "Reconciling")
+    let Status { conditions, .. } = status(object);
+    is_current(object) && conditions.iter().all(|condition| condition.type_ != "Reconciling")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::routes::status::year;
 
     #[test]
     fn a_status_names_the_generation_that_its_own_write_makes() {
@@ -162,14 +176,14 @@ mod tests {
         object.metadata.generation = Some(1);
         let (stalled, none) = (Progress::Stalled("Invalid", "why".into()), Submission::default());
         assert!(!has_settled(&object));
-        object.data["status"] = stalled.patch(&object, &none, "now").unwrap()["status"].clone();
+        object.data["status"] = stalled.patch(&object, &none, &year(2026)).unwrap()["status"].clone();
         object.metadata.generation = Some(2);
         assert!(has_settled(&object));
-        assert_eq!(stalled.patch(&object, &none, "later"), None);
+        assert_eq!(stalled.patch(&object, &none, &year(2027)), None);
         object.metadata.generation = Some(3);
         assert_eq!(
-            stalled.patch(&object, &none, "later").unwrap()["status"]["conditions"][1]["lastTransitionTime"],
-            "now"
+            stalled.patch(&object, &none, &year(2027)).unwrap()["status"]["conditions"][1]["lastTransitionTime"],
+            "2026-01-01T00:00:00Z"
         );
     }
 }

@@ -26,13 +26,14 @@ struct Item {
     labels: Labels,
 }
 
+/// A mistake in the annotation. The text is for the user.
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("annotation {ANNOTATION} must be like `refs: [{{kind: MeshService, name: backend}}]`: {0}")]
+pub(super) struct Error(String);
+
 /// Parses the annotation, which is YAML. An empty one lists no service, as in Kuma.
-///
-/// # Errors
-/// A message for the user.
-pub(super) fn parse(text: &str) -> Result<ReachableBackends, String> {
-    let wrong =
-        |why: &dyn std::fmt::Display| format!("annotation {ANNOTATION} must be like `refs: [{{kind: MeshService, name: backend}}]`: {why}");
+pub(super) fn parse(text: &str) -> Result<ReachableBackends, Error> {
+    let wrong = |why: &dyn std::fmt::Display| Error(why.to_string());
     let options = serde_saphyr::options! { with_snippet: false };
     let list: Option<List> = serde_saphyr::from_str_with_options(text, options).map_err(|why| {
         // The parser's messages for a wrong port and for a repeated key speak of its own types and options.
@@ -78,7 +79,7 @@ mod tests {
         for empty in ["", "{}", "refs: []", "refs:"] {
             assert_eq!(parse(empty), Ok(ReachableBackends::default()), "{empty:?}");
         }
-        assert!(!parse("refs: []\nrefs: []").unwrap_err().contains("DuplicateKeyPolicy"));
+        assert!(!parse("refs: []\nrefs: []").unwrap_err().to_string().contains("DuplicateKeyPolicy"));
         for (text, word) in [
             ("backend", ANNOTATION),
             ("ref: []", "ref"),
@@ -86,7 +87,7 @@ mod tests {
             ("refs: [{kind: MeshService, nmae: a}]", "nmae"),
             ("refs: [{kind: Service, name: a}]", "kind"),
         ] {
-            assert!(parse(text).unwrap_err().contains(word), "{text}");
+            assert!(parse(text).unwrap_err().to_string().contains(word), "{text}");
         }
     }
 }

@@ -16,12 +16,17 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
 use ursa_model::labels::K8S_CONTROLLER;
 use ursa_model::{
     Kind, ResourceKey,
     hash::hashed,
+    kind::{
+        common::{TargetKind, TargetRef},
+        mesh_http_route::{MeshHTTPRoute, Rule, To},
+    },
     labels::{self, KUBERNETES, Site, computed},
     role,
 };
@@ -69,7 +74,7 @@ pub(super) fn of_route(
 ) -> TranslatedRoute {
     let namespace = route.namespace().unwrap_or_default();
     let mut rules = None;
-    let mut found: BTreeMap<String, (ResourceKey, Value)> = BTreeMap::new();
+    let mut found = BTreeMap::new();
     let RouteParents { parent_refs } = gateway_api::spec(route);
     let mut parents = Parent::unreadable(&parent_refs);
     for reference in &parent_refs.0 {
@@ -101,7 +106,9 @@ pub(super) fn of_route(
         });
     }
     let owner = owner(&namespace, &route.name_any());
-    let policies = found.into_values().map(|(key, spec)| put(key, spec, &[(OWNER, &owner)], place));
+    let policies = found
+        .into_values()
+        .map(|(key, spec)| put(key, json!(spec), &[(OWNER, &owner)], place));
     TranslatedRoute {
         kind,
         policies: policies.collect(),
@@ -115,8 +122,8 @@ fn attach(
     kind: &str,
     named: &Reference,
     services: &Services<'_>,
-    rules: &[Value],
-    found: &mut BTreeMap<String, (ResourceKey, Value)>,
+    rules: &[Rule],
+    found: &mut BTreeMap<String, (ResourceKey, MeshHTTPRoute)>,
 ) -> Result<(), ConditionFailure> {
     let own = route.namespace().unwrap_or_default();
     let namespace = named.namespace.clone().unwrap_or_else(|| own.clone());
@@ -132,8 +139,8 @@ fn attach(
         return Err(no(format!("{called} has no such port")));
     }
     let target = match own == namespace {
-        true => json!({"kind": "Mesh"}),
-        false => json!({"kind": "Dataplane", "labels": {labels::K8S_NAMESPACE: own}}),
+        true => TargetRef::default(),
+        false => rules::target(TargetKind::Dataplane, &[(labels::K8S_NAMESPACE, &own)]),
     };
     let of_section = |section: String| {
         let mut rules = rules.to_vec();
@@ -142,10 +149,19 @@ fn attach(
         if service.takes_http(&section) {
             rules.push(precedence::unmatched());
         }
-        let to = json!({"kind": "MeshService", "labels": service.labels(), "sectionName": section});
-        json!({"targetRef": to, "rules": rules})
+        let target_ref = TargetRef {
+            kind: TargetKind::MeshService,
+            labels: Some(service.labels()),
+            section_name: Some(section),
+            ..TargetRef::default()
+        };
+        let hostnames = Vec::new();
+        To {
+            target_ref,
+            hostnames,
+            rules,
+        }
     };
-    let to: Vec<Value> = sections.into_iter().map(of_section).collect();
     // Joining with dots gives a unique name, because only the first part (the route's name) can itself contain dots.
     let name = format!("{}.{own}.{}.{namespace}", route.name_any(), named.name);
     let name = match kind {
@@ -157,15 +173,17 @@ fn attach(
     let unusable = |why: String| ConditionFailure(UNSUPPORTED, why);
     let key = ResourceKey::new(Kind::MeshHTTPRoute, service.resource.key.mesh(), &name).map_err(|error| unusable(error.to_string()))?;
     // Extend the policy if it exists already, because the route may have several `parentRefs` for different ports of one service.
-    let mut spec = found
-        .get(&name)
-        .map_or_else(|| json!({"targetRef": target, "to": []}), |(_, spec)| spec.clone());
-    if let Some(all) = spec["to"].as_array_mut() {
-        let new: Vec<Value> = to.into_iter().filter(|one| !all.contains(one)).collect();
-        all.extend(new);
+    let mut spec = found.get(&name).map(|(_, spec)| spec.clone()).unwrap_or_default();
+    spec.target_ref = Some(target);
+    for to in sections.into_iter().map(of_section) {
+        if !spec.to.contains(&to) {
+            spec.to.push(to);
+        }
     }
-    let checked = Kind::MeshHTTPRoute.written(&spec).map_err(|found| unusable(found.to_string()))?;
-    found.insert(name, (key, checked.spec));
+    Kind::MeshHTTPRoute
+        .written(&json!(spec))
+        .map_err(|found| unusable(found.to_string()))?;
+    found.insert(name, (key, spec));
     Ok(())
 }
 
@@ -214,7 +232,7 @@ impl TranslatedRoute {
     }
 
     /// Returns the desired `status.parents`, or `None` if it is current. Entries of other controllers stay.
-    pub(super) fn status(&self, route: &DynamicObject, now: &str) -> Option<Value> {
+    pub(super) fn status(&self, route: &DynamicObject, now: &Time) -> Option<Value> {
         status::parents(route, CONTROLLER, &self.parents, now)
     }
 }

@@ -15,11 +15,13 @@ mod tests;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use k8s_openapi::{api::admissionregistration::v1::ValidatingWebhook, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{
     Api, Client, Error,
     api::{ApiResource, DynamicObject, Patch, PatchParams},
     core::GroupVersionKind,
 };
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
@@ -86,16 +88,27 @@ enum Outcome {
     Unknown,
 }
 
-/// Returns the items of a list, or an empty slice if the value is not a list.
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
+/// The fields that both kinds of webhook configuration have.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Configuration {
+    metadata: ObjectMeta,
+    webhooks: Option<Vec<ValidatingWebhook>>,
+}
+
+impl Configuration {
+    fn of(object: &Value) -> Self {
+        Self::deserialize(object).unwrap_or_default()
+    }
 }
 
 /// Whether every wanted webhook exists, has rules, and calls this control plane.
 fn is_intact(found: &Value, wanted: &Value) -> bool {
-    items(&wanted["webhooks"]).iter().all(|ours| {
-        items(&found["webhooks"]).iter().any(|webhook| {
-            webhook["name"] == ours["name"] && webhook["clientConfig"] == ours["clientConfig"] && !items(&webhook["rules"]).is_empty()
+    let [found, wanted] = [found, wanted].map(|object| Configuration::of(object).webhooks.unwrap_or_default());
+    wanted.iter().all(|ours| {
+        found.iter().any(|webhook| {
+            let has_rules = webhook.rules.as_ref().is_some_and(|rules| !rules.is_empty());
+            webhook.name == ours.name && webhook.client_config == ours.client_config && has_rules
         })
     })
 }
@@ -118,7 +131,7 @@ impl Reconciler {
         Self {
             api: Api::all_with(client.clone(), &resource),
             kind,
-            name: wanted["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
+            name: Configuration::of(&wanted).metadata.name.unwrap_or_default(),
             wanted,
             zone: Subject::zone(zone),
             lease,

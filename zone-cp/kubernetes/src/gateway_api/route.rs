@@ -49,7 +49,7 @@ pub(crate) struct Match {
 }
 
 /// A condition on the path.
-#[derive(Deserialize)]
+#[derive(Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct PathMatch {
     #[serde(rename = "type")]
@@ -67,7 +67,7 @@ impl Default for PathMatch {
 }
 
 /// A condition on the method: a word in an HTTPRoute, an object in a GRPCRoute.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Method {
     Grpc(GrpcMethod),
@@ -75,7 +75,7 @@ pub(crate) enum Method {
 }
 
 /// A condition on the service and method of a gRPC call. A missing part matches all.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct GrpcMethod {
     #[serde(rename = "type")]

@@ -3,11 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::api::{
+    core::v1::{ObjectReference, ServicePort, ServiceSpec},
+    discovery::v1::EndpointSlice,
+};
 use kube::{ResourceExt, api::DynamicObject};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 use ursa_model::{
     hash::hashed,
-    kind::mesh_gateway::{Endpoint, GatewayBackend},
+    kind::{
+        common::TargetKind,
+        mesh_gateway::{Endpoint, GatewayBackend, MeshGateway},
+        mesh_http_route::BackendRef,
+    },
     name::check_stored_name,
 };
 
@@ -16,8 +25,11 @@ use super::{
     translate::Context,
 };
 use crate::{
-    gateway_api::Reference,
-    routes::{ConditionFailure, Referrer, rules::Reader},
+    gateway_api::{self, Reference},
+    routes::{
+        ConditionFailure, Referrer,
+        rules::{Reader, backend, target},
+    },
 };
 
 /// The label that names the Service of an EndpointSlice.
@@ -39,29 +51,24 @@ impl<'a> Slices<'a> {
     }
 
     /// The ready endpoints of a Service's port, in the Service's first IP family.
-    fn endpoints(&self, service: &DynamicObject, port: &Value) -> Vec<Endpoint> {
-        let key = (service.namespace().unwrap_or_default(), service.name_any());
-        let items = |value: &'a Value| value.as_array().into_iter().flatten();
-        let port_name = |port: &Value| port["name"].as_str().unwrap_or_default().to_owned();
-        let family = service.data["spec"]["ipFamilies"][0].as_str().unwrap_or("IPv4");
+    fn endpoints(&self, key: &(String, String), service: &ServiceSpec, port: &ServicePort) -> Vec<Endpoint> {
+        let family = service.ip_families.iter().flatten().next().map_or("IPv4", String::as_str);
+        let slices = self.0.get(key).into_iter().flatten();
+        let slices = slices.filter_map(|slice| EndpointSlice::deserialize(&slice.data).ok());
         let mut found = BTreeSet::new();
-        for slice in self
-            .0
-            .get(&key)
-            .into_iter()
-            .flatten()
-            .filter(|slice| slice.data["addressType"] == family)
-        {
-            let same = items(&slice.data["ports"]).find(|other| port_name(other) == port_name(port));
-            let Some(port) = same.and_then(|same| u32::try_from(same["port"].as_u64()?).ok()) else {
+        for slice in slices.filter(|slice| slice.address_type == family) {
+            let mut ports = slice.ports.iter().flatten();
+            let same = ports.find(|other| other.name.as_deref().unwrap_or_default() == port.name.as_deref().unwrap_or_default());
+            let Some(port) = same.and_then(|same| u32::try_from(same.port?).ok()) else {
                 continue;
             };
-            let ready = items(&slice.data["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] != false);
-            found.extend(ready.filter_map(|endpoint| {
+            found.extend(slice.endpoints.iter().filter_map(|endpoint| {
+                let is_ready = endpoint.conditions.as_ref().and_then(|conditions| conditions.ready) != Some(false);
+                let dataplane = endpoint.target_ref.as_ref().and_then(|target| dataplane_of(target, &key.0));
                 Some(Endpoint {
-                    address: endpoint["addresses"][0].as_str()?.to_owned(),
+                    address: endpoint.addresses.first().filter(|_| is_ready)?.clone(),
                     port,
-                    dataplane: dataplane_of(&endpoint["targetRef"], &key.0).unwrap_or_default(),
+                    dataplane: dataplane.unwrap_or_default(),
                 })
             }));
         }
@@ -72,17 +79,23 @@ impl<'a> Slices<'a> {
 /// Returns the Dataplane name for the Pod that an endpoint refers to. Returns `None` unless the Pod is in the Service's namespace. Without
 /// that check, anyone who may write an EndpointSlice could use the gateway's identity in other namespaces, without a ReferenceGrant
 /// (CVE-2021-25740).
-fn dataplane_of(target: &Value, namespace: &str) -> Option<String> {
-    let is_own_pod = target["kind"] == "Pod" && target["namespace"].as_str().is_none_or(|other| other == namespace);
-    let name = format!("{}.{namespace}", target["name"].as_str().filter(|_| is_own_pod)?);
+fn dataplane_of(target: &ObjectReference, namespace: &str) -> Option<String> {
+    let is_own_pod = target.kind.as_deref() == Some("Pod") && target.namespace.as_ref().is_none_or(|other| other == namespace);
+    let name = format!("{}.{namespace}", target.name.as_ref().filter(|_| is_own_pod)?);
     check_stored_name(&name).is_ok().then_some(name)
 }
 
 /// Whether a backend is valid in a MeshGateway. One invalid backend would block every change of its Gateway.
 fn is_valid(backend: &GatewayBackend) -> bool {
-    let proxies = json!({"kind": "Dataplane", "labels": {ursa_model::labels::WORKLOAD: "gateway"}});
-    let spec = json!({"targetRef": proxies, "backends": [backend]});
-    ursa_model::Kind::MeshGateway.written(&spec).is_ok()
+    let spec = MeshGateway {
+        target_ref: target(TargetKind::Dataplane, &[(ursa_model::labels::WORKLOAD, "gateway")]),
+        backends: vec![backend.clone()],
+        listeners: Vec::new(),
+        client_address: None,
+        all_addresses: false,
+        http: None,
+    };
+    ursa_model::Kind::MeshGateway.written(&json!(spec)).is_ok()
 }
 
 /// Finds the backends of one route.
@@ -97,7 +110,7 @@ pub(super) struct Backends<'a> {
 
 impl Backends<'_> {
     /// Resolves a reference into a backend of a MeshHTTPRoute or MeshTCPRoute.
-    pub(super) fn find(&mut self, named: &Reference) -> Result<Value, ConditionFailure> {
+    pub(super) fn find(&mut self, named: &Reference) -> Result<BackendRef, ConditionFailure> {
         if named.is(crate::routes::KUMA, MULTI_ZONE) {
             return self.context.services.multi_zone(named, Some(self.mesh));
         }
@@ -114,20 +127,20 @@ impl Backends<'_> {
         }
     }
 
-    fn directly(&mut self, namespace: &str, named: &Reference) -> Result<Value, &'static str> {
+    fn directly(&mut self, namespace: &str, named: &Reference) -> Result<BackendRef, &'static str> {
         let service = self
             .context
             .inventory
             .get(Type::Service, namespace, &named.name)
             .ok_or("does not exist")?;
-        let spec = &service.data["spec"];
+        let spec: ServiceSpec = gateway_api::spec(service);
         let number = named.port.ok_or("needs a port in the backendRef")?;
-        let mut ports = spec["ports"].as_array().into_iter().flatten();
-        let port = ports.find(|port| port["port"] == number && port["protocol"].as_str().unwrap_or("TCP") == "TCP");
+        let mut ports = spec.ports.iter().flatten();
+        let port = ports.find(|port| u32::try_from(port.port) == Ok(number) && port.protocol.as_deref().unwrap_or("TCP") == "TCP");
         let port = port.ok_or("has no such TCP port")?;
-        let listed = self.context.slices.endpoints(service, port);
-        let has_selector = spec["selector"].as_object().is_some_and(|selector| !selector.is_empty());
-        let endpoints = match spec["clusterIP"].as_str().unwrap_or_default() {
+        let listed = self.context.slices.endpoints(&(namespace.into(), named.name.clone()), &spec, port);
+        let has_selector = spec.selector.as_ref().is_some_and(|selector| !selector.is_empty());
+        let endpoints = match spec.cluster_ip.as_deref().unwrap_or_default() {
             // Reject an ExternalName Service. It could point into any namespace, or at the proxy itself (CVE-2021-25740).
             "" => return Err("is of type ExternalName, which is not supported"),
             "None" => listed,
@@ -138,10 +151,13 @@ impl Backends<'_> {
                 dataplane: String::new(),
             }],
         };
-        let protocol = port["appProtocol"].as_str().unwrap_or_default().to_ascii_lowercase();
+        let protocol = port.app_protocol.as_deref().unwrap_or_default().to_ascii_lowercase();
         let http2 = self.route.kind == Type::GrpcRoute.kind() || matches!(protocol.as_str(), "kubernetes.io/h2c" | "http2" | "grpc");
         let name = hashed("", &named.name, &[&format!("/{namespace}/{number}/{http2}")]);
-        let reference = json!({"kind": "GatewayBackend", "sectionName": name});
+        let reference = BackendRef {
+            section_name: Some(name.clone()),
+            ..backend(TargetKind::GatewayBackend, None)
+        };
         if !self.direct.contains_key(&name) {
             let backend = GatewayBackend { name, http2, endpoints };
             if !is_valid(&backend) {

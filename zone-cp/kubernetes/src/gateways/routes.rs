@@ -5,7 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
-use ursa_model::{Kind, ResourceKey, Violations, hash::hashed, hostname, kind::mesh_gateway::ROUTE_ORDER};
+use ursa_model::{
+    Kind, ResourceKey, Violations,
+    hash::hashed,
+    hostname,
+    kind::{
+        common::{TargetKind, TargetRef},
+        mesh_gateway::ROUTE_ORDER,
+        mesh_http_route::{MeshHTTPRoute, Rule, To},
+        mesh_tcp_route::{self as tcp, MeshTCPRoute},
+    },
+};
 
 use super::{
     OWNER,
@@ -20,7 +30,7 @@ use crate::{
     },
     routes::{
         ConditionFailure, Parent, Referrer, put,
-        rules::{ParentKind, Rules, UNSUPPORTED},
+        rules::{ParentKind, Rules, UNSUPPORTED, target},
     },
 };
 
@@ -178,31 +188,33 @@ impl Draft<'_> {
         &self,
         gateway: &Gateway<'_>,
         sections: &BTreeSet<&String>,
-        rules: &[Value],
+        rules: &[Rule],
     ) -> Result<(ResourceKey, Value), ConditionFailure> {
-        let kind = if self.kind == Type::TlsRoute {
-            Kind::MeshTCPRoute
-        } else {
-            Kind::MeshHTTPRoute
-        };
         let hostnames: Option<Vec<String>> = self.hostnames.iter().map(|host| valid_pattern(host)).collect();
         let hostnames = hostnames.unwrap_or_default();
-        let item = |section: Option<&String>| {
-            let mut target = json!({"kind": "MeshGateway", "labels": {OWNER: gateway.owner}});
-            if let Some(section) = section {
-                target["sectionName"] = json!(section);
-            }
-            json!({"targetRef": target, "hostnames": hostnames, "rules": rules})
+        let item = |section: Option<&String>| To {
+            target_ref: TargetRef {
+                section_name: section.cloned(),
+                ..target(TargetKind::MeshGateway, &[(OWNER, &gateway.owner)])
+            },
+            hostnames: hostnames.clone(),
+            rules: rules.to_vec(),
         };
         // Validate the route even if no listener accepts it, because its status must report the errors.
-        let to: Vec<Value> = match sections.is_empty() || sections.len() == gateway.listeners.len() {
+        let to: Vec<To> = match sections.is_empty() || sections.len() == gateway.listeners.len() {
             true => vec![item(None)],
             false => sections.iter().map(|section| item(Some(section))).collect(),
         };
         let unusable = |why: String| ConditionFailure(UNSUPPORTED, why);
-        let spec = kind
-            .written(&json!({"targetRef": gateway.proxies(), "to": to}))
-            .map_err(|found| unusable(found.to_string()))?;
+        let target_ref = Some(gateway.proxies());
+        let (kind, spec) = match self.kind == Type::TlsRoute {
+            true => {
+                let to = to.into_iter().map(for_connections).collect();
+                (Kind::MeshTCPRoute, json!(MeshTCPRoute { target_ref, to }))
+            }
+            false => (Kind::MeshHTTPRoute, json!(MeshHTTPRoute { target_ref, to })),
+        };
+        let spec = kind.written(&spec).map_err(|found| unusable(found.to_string()))?;
         let place = format!("/{}/{}/{}", self.kind.kind(), self.namespace, gateway.owner);
         let key = ResourceKey::new(kind, &gateway.mesh, &hashed("", &self.object.name_any(), &[&place]));
         Ok((key.map_err(|why| unusable(why.to_string()))?, spec.spec))
@@ -218,6 +230,20 @@ impl Draft<'_> {
             .map_or(0, |time| time.0.as_second());
         let namespace = self.namespace.get(..ORDER_NAMESPACE).unwrap_or(self.namespace);
         format!("{created:012}.{}", namespace.trim_end_matches('-'))
+    }
+}
+
+/// Converts the translated rules of a TLSRoute, which have only backends.
+fn for_connections(to: To) -> tcp::To {
+    let rule = |rule: Rule| tcp::Rule {
+        default: tcp::RuleConf {
+            backend_refs: rule.default.backend_refs,
+        },
+    };
+    tcp::To {
+        target_ref: to.target_ref,
+        hostnames: to.hostnames,
+        rules: to.rules.into_iter().map(rule).collect(),
     }
 }
 

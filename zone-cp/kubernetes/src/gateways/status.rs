@@ -2,7 +2,15 @@
 
 use std::net::IpAddr;
 
+use k8s_openapi::{
+    api::{
+        apps::v1::DeploymentStatus,
+        core::v1::{ServiceSpec, ServiceStatus},
+    },
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+};
 use kube::api::DynamicObject;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
@@ -61,51 +69,95 @@ const FEATURES: [&str; 35] = [
     "TLSRouteModeTerminate",
 ];
 
+/// The status of a GatewayClass.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ClassStatus {
+    conditions: Vec<Condition>,
+    supported_features: Option<Vec<Feature>>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Feature {
+    name: String,
+}
+
+/// The status of a Gateway.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+struct GatewayStatus {
+    /// `None` is written as null, which deletes the field in a merge patch.
+    addresses: Option<Vec<Address>>,
+    conditions: Vec<Condition>,
+    listeners: Vec<ListenerStatus>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Address {
+    #[serde(rename = "type")]
+    kind: String,
+    value: String,
+}
+
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ListenerStatus {
+    name: String,
+    supported_kinds: Vec<RouteKind>,
+    attached_routes: usize,
+    conditions: Vec<Condition>,
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+struct RouteKind {
+    group: String,
+    kind: String,
+}
+
 /// The objects whose status must be written, each with the fields of that status.
-pub(super) fn changed<'a>(translated: &Translated<'a>, inventory: &'a Inventory, now: &str) -> Vec<(Type, &'a DynamicObject, Value)> {
+pub(super) fn changed<'a>(translated: &Translated<'a>, inventory: &'a Inventory, now: &Time) -> Vec<(Type, &'a DynamicObject, Value)> {
     let classes = inventory.all(Type::Class).filter(|class| is_our_class(class));
-    let classes = classes.map(|class| (Type::Class, class, of_class(class, now)));
-    let gateways = translated
-        .gateways
-        .iter()
-        .map(|gateway| (Type::Gateway, gateway.object, of_gateway(gateway, inventory, now)));
+    let classes = classes.filter_map(|class| Some((Type::Class, class, json!(of_class(class, now)?))));
+    let gateways = translated.gateways.iter();
+    let gateways = gateways.filter_map(|gateway| Some((Type::Gateway, gateway.object, json!(of_gateway(gateway, inventory, now)?))));
     let routes = translated.routes.iter().filter_map(|route| {
         let parents = status::parents(route.object, CONTROLLER, &route.parents, now)?;
         Some((route.kind, route.object, json!({"parents": parents})))
     });
-    let differs = |(_, object, status): &(Type, &DynamicObject, Value)| {
-        let mut fields = status.as_object().into_iter().flatten();
-        fields.any(|(field, value)| object.data["status"][field] != *value)
-    };
-    classes.chain(gateways).filter(differs).chain(routes).collect()
+    classes.chain(gateways).chain(routes).collect()
 }
 
-fn conditions<'a>(object: &'a DynamicObject, now: &'a str) -> Conditions<'a> {
-    Conditions {
-        object,
-        before: &object.data["status"]["conditions"],
-        now,
-    }
-}
-
-fn of_class(class: &DynamicObject, now: &str) -> Value {
+/// Returns the status of a GatewayClass, or `None` if the class has it already.
+fn of_class(class: &DynamicObject, now: &Time) -> Option<ClassStatus> {
     let note = if gateway_api::spec::<ClassSpec>(class).parameters_ref.is_none() {
         ""
     } else {
         "parametersRef has no effect"
     };
-    let mut status = json!({"conditions": [conditions(class, now).of("Accepted", Ok(note))]});
-    // With an older CRD, the API server drops `supportedFeatures` from every write. So if the stored status lacks the field, add it only
-    // when a condition changes. Otherwise the status would be rewritten forever.
-    let known = &class.data["status"];
-    if known["conditions"] != status["conditions"] || !known["supportedFeatures"].is_null() {
-        status["supportedFeatures"] = FEATURES.iter().map(|name| json!({"name": name})).collect();
-    }
-    status
+    let known: ClassStatus = gateway_api::status(class);
+    let conditions = Conditions {
+        object: class,
+        before: &known.conditions,
+        now,
+    };
+    let wanted = ClassStatus {
+        conditions: vec![conditions.of("Accepted", Ok(note))],
+        supported_features: Some(FEATURES.map(|name| Feature { name: name.into() }).into()),
+    };
+    // With an older CRD, the API server drops `supportedFeatures` from every write. So a missing list alone causes no write. Otherwise the
+    // status would be rewritten forever.
+    let lacks_only_features = known.supported_features.is_none() && known.conditions == wanted.conditions;
+    (known != wanted && !lacks_only_features).then_some(wanted)
 }
 
-fn of_gateway(gateway: &Gateway<'_>, inventory: &Inventory, now: &str) -> Value {
-    let conditions = conditions(gateway.object, now);
+/// Returns the status of a Gateway, or `None` if the Gateway has it already.
+fn of_gateway(gateway: &Gateway<'_>, inventory: &Inventory, now: &Time) -> Option<GatewayStatus> {
+    let known: GatewayStatus = gateway_api::status(gateway.object);
+    let conditions = Conditions {
+        object: gateway.object,
+        before: &known.conditions,
+        now,
+    };
     let accepted = match &gateway.settings {
         Ok(_) if gateway.listeners.iter().any(|listener| listener.accepted.is_err()) => conditions.stated(
             "Accepted",
@@ -124,12 +176,17 @@ fn of_gateway(gateway: &Gateway<'_>, inventory: &Inventory, now: &str) -> Value 
         )),
         false => Ok(""),
     });
-    json!({
-        // In a merge patch, null deletes the field.
-        "addresses": (!addresses.is_empty()).then_some(addresses),
-        "conditions": [accepted, conditions.of("Programmed", programmed.as_ref().copied())],
-        "listeners": gateway.listeners.iter().map(|listener| of_listener(gateway.object, listener, &running, now)).collect::<Vec<_>>(),
-    })
+    let listener = |listener: &Listener| {
+        let before = known.listeners.iter().find(|known| known.name == listener.model.name);
+        let before = before.map_or(&[][..], |known| &known.conditions);
+        of_listener(listener, &running, &Conditions { before, ..conditions })
+    };
+    let wanted = GatewayStatus {
+        addresses: (!addresses.is_empty()).then_some(addresses),
+        conditions: vec![accepted, conditions.of("Programmed", programmed.as_ref().copied())],
+        listeners: gateway.listeners.iter().map(listener).collect(),
+    };
+    (known != wanted).then_some(wanted)
 }
 
 /// Returns `Ok` if a proxy of the Gateway is ready, or else the reason.
@@ -148,7 +205,7 @@ fn running(gateway: &Gateway<'_>, inventory: &Inventory) -> Result<(), Condition
     }
     let ready = gateway
         .made(inventory, Type::Deployment)
-        .and_then(|deployment| deployment.data["status"]["readyReplicas"].as_u64());
+        .and_then(|deployment| gateway_api::status::<DeploymentStatus>(deployment).ready_replicas);
     let (namespace, name) = gateway.name();
     let why = || {
         format!(
@@ -162,46 +219,41 @@ fn running(gateway: &Gateway<'_>, inventory: &Inventory) -> Result<(), Condition
         .ok_or_else(|| ConditionFailure("Pending", why()))
 }
 
-fn addresses(service: &DynamicObject) -> Vec<Value> {
-    let spec = &service.data["spec"];
-    let given: Vec<&str> = match spec["type"] == "LoadBalancer" {
+fn addresses(service: &DynamicObject) -> Vec<Address> {
+    let (spec, status): (ServiceSpec, ServiceStatus) = (gateway_api::spec(service), gateway_api::status(service));
+    let given: Vec<String> = match spec.type_.as_deref() == Some("LoadBalancer") {
         true => {
-            let all = service.data["status"]["loadBalancer"]["ingress"].as_array().into_iter().flatten();
-            all.filter_map(|ingress| ingress["ip"].as_str().or(ingress["hostname"].as_str()))
-                .collect()
+            let all = status.load_balancer.and_then(|balancer| balancer.ingress).unwrap_or_default();
+            all.into_iter().filter_map(|ingress| ingress.ip.or(ingress.hostname)).collect()
         }
-        false => spec["clusterIP"].as_str().into_iter().collect(),
+        false => spec.cluster_ip.into_iter().collect(),
     };
-    let address = |value: &str| json!({"type": if value.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" }, "value": value});
+    let address = |value: String| Address {
+        kind: if value.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" }.into(),
+        value,
+    };
     given.into_iter().take(MAX_ADDRESSES).map(address).collect()
 }
 
-fn of_listener(gateway: &DynamicObject, listener: &Listener, running: &Result<(), ConditionFailure>, now: &str) -> Value {
-    let name = &listener.model.name;
-    let known = gateway.data["status"]["listeners"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .find(|known| known["name"] == *name);
-    let conditions = Conditions {
-        object: gateway,
-        before: known.map_or(&Value::Null, |known| &known["conditions"]),
-        now,
-    };
+fn of_listener(listener: &Listener, running: &Result<(), ConditionFailure>, conditions: &Conditions<'_>) -> ListenerStatus {
     let of = |kind, result: &Result<(), ConditionFailure>| conditions.of(kind, result.as_ref().map(|()| ""));
     let conflicted = match &listener.conflict {
         Some(ConditionFailure(reason, message)) => conditions.stated("Conflicted", true, reason, message),
         None => conditions.stated("Conflicted", false, "NoConflicts", ""),
     };
-    json!({
-        "name": name,
-        "supportedKinds": listener.kinds.iter().map(|kind| json!({"group": GATEWAY_API, "kind": kind.kind()})).collect::<Vec<_>>(),
-        "attachedRoutes": listener.attached_routes,
-        "conditions": [
+    let route_kind = |kind: &Type| RouteKind {
+        group: GATEWAY_API.into(),
+        kind: kind.kind().into(),
+    };
+    ListenerStatus {
+        name: listener.model.name.clone(),
+        supported_kinds: listener.kinds.iter().map(route_kind).collect(),
+        attached_routes: listener.attached_routes,
+        conditions: vec![
             of("Accepted", &listener.accepted),
             of("Programmed", &listener.usable().and(running.clone())),
             of("ResolvedRefs", &listener.resolved),
             conflicted,
         ],
-    })
+    }
 }

@@ -15,7 +15,7 @@ use super::{
     translate::{self, Zone},
     workload,
 };
-use crate::{inject::Sidecar, objects::Installation};
+use crate::{inject::Sidecar, objects::Installation, routes::status::year};
 
 /// A cluster with the class `ursa`, and a zone that runs the Gateways of namespace `shop`.
 struct Cluster {
@@ -42,6 +42,7 @@ impl Cluster {
                     spire: false,
                     cni: false,
                     resources: crate::Config::default().sidecar_resources,
+                    init_resources: None,
                 },
                 namespaces: vec!["shop".into()],
             },
@@ -82,7 +83,7 @@ impl Cluster {
     fn reconcile(&mut self) -> usize {
         let inventory = self.inventory();
         let translated = translate::all(&inventory, self.state.view(), &self.zone);
-        let statuses = status::changed(&translated, &inventory, "2030-01-01T00:00:00Z");
+        let statuses = status::changed(&translated, &inventory, &year(2030));
         for (kind, object, status) in &statuses {
             let mut same = self
                 .objects

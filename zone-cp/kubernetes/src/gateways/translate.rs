@@ -7,7 +7,10 @@ use kube::{ResourceExt, api::DynamicObject};
 use serde_json::{Value, json};
 use ursa_model::{
     Kind, Resource, ResourceKey,
-    kind::mesh_gateway::{GatewayBackend, HttpOptions},
+    kind::{
+        common::{TargetKind, TargetRef},
+        mesh_gateway::{GatewayBackend, HttpOptions, MeshGateway},
+    },
     labels,
 };
 use ursa_state::{Op, Put, View};
@@ -30,7 +33,7 @@ use crate::{
     generated::{self, is_ours},
     inject::Sidecar,
     objects::Installation,
-    routes::{ConditionFailure, Grants, Services, owner, put},
+    routes::{ConditionFailure, Grants, Services, owner, put, rules::target},
 };
 
 /// Maximum number of backends in a MeshGateway. Requests to further backends get status 500, and the proxy's events name those backends.
@@ -231,9 +234,13 @@ impl<'a> Gateway<'a> {
     }
 
     /// Returns the `targetRef` that selects the Gateway's proxies. A Pod's workload label is the name of its ServiceAccount.
-    pub(super) fn proxies(&self) -> Value {
+    pub(super) fn proxies(&self) -> TargetRef {
         let (namespace, name) = self.name();
-        json!({"kind": "Dataplane", "labels": {labels::WORKLOAD: workload::name(name), labels::K8S_NAMESPACE: namespace}})
+        let account = workload::name(name);
+        target(
+            TargetKind::Dataplane,
+            &[(labels::WORKLOAD, &account), (labels::K8S_NAMESPACE, namespace)],
+        )
     }
 
     /// Returns the zone resources for this Gateway: its Secrets, its MeshGateway, a Config that stores its accepted listeners, and its
@@ -247,19 +254,20 @@ impl<'a> Gateway<'a> {
             ));
         }
         let usable = || self.listeners.iter().filter(|listener| listener.usable().is_ok());
-        let mut spec = json!({
-            "targetRef": self.proxies(),
-            "clientAddress": settings.client_address.unwrap_or_default(),
+        let spec = MeshGateway {
+            target_ref: self.proxies(),
+            client_address: Some(settings.client_address.unwrap_or_default()),
             // Listen on all addresses, because `kubectl port-forward` connects to the Pod's loopback address.
-            "allAddresses": true,
-            "listeners": usable().map(|listener| &listener.model).collect::<Vec<_>>(),
-            "backends": self.backends.values().take(MAX_BACKENDS).collect::<Vec<_>>(),
-        });
-        if settings.http != HttpOptions::default() {
-            spec["http"] = json!(settings.http);
-        }
+            all_addresses: true,
+            http: Some(settings.http.clone()).filter(|http| *http != HttpOptions::default()),
+            listeners: usable().map(|listener| listener.model.clone()).collect(),
+            backends: self.backends.values().take(MAX_BACKENDS).cloned().collect(),
+        };
         let invalid = |why: String| ConditionFailure("Invalid", why);
-        let spec = Kind::MeshGateway.written(&spec).map_err(|found| invalid(found.to_string()))?.spec;
+        let spec = Kind::MeshGateway
+            .written(&json!(spec))
+            .map_err(|found| invalid(found.to_string()))?
+            .spec;
         let resource = |kind, name: &str, spec: &Value| {
             let key = ResourceKey::new(kind, &settings.mesh, name).map_err(|why| invalid(why.to_string()))?;
             Ok(put(key, spec.clone(), &[(OWNER, &self.owner)], place))

@@ -4,6 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use k8s_openapi::{
+    api::{
+        apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment},
+        core::v1::{
+            PodSecurityContext, PodSpec, PodTemplateSpec, Service, ServiceAccount, ServicePort, ServiceSpec, Sysctl,
+            TopologySpreadConstraint,
+        },
+    },
+    apimachinery::pkg::{
+        apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference},
+        util::intstr::IntOrString,
+    },
+};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use ursa_model::hash::hashed;
@@ -18,9 +31,9 @@ const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
 /// Longest name of a Service, and longest value of a label.
 const MAX_NAME: usize = 63;
 /// Seconds for which a terminating proxy still accepts connections, so that load balancers can notice.
-const STOP_DELAY: u64 = 10;
+const STOP_DELAY: i64 = 10;
 /// Termination grace period in seconds: the stop delay plus Envoy's drain.
-const GRACE: u64 = 60;
+const GRACE: i64 = 60;
 
 /// Returns the name of the Kubernetes objects that run a Gateway. The name is a DNS label that begins with a letter, because Kubernetes
 /// requires that of a Service name.
@@ -44,60 +57,121 @@ pub(super) fn objects(gateway: &Gateway<'_>, settings: &Settings, sidecar: &Side
     let (name, infrastructure) = (name(own_name), &settings.infrastructure);
     let label = if own_name.len() <= MAX_NAME { own_name } else { &name };
     let labels = merged(&infrastructure.labels, [(OWNER, &gateway.owner), (GATEWAY_NAME, label)]);
-    let owner = json!({"apiVersion": format!("{GATEWAY_API}/v1"), "kind": "Gateway", "name": own_name, "uid": gateway.object.uid(), "controller": true});
-    let metadata = json!({
-        "name": name, "namespace": namespace, "labels": labels, "annotations": merged(&infrastructure.annotations, []), "ownerReferences": [owner],
-    });
-    let of_pod = json!({
-        "labels": merged(&labels, [(inject::MESH, &settings.mesh), (inject::INJECTION, "disabled")]),
-        "annotations": merged(&infrastructure.annotations, [(inject::INJECTED, "true"), (inject::GATEWAY, "enabled"), (inject::PROXY_ALONE, "true")]),
-    });
-    let selector = json!({OWNER: gateway.owner});
-    let deployment = json!({
-        "selector": {"matchLabels": selector},
-        "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 0}},
-        "template": {"metadata": of_pod, "spec": pod(&name, &selector, settings, sidecar)},
-    });
-    let mut service = json!({"type": settings.service_type, "selector": selector, "ports": ports(gateway)});
-    if settings.service_type == "LoadBalancer" {
-        // Keep traffic on the node that received it. Forwarding it to another node would hide the client's address.
-        service["externalTrafficPolicy"] = "Local".into();
-    }
-    let object = |kind: Type, field: &str, value: Value| {
-        (
-            kind,
-            json!({"apiVersion": kind.resource().api_version, "kind": kind.kind(), "metadata": metadata, field: value}),
-        )
+    let owner = OwnerReference {
+        api_version: format!("{GATEWAY_API}/v1"),
+        kind: "Gateway".into(),
+        name: own_name.into(),
+        uid: gateway.object.uid().unwrap_or_default(),
+        controller: Some(true),
+        block_owner_deletion: None,
+    };
+    let marks = [
+        (inject::INJECTED, "true"),
+        (inject::GATEWAY, "enabled"),
+        (inject::PROXY_ALONE, "true"),
+    ];
+    let of_pod = ObjectMeta {
+        labels: Some(merged(&labels, [(inject::MESH, &settings.mesh), (inject::INJECTION, "disabled")])),
+        annotations: Some(merged(&infrastructure.annotations, marks)),
+        ..ObjectMeta::default()
+    };
+    let metadata = ObjectMeta {
+        name: Some(name.clone()),
+        namespace: Some(namespace.into()),
+        labels: Some(labels),
+        annotations: Some(infrastructure.annotations.clone()),
+        owner_references: Some(vec![owner]),
+        ..ObjectMeta::default()
+    };
+    let selector = LabelSelector {
+        match_labels: Some([(OWNER.into(), gateway.owner.clone())].into()),
+        match_expressions: None,
+    };
+    let account = ServiceAccount {
+        metadata: metadata.clone(),
+        automount_service_account_token: Some(false),
+        ..ServiceAccount::default()
+    };
+    let service = Service {
+        metadata: metadata.clone(),
+        spec: Some(ServiceSpec {
+            type_: Some(settings.service_type.into()),
+            selector: selector.match_labels.clone(),
+            ports: Some(ports(gateway)),
+            // Keep traffic on the node that received it. Forwarding it to another node would hide the client's address.
+            external_traffic_policy: (settings.service_type == "LoadBalancer").then(|| "Local".into()),
+            ..ServiceSpec::default()
+        }),
+        status: None,
+    };
+    let strategy = DeploymentStrategy {
+        type_: Some("RollingUpdate".into()),
+        rolling_update: Some(RollingUpdateDeployment {
+            max_unavailable: Some(IntOrString::Int(0)),
+            max_surge: None,
+        }),
+    };
+    let deployment = Deployment {
+        metadata,
+        spec: Some(DeploymentSpec {
+            template: PodTemplateSpec {
+                metadata: Some(of_pod),
+                spec: Some(pod(&name, &selector, settings, sidecar)),
+            },
+            selector,
+            strategy: Some(strategy),
+            ..DeploymentSpec::default()
+        }),
+        status: None,
     };
     vec![
-        object(Type::ServiceAccount, "automountServiceAccountToken", false.into()),
-        object(Type::Service, "spec", service),
-        object(Type::Deployment, "spec", deployment),
+        (Type::ServiceAccount, json!(account)),
+        (Type::Service, json!(service)),
+        (Type::Deployment, json!(deployment)),
     ]
 }
 
 /// Builds the Pod template. It names no ports, so a new listener restarts no Pod. It meets the Pod security level `restricted`.
-fn pod(account: &str, selector: &Value, settings: &Settings, sidecar: &Sidecar) -> Value {
+fn pod(account: &str, selector: &LabelSelector, settings: &Settings, sidecar: &Sidecar) -> PodSpec {
     let (container, volumes) = inject::proxy_alone(&settings.mesh, sidecar, STOP_DELAY);
-    let spread = json!({"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": {"matchLabels": selector}});
-    json!({
-        "serviceAccountName": account,
-        "terminationGracePeriodSeconds": GRACE,
-        "securityContext": {"seccompProfile": {"type": "RuntimeDefault"}, "sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
-        "topologySpreadConstraints": [spread],
-        "containers": [container],
-        "volumes": volumes,
-    })
+    let low_ports = Sysctl {
+        name: "net.ipv4.ip_unprivileged_port_start".into(),
+        value: "0".into(),
+    };
+    let spread = TopologySpreadConstraint {
+        max_skew: 1,
+        topology_key: "kubernetes.io/hostname".into(),
+        when_unsatisfiable: "ScheduleAnyway".into(),
+        label_selector: Some(selector.clone()),
+        ..TopologySpreadConstraint::default()
+    };
+    PodSpec {
+        service_account_name: Some(account.into()),
+        termination_grace_period_seconds: Some(GRACE),
+        security_context: Some(PodSecurityContext {
+            seccomp_profile: Some(inject::default_seccomp()),
+            sysctls: Some(vec![low_ports]),
+            ..PodSecurityContext::default()
+        }),
+        topology_spread_constraints: Some(vec![spread]),
+        containers: vec![container],
+        volumes: Some(volumes),
+        ..PodSpec::default()
+    }
 }
 
 /// Builds the Service's ports, including those of listeners that still lack a certificate.
-fn ports(gateway: &Gateway<'_>) -> Vec<Value> {
+fn ports(gateway: &Gateway<'_>) -> Vec<ServicePort> {
     let mut all = BTreeSet::new();
     for listener in gateway.listeners.iter().filter(|listener| listener.accepted.is_ok()) {
         all.insert((listener.model.port, "TCP"));
         all.extend(listener.model.http3.then_some((listener.model.port, "UDP")));
     }
-    let port =
-        |(port, protocol): (u32, &str)| json!({"name": format!("{}-{port}", protocol.to_lowercase()), "port": port, "protocol": protocol});
+    let port = |(port, protocol): (u32, &str)| ServicePort {
+        name: Some(format!("{}-{port}", protocol.to_lowercase())),
+        port: i32::try_from(port).unwrap_or(i32::MAX),
+        protocol: Some(protocol.into()),
+        ..ServicePort::default()
+    };
     all.into_iter().map(port).collect()
 }

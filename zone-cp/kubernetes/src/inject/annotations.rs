@@ -1,14 +1,17 @@
 //! The annotations of a Pod that configure its sidecar, and warnings about those that do nothing.
 //! Source: Kuma, `pkg/plugins/runtime/k8s/metadata/annotations.go`.
 
-use serde_json::{Value, json};
+use k8s_openapi::api::core::v1::{Container, Pod};
 use ursa_model::duration::GoDuration;
 
-use super::{EXCLUSIONS, GATEWAY, INJECTED, INJECTION, MESH, PROBE_PORT, PROXY_ALONE, REDIRECT, SPIRE, STOP_DELAY, ZONE, annotation};
+use super::{
+    EXCLUSIONS, Error, GATEWAY, INJECTED, INJECTION, MESH, PROBE_PORT, PROXY_ALONE, REDIRECT, SPIRE, STOP_DELAY, ZONE, annotation,
+    containers, must_be,
+};
 use crate::{patches, reachable};
 
 /// An annotation that becomes a flag.
-struct Flag {
+pub(super) struct Flag {
     annotation: &'static str,
     flag: &'static str,
     /// Describes the annotation's valid values, for the error message.
@@ -47,7 +50,7 @@ const COMPONENT_LOG_LEVELS: Flag = Flag {
         Some(text.split(',').map(one).collect::<Option<Vec<_>>>()?.join(","))
     },
 };
-const IP_FAMILY: Flag = Flag {
+pub(super) const IP_FAMILY: Flag = Flag {
     annotation: "kuma.io/transparent-proxying-ip-family-mode",
     flag: "--ip-family-mode",
     wanted: "dualstack or ipv4",
@@ -83,31 +86,28 @@ fn log_level(text: &str) -> Option<String> {
 }
 
 impl Flag {
-    fn add(&self, pod: &Value, container: &mut Value) -> Result<(), String> {
-        if let (Some(text), Some(args)) = (annotation(pod, self.annotation), container["args"].as_array_mut()) {
-            let value = (self.parse)(text.trim()).ok_or_else(|| format!("annotation {} must be {}", self.annotation, self.wanted))?;
-            args.push(format!("{}={value}", self.flag).into());
-        }
-        Ok(())
+    /// Returns the flag with its value, if the Pod has the annotation.
+    pub(super) fn of(&self, pod: &Pod) -> Result<Option<String>, Error> {
+        let Some(text) = annotation(pod, self.annotation) else {
+            return Ok(None);
+        };
+        let value = (self.parse)(text.trim()).ok_or_else(|| must_be(self.annotation, self.wanted))?;
+        Ok(Some(format!("{}={value}", self.flag)))
     }
 }
 
-/// Adds what a Pod's annotations ask for to its init container and its sidecar.
-///
-/// # Errors
-/// A message about an invalid annotation.
-pub(super) fn apply(pod: &Value, init: &mut Value, sidecar: &mut Value) -> Result<(), String> {
-    IP_FAMILY.add(pod, init)?;
-    OF_SIDECAR.iter().try_for_each(|flag| flag.add(pod, sidecar))?;
-    let Some(variables) = sidecar["env"].as_array_mut() else {
-        return Ok(());
-    };
+/// Adds the flags and variables that a Pod's annotations ask for to its sidecar.
+pub(super) fn apply(pod: &Pod, sidecar: &mut Container) -> Result<(), Error> {
+    for flag in &OF_SIDECAR {
+        sidecar.args.get_or_insert_default().extend(flag.of(pod)?);
+    }
+    let variables = sidecar.env.get_or_insert_default();
     let pairs = annotation(pod, ENVIRONMENT).unwrap_or_default().split(';').map(str::trim);
     for pair in pairs.filter(|pair| !pair.is_empty()) {
         let parts = pair.split_once('=').filter(|(name, _)| !name.is_empty());
-        let (name, value) = parts.ok_or_else(|| format!("annotation {ENVIRONMENT} must be a list such as A=1;B=2"))?;
-        variables.retain(|variable| variable["name"] != name);
-        variables.push(json!({"name": name, "value": value}));
+        let (name, value) = parts.ok_or_else(|| must_be(ENVIRONMENT, "a list such as A=1;B=2"))?;
+        variables.retain(|variable| variable.name != name);
+        variables.push(containers::variable(name, value));
     }
     Ok(())
 }

@@ -2,86 +2,150 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use k8s_openapi::{
+    api::core::v1::{Container, GRPCAction, HTTPGetAction, HTTPHeader, TCPSocketAction},
+    apimachinery::pkg::util::intstr::IntOrString,
+};
 
-/// JSON pointers to a container's probes.
-const PROBED: [&str; 3] = ["/livenessProbe", "/readinessProbe", "/startupProbe"];
-/// JSON pointers to a container's lifecycle hooks.
-pub(super) const HOOKS: [&str; 2] = ["/lifecycle/postStart", "/lifecycle/preStop"];
+use super::changes::Changes;
+
+/// A probe or a lifecycle hook of a container.
+struct Call<'a> {
+    /// The path of the probe or hook in its container.
+    field: &'static str,
+    is_hook: bool,
+    http: Option<&'a HTTPGetAction>,
+    tcp: Option<&'a TCPSocketAction>,
+    grpc: Option<&'a GRPCAction>,
+}
+
+fn calls(container: &Container) -> impl Iterator<Item = Call<'_>> {
+    let probes = [
+        ("livenessProbe", &container.liveness_probe),
+        ("readinessProbe", &container.readiness_probe),
+        ("startupProbe", &container.startup_probe),
+    ];
+    let probes = probes.into_iter().filter_map(|(field, probe)| {
+        probe.as_ref().map(|probe| Call {
+            field,
+            is_hook: false,
+            http: probe.http_get.as_ref(),
+            tcp: probe.tcp_socket.as_ref(),
+            grpc: probe.grpc.as_ref(),
+        })
+    });
+    let lifecycle = container.lifecycle.iter();
+    let hooks = lifecycle.flat_map(|all| [("lifecycle/postStart", &all.post_start), ("lifecycle/preStop", &all.pre_stop)]);
+    probes.chain(hooks.filter_map(|(field, hook)| {
+        hook.as_ref().map(|hook| Call {
+            field,
+            is_hook: true,
+            http: hook.http_get.as_ref(),
+            tcp: hook.tcp_socket.as_ref(),
+            grpc: None,
+        })
+    }))
+}
 
 /// Resolves a probe's port: a number, or the name of a container port.
-fn number(container: &Value, port: &Value) -> Option<u16> {
-    let number = match port.as_str() {
-        Some(name) => {
-            let mut ports = container["ports"].as_array().into_iter().flatten();
-            ports.find(|port| port["name"] == name)?["containerPort"].as_u64()
+fn number(container: &Container, port: &IntOrString) -> Option<u16> {
+    let number = match port {
+        IntOrString::Int(number) => *number,
+        IntOrString::String(name) => {
+            let mut ports = container.ports.iter().flatten();
+            ports.find(|port| port.name.as_ref() == Some(name))?.container_port
         }
-        None => port.as_u64(),
     };
-    u16::try_from(number?).ok()
+    u16::try_from(number).ok()
 }
 
-/// Returns the ports that a container's probes and hooks use.
-pub(super) fn asked_ports(container: &Value) -> BTreeSet<u16> {
-    let asked = PROBED.into_iter().chain(HOOKS).filter_map(|path| container.pointer(path));
-    let ways = asked.flat_map(|asked| ["httpGet", "tcpSocket", "grpc"].map(|way| &asked[way]));
-    // A probe with its own host does not call this container.
-    let own = ways.filter(|way| way["host"].as_str().is_none_or(str::is_empty));
-    own.filter_map(|way| number(container, &way["port"])).collect()
+fn non_empty(text: &Option<String>) -> Option<&str> {
+    text.as_deref().filter(|text| !text.is_empty())
 }
 
-/// Routes a container's probes and hooks through the sidecar, because the kubelet has no mesh certificate. Adds their paths on the sidecar to `all`.
-pub(super) fn through_sidecar(container: &mut Value, probe_port: u16, all: &mut BTreeSet<String>) {
-    for place in PROBED.into_iter().chain(HOOKS) {
-        let Some(probe) = container.pointer(place).filter(|probe| probe.is_object()) else {
-            continue;
-        };
-        let is_hook = HOOKS.contains(&place);
-        let port_of = |asked: &Value| number(container, &asked["port"]);
-        // The probe is already rewritten.
-        if probe["httpGet"]["port"] == probe_port {
-            continue;
-        }
-        let mut headers = Vec::new();
-        // Compute two paths for the rewritten probe, for compatibility. A sidecar of an earlier release understands only `path`. A newer
-        // sidecar uses `exact` instead, if it is set.
-        let (path, exact) = if let Some(asked) = probe.get("httpGet") {
-            let (host, has_tls) = (asked["host"].as_str().filter(|host| !host.is_empty()), asked["scheme"] == "HTTPS");
+fn has_tls(http: &HTTPGetAction) -> bool {
+    http.scheme.as_deref() == Some("HTTPS")
+}
+
+/// Returns the ports that a container's probes and hooks use. A probe with its own host does not call this container.
+pub(super) fn ports(container: &Container) -> impl Iterator<Item = u16> {
+    calls(container).flat_map(move |call| {
+        let http = call.http.filter(|http| non_empty(&http.host).is_none());
+        let tcp = call.tcp.filter(|tcp| non_empty(&tcp.host).is_none());
+        let ports = [
+            http.and_then(|http| number(container, &http.port)),
+            tcp.and_then(|tcp| number(container, &tcp.port)),
+            call.grpc.and_then(|grpc| u16::try_from(grpc.port).ok()),
+        ];
+        ports.into_iter().flatten()
+    })
+}
+
+/// Returns the names of the hooks that call their container with HTTPS. A hook with a host calls another server.
+pub(super) fn https_hooks(container: &Container) -> impl Iterator<Item = &'static str> {
+    let is_encrypted = |http: &HTTPGetAction| has_tls(http) && non_empty(&http.host).is_none();
+    let hooks = calls(container).filter(move |call| call.is_hook && call.http.is_some_and(is_encrypted));
+    hooks.map(|hook| hook.field.trim_start_matches("lifecycle/"))
+}
+
+impl Call<'_> {
+    /// Returns two paths on the sidecar for this call, or `None` if the call stays as it is. A sidecar of an earlier release understands
+    /// only the first path. A newer sidecar uses the second, exact one instead, if it is set.
+    fn paths(&self, container: &Container) -> Option<(String, Option<String>)> {
+        if let Some(http) = self.http {
             // Leave a hook unchanged if it has a host, because it then calls another server. Also leave it unchanged if it uses TLS,
             // because a sidecar of an earlier release would not send the request.
-            let Some(port) = port_of(asked).filter(|_| !is_hook || host.is_none() && !has_tls) else {
-                continue;
-            };
-            headers.extend(asked["httpHeaders"].as_array().cloned().unwrap_or_default());
-            headers.extend(host.map(|host| json!({"name": "X-Kuma-Probes-Host", "value": host})));
-            let path = asked["path"].as_str().unwrap_or("/");
+            if self.is_hook && (non_empty(&http.host).is_some() || has_tls(http)) {
+                return None;
+            }
+            let (port, path) = (number(container, &http.port)?, http.path.as_deref().unwrap_or("/"));
             let path = format!("/{port}{}{path}", if path.starts_with('/') { "" } else { "/" });
-            match has_tls {
+            return Some(match has_tls(http) {
                 true => (format!("/tcp/{port}"), Some(format!("/https{path}"))),
                 false => (path, None),
-            }
-        } else if is_hook {
-            // Only HTTP hooks are rewritten: an exec hook needs no network, and a TCP hook does nothing.
-            continue;
-        } else if let Some(port) = probe.get("tcpSocket").and_then(port_of) {
-            (format!("/tcp/{port}"), None)
-        } else if let Some(port) = probe.get("grpc").and_then(port_of) {
-            let service = probe["grpc"]["service"].as_str().filter(|service| !service.is_empty());
-            (format!("/grpc/{port}"), service.map(|service| format!("/grpc/{port}/{service}")))
-        } else {
-            continue;
-        };
-        headers.extend(exact.iter().map(|exact| json!({"name": "X-Ursa-Probe", "value": exact})));
-        let mut asked = json!({"path": path, "port": probe_port, "scheme": "HTTP"});
-        all.extend(exact.into_iter().chain([path]));
-        if !headers.is_empty() {
-            asked["httpHeaders"] = headers.into();
+            });
         }
-        if let Some(probe) = container.pointer_mut(place).and_then(Value::as_object_mut) {
-            for way in ["httpGet", "tcpSocket", "grpc"] {
-                probe.remove(way);
-            }
-            probe.insert("httpGet".into(), asked);
+        // Only HTTP hooks are rewritten: an exec hook needs no network, and a TCP hook does nothing.
+        if self.is_hook {
+            return None;
         }
+        if let Some(port) = self.tcp.and_then(|tcp| number(container, &tcp.port)) {
+            return Some((format!("/tcp/{port}"), None));
+        }
+        let grpc = self.grpc?;
+        let port = u16::try_from(grpc.port).ok()?;
+        let exact = non_empty(&grpc.service).map(|service| format!("/grpc/{port}/{service}"));
+        Some((format!("/grpc/{port}"), exact))
     }
+}
+
+/// Routes the probes and hooks of the container at `place` through the sidecar, because the kubelet has no mesh certificate. Returns their
+/// paths on the sidecar.
+pub(super) fn through_sidecar(place: &str, container: &Container, probe_port: u16, changes: &mut Changes) -> BTreeSet<String> {
+    let (port, mut all) = (IntOrString::Int(probe_port.into()), BTreeSet::new());
+    let header = |name: &str, value: &str| HTTPHeader {
+        name: name.into(),
+        value: value.into(),
+    };
+    // A call to the sidecar's port is already rewritten.
+    for call in calls(container).filter(|call| call.http.is_none_or(|http| http.port != port)) {
+        let Some((path, exact)) = call.paths(container) else { continue };
+        let mut headers = call.http.and_then(|http| http.http_headers.clone()).unwrap_or_default();
+        let host = call.http.and_then(|http| non_empty(&http.host));
+        headers.extend(host.map(|host| header("X-Kuma-Probes-Host", host)));
+        headers.extend(exact.iter().map(|exact| header("X-Ursa-Probe", exact)));
+        let http = HTTPGetAction {
+            host: None,
+            http_headers: (!headers.is_empty()).then_some(headers),
+            path: Some(path.clone()),
+            port: port.clone(),
+            scheme: Some("HTTP".into()),
+        };
+        changes.add(&format!("{place}/{}/httpGet", call.field), http);
+        for action in [call.tcp.map(|_| "tcpSocket"), call.grpc.map(|_| "grpc")].into_iter().flatten() {
+            changes.remove(&format!("{place}/{}/{action}", call.field));
+        }
+        all.extend(exact.into_iter().chain([path]));
+    }
+    all
 }

@@ -1,4 +1,9 @@
-use super::*;
+use serde_json::Value;
+
+use super::{containers::SPIRE_VOLUME, *};
+
+mod copies;
+mod limits;
 
 fn sidecar() -> Sidecar {
     Sidecar {
@@ -8,13 +13,64 @@ fn sidecar() -> Sidecar {
         ca_pem: "PEM".into(),
         spire: false,
         cni: false,
-        resources: json!({"limits": {"memory": "1Gi"}}),
+        resources: serde_json::from_value(json!({"limits": {"memory": "1Gi"}})).unwrap(),
+        init_resources: None,
     }
 }
 
-fn value<'a>(patch: &'a Value, path: &str) -> &'a Value {
-    let ops = patch.as_array().unwrap();
-    &ops.iter().find(|op| op["path"] == path).unwrap()["value"]
+fn typed(pod: &Value) -> Pod {
+    Pod::deserialize(pod).unwrap()
+}
+
+/// Returns the Pod after its admission, or `None` if it stays as it is.
+fn patch(pod: &Value, mesh: &str, sidecar: &Sidecar, patches: &Patches) -> Result<Option<Value>, String> {
+    let injection = super::patch(&typed(pod), mesh, sidecar, patches).map_err(|error| error.to_string())?;
+    Ok(injection.map(|injection| {
+        let mut pod = pod.clone();
+        pod.as_object_mut().unwrap().entry("metadata").or_insert(json!({}));
+        json_patch::patch(&mut pod, &injection.patch).unwrap();
+        pod
+    }))
+}
+
+fn warnings(pod: &Value) -> Vec<String> {
+    super::warnings(&typed(pod))
+}
+
+fn value<'a>(pod: &'a Value, path: &str) -> &'a Value {
+    pod.pointer(path).unwrap()
+}
+
+#[test]
+fn a_pod_of_a_later_kubernetes_keeps_its_unknown_fields_and_values() {
+    let container = |name: &str| {
+        json!({"name": name, "later": 1, "restartPolicy": "Later", "ports": [{"containerPort": 9001, "protocol": "QUIC", "later": 2}],
+            "lifecycle": {"later": 3, "postStart": {"later": 4}}, "readinessProbe": {"later": 5, "tcpSocket": {"port": 80}}})
+    };
+    let pod = json!({"metadata": {"later": 6}, "spec": {
+        "later": 7, "dnsPolicy": "Later", "containers": [container("web")], "initContainers": [container("cache")],
+        "volumes": [{"name": "data", "later": {}}],
+    }});
+    let mut patches = Patches::default();
+    let of_later_field = json!({"sidecarPatch": [{"op": "add", "path": "/later", "value": 8}]});
+    patches.take("later", &of_later_field).unwrap();
+    let patched = patch(&pod, "default", &sidecar(), &patches).unwrap().unwrap();
+    let rewritten = |name: &str| {
+        let mut container = container(name);
+        container["readinessProbe"] = json!({"later": 5, "httpGet": {"path": "/tcp/80", "port": PROBES, "scheme": "HTTP"}});
+        container
+    };
+    let (spec, mut web) = (&patched["spec"], rewritten("web"));
+    web["lifecycle"]["preStop"] = json!({"sleep": {"seconds": 2}});
+    assert_eq!((&spec["containers"][0], &spec["initContainers"][2]), (&web, &rewritten("cache")));
+    assert_eq!(spec["volumes"][0], pod["spec"]["volumes"][0]);
+    let others = json!([
+        patched["metadata"]["later"],
+        spec["later"],
+        spec["initContainers"][1]["later"],
+        spec["dnsPolicy"]
+    ]);
+    assert_eq!(others, json!([6, 7, 8, "Later"]));
 }
 
 #[test]
@@ -148,21 +204,13 @@ fn hooks_go_through_the_sidecar() {
 fn containers_that_another_webhook_adds_are_probed_through_the_sidecar_too() {
     let probed = |name: &str, path: &str| json!({"name": name, "readinessProbe": {"httpGet": {"path": path, "port": 8080}}});
     let mut pod = json!({"metadata": {"labels": {}, "annotations": {}}, "spec": {"containers": [{"name": "web"}]}});
-    let change = |pod: &mut Value, patch: &Value| {
-        for op in patch.as_array().unwrap() {
-            let (parent, field) = op["path"].as_str().unwrap().rsplit_once('/').unwrap();
-            pod.pointer_mut(parent).unwrap()[field] = op["value"].clone();
-        }
-    };
     let again = |pod: &Value| patch(pod, "default", &sidecar(), &Patches::default()).unwrap();
-    let first = again(&pod).unwrap();
-    change(&mut pod, &first);
+    pod = again(&pod).unwrap();
     assert_eq!(again(&pod), None, "nobody has changed it");
     pod["spec"]["initContainers"][1]["image"] = json!("mirror.example.com/ursa-proxy:1");
     for (name, path, count) in [("agent", "/ready", 1), ("log", "/well", 2)] {
         pod["spec"]["containers"].as_array_mut().unwrap().push(probed(name, path));
-        let more = again(&pod).unwrap();
-        change(&mut pod, &more);
+        pod = again(&pod).unwrap();
         let probe = &pod["spec"]["containers"][count]["readinessProbe"]["httpGet"];
         assert_eq!((&probe["path"], &probe["port"]), (&json!(format!("/8080{path}")), &json!(PROBES)));
         let [init, sidecar] = [0, 1].map(|at| pod["spec"]["initContainers"][at]["args"].to_string());

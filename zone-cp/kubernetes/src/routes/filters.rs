@@ -1,19 +1,20 @@
 //! Translates the filters of an HTTPRoute or GRPCRoute into those of a MeshHTTPRoute. Both have nearly the same fields.
 
 use serde_json::{Value, json};
+use ursa_model::kind::{
+    external_auth::{self, ALL_HEADERS, AuthProtocol},
+    mesh_http_route::{BackendRef, IntOrString, RequestMirror},
+};
 
-use super::ConditionFailure;
+use super::{ConditionFailure, rules::Invalid};
 use crate::gateway_api::{
     Reference,
     route::{ExternalAuth, Filter, HeaderModifier, Mirror, Redirect},
 };
 
 /// Translates a Gateway API filter into a MeshHTTPRoute filter. `refer` resolves the backend of a request mirror or of an external
-/// authorization.
-///
-/// # Errors
-/// Ursa has no filter of this type.
-pub(super) fn translate(given: &Filter, refer: &mut impl FnMut(&Reference) -> Value) -> Result<Value, String> {
+/// authorization. The result is JSON, because some filters are copied as the user wrote them.
+pub(super) fn translate(given: &Filter, refer: &mut impl FnMut(&Reference) -> BackendRef) -> Result<Value, Invalid> {
     let (field, settings) = match given.kind.as_str() {
         "RequestHeaderModifier" => ("requestHeaderModifier", given.request_header_modifier.clone().map(headers)),
         "ResponseHeaderModifier" => ("responseHeaderModifier", given.response_header_modifier.clone().map(headers)),
@@ -25,7 +26,7 @@ pub(super) fn translate(given: &Filter, refer: &mut impl FnMut(&Reference) -> Va
             "externalAuth",
             given.external_auth.as_ref().map(|given| external_auth(given, refer)),
         ),
-        other => return Err(format!("a filter of type {other} is not supported")),
+        other => return Err(Invalid::Filter(other.into())),
     };
     Ok(json!({"type": given.kind, field: settings}))
 }
@@ -53,33 +54,44 @@ fn redirect(mut given: Redirect) -> Value {
     json!(given)
 }
 
-fn mirror(given: &Mirror, refer: &mut impl FnMut(&Reference) -> Value) -> Value {
-    let mut mirror = json!({"backendRef": refer(&given.backend_ref)});
-    if let Some(percent) = given.percent {
-        mirror["percentage"] = percent.into();
-    } else if let Some(fraction) = &given.fraction {
+fn mirror(given: &Mirror, refer: &mut impl FnMut(&Reference) -> BackendRef) -> Value {
+    let percent = given
+        .percent
+        .map(|percent| IntOrString::Int(percent.try_into().unwrap_or(i32::MAX)));
+    let fraction = given.fraction.as_ref().map(|fraction| {
         let share = f64::from(fraction.numerator) * 100.0 / f64::from(fraction.denominator.unwrap_or(100));
-        mirror["percentage"] = share.to_string().into();
-    }
-    mirror
+        IntOrString::String(share.to_string())
+    });
+    json!(RequestMirror {
+        percentage: percent.or(fraction),
+        backend_ref: refer(&given.backend_ref)
+    })
 }
 
 /// Translates an external authorization filter. If the protocol is HTTP, the `authorization` header is always sent to the backend, and an
 /// empty `allowedResponseHeaders` allows all headers. Source: Gateway API, `HTTPAuthConfig`.
-fn external_auth(given: &ExternalAuth, refer: &mut impl FnMut(&Reference) -> Value) -> Value {
-    let mut auth =
-        json!({"backendRef": refer(&given.backend_ref), "protocol": given.protocol, "requestHeaders": given.grpc.allowed_headers});
+fn external_auth(given: &ExternalAuth, refer: &mut impl FnMut(&Reference) -> BackendRef) -> Value {
+    let mut auth = external_auth::ExternalAuth {
+        backend_ref: refer(&given.backend_ref),
+        protocol: AuthProtocol::Grpc,
+        timeout: None,
+        fail_open: false,
+        path_prefix: String::new(),
+        request_headers: given.grpc.allowed_headers.clone(),
+        response_headers: Vec::new(),
+        max_body_bytes: Some(given.forward_body.max_size).filter(|size| *size > 0),
+    };
     if given.protocol == "HTTP" {
         let http = &given.http;
-        auth["pathPrefix"] = http.path.as_str().into();
-        auth["requestHeaders"] = http.allowed_headers.iter().map(String::as_str).chain(["authorization"]).collect();
-        auth["responseHeaders"] = match http.allowed_response_headers.as_slice() {
-            [] => json!([ursa_model::kind::external_auth::ALL_HEADERS]),
-            named => json!(named),
+        auth.path_prefix.clone_from(&http.path);
+        auth.request_headers = http.allowed_headers.iter().cloned().chain(["authorization".into()]).collect();
+        auth.response_headers = match http.allowed_response_headers.as_slice() {
+            [] => vec![ALL_HEADERS.into()],
+            named => named.to_vec(),
         };
     }
-    if given.forward_body.max_size > 0 {
-        auth["maxBodyBytes"] = given.forward_body.max_size.into();
-    }
+    let mut auth = json!(auth);
+    // Copy the user's word, so that validation names an unknown protocol.
+    auth["protocol"] = given.protocol.as_str().into();
     auth
 }

@@ -1,9 +1,19 @@
 //! Translates the matches of an HTTPRoute or GRPCRoute into those of a MeshHTTPRoute. Invariant: an invalid match is replaced by a broader
 //! valid one, which matches every request that the user could have meant.
 
-use serde_json::{Value, json};
-use ursa_model::Kind;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::json;
+use ursa_model::{
+    Kind,
+    kind::{
+        common::TargetKind,
+        mesh_http_route::{
+            self as model, HeaderMatch, HeaderMatchType, MeshHTTPRoute, PathMatchType, QueryParamMatch, QueryParamMatchType,
+        },
+    },
+};
 
+use super::rules::any_target;
 use crate::gateway_api::{
     List,
     route::{GrpcMethod, Match, Method, PathMatch, ValueMatch},
@@ -17,8 +27,31 @@ const MAX_LITERAL: usize = 256;
 /// condition.
 const UNREADABLE: &str = "Unreadable";
 
+/// A match in the form of a MeshHTTPRoute, before validation. Its types and method are still the user's words, so that validation can name
+/// a wrong one.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Draft {
+    path: PathMatch,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    method: Option<Method>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    headers: Vec<Condition>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    query_params: Vec<Condition>,
+}
+
+/// A condition of a [`Draft`] on a header or a query parameter.
+#[derive(Serialize)]
+struct Condition {
+    #[serde(rename = "type")]
+    kind: String,
+    name: String,
+    value: String,
+}
+
 /// Translates the matches of a rule. An empty list, or a match that cannot be read, matches every request.
-pub(super) fn translate_all(given: &List<Match>, is_grpc: bool) -> Vec<Value> {
+pub(super) fn translate_all(given: &List<Match>, is_grpc: bool) -> Vec<Draft> {
     let every = Match::default();
     let all = given.0.iter().map(|one| translate(one.read.as_ref().unwrap_or(&every), is_grpc));
     if given.0.is_empty() {
@@ -44,37 +77,47 @@ pub(super) fn unreadable(given: &List<Match>) -> Option<String> {
 
 /// Translates one match of a route. A condition that cannot be parsed keeps its name or path, so that [`widen`] can build a valid
 /// replacement.
-fn translate(given: &Match, is_grpc: bool) -> Value {
-    let unreadable_path = |_| json!({"type": UNREADABLE, "value": given.path.written["value"]});
-    let mut out = json!({"path": given.path.read.as_ref().map_or_else(unreadable_path, path)});
-    match &given.method {
-        Some(Method::Grpc(method)) if is_grpc => out["path"] = path(&grpc_path(method)),
-        Some(method) => out["method"] = json!(method),
-        None => {}
+fn translate(given: &Match, is_grpc: bool) -> Draft {
+    let unreadable_path = |_| PathMatch {
+        kind: UNREADABLE.into(),
+        value: given.path.written["value"].as_str().unwrap_or_default().into(),
+    };
+    let (path, method) = match &given.method {
+        Some(Method::Grpc(method)) if is_grpc => (path(&grpc_path(method)), None),
+        method => (given.path.read.as_ref().map_or_else(unreadable_path, path), method.clone()),
+    };
+    Draft {
+        path,
+        method,
+        headers: conditions(&given.headers, str::to_ascii_lowercase),
+        query_params: conditions(&given.query_params, str::to_owned),
     }
-    if !given.headers.0.is_empty() {
-        out["headers"] = conditions(&given.headers, str::to_ascii_lowercase);
-    }
-    if !given.query_params.0.is_empty() {
-        out["queryParams"] = conditions(&given.query_params, str::to_owned);
-    }
-    out
 }
 
-fn path(given: &PathMatch) -> Value {
+fn path(given: &PathMatch) -> PathMatch {
     // Remove the trailing slash, because the path prefixes `/abc/` and `/abc` match the same requests.
     let short = given
         .value
         .strip_suffix('/')
         .filter(|short| given.kind == "PathPrefix" && !short.is_empty());
-    json!({"type": given.kind, "value": short.unwrap_or(&given.value)})
+    PathMatch {
+        kind: given.kind.clone(),
+        value: short.unwrap_or(&given.value).into(),
+    }
 }
 
 /// Translates conditions on headers or query parameters. `spell` converts a name into the form that a MeshHTTPRoute requires.
-fn conditions(given: &List<ValueMatch>, spell: fn(&str) -> String) -> Value {
-    let all = given.0.iter().map(|one| match &one.read {
-        Ok(one) => json!({"type": one.kind.as_deref().unwrap_or("Exact"), "name": spell(&one.name), "value": one.value}),
-        Err(_) => json!({"type": UNREADABLE, "name": one.written["name"].as_str().map(spell)}),
+fn conditions(given: &List<ValueMatch>, spell: fn(&str) -> String) -> Vec<Condition> {
+    let all = given.0.iter().filter_map(|one| {
+        let (kind, name, value) = match &one.read {
+            Ok(one) => (one.kind.as_deref().unwrap_or("Exact"), one.name.as_str(), one.value.as_str()),
+            Err(_) => (UNREADABLE, one.written["name"].as_str()?, ""),
+        };
+        Some(Condition {
+            kind: kind.into(),
+            name: spell(name),
+            value: value.into(),
+        })
     });
     all.collect()
 }
@@ -93,64 +136,97 @@ fn grpc_path(given: &GrpcMethod) -> PathMatch {
     PathMatch { kind: kind.into(), value }
 }
 
-fn is_valid(matching: &Value) -> bool {
-    let to = json!({"targetRef": {"kind": "MeshService", "labels": {"a": "b"}}, "rules": [{"matches": [matching], "default": {}}]});
-    Kind::MeshHTTPRoute.written(&json!({"to": [to]})).is_ok()
+/// Converts a part of a draft into the model's type. Returns `None` if the model does not know one of its words.
+fn convert<T: DeserializeOwned>(draft: &impl Serialize) -> Option<T> {
+    serde_json::from_value(json!(draft)).ok()
+}
+
+fn is_valid(matching: &model::Match) -> bool {
+    let rule = model::Rule {
+        matches: vec![matching.clone()],
+        ..model::Rule::default()
+    };
+    let to = vec![model::To {
+        target_ref: any_target(TargetKind::MeshService),
+        hostnames: Vec::new(),
+        rules: vec![rule],
+    }];
+    Kind::MeshHTTPRoute.written(&json!(MeshHTTPRoute { target_ref: None, to })).is_ok()
 }
 
 /// Replaces an invalid match with valid, broader matches that select at least the same requests. A valid match is returned unchanged.
 ///
 /// An invalid condition on a header or query parameter becomes "is present", so the match keeps its precedence.
-pub(super) fn widen(matching: &Value) -> Vec<Value> {
-    if is_valid(matching) {
-        return vec![matching.clone()];
+pub(super) fn widen(draft: &Draft) -> Vec<model::Match> {
+    if let Some(valid) = convert(draft).filter(is_valid) {
+        return vec![valid];
     }
-    let mut wide = json!({});
-    if !matching["method"].is_null() && is_valid(&json!({"method": matching["method"]})) {
-        wide["method"] = matching["method"].clone();
-    }
-    for list in ["headers", "queryParams"] {
-        let mut kept: Vec<Value> = Vec::new();
-        for given in matching[list].as_array().into_iter().flatten() {
-            let present = match list {
-                "headers" => json!({"name": given["name"], "type": "Present"}),
-                _ => json!({"name": given["name"], "type": "RegularExpression", "value": ".*"}),
-            };
-            for candidate in [given.clone(), present] {
-                kept.push(candidate);
-                if is_valid(&json!({list: kept})) {
-                    break;
-                }
-                kept.pop();
-            }
-        }
-        if !kept.is_empty() {
-            wide[list] = kept.into();
-        }
-    }
-    let with_path = |path: Value| {
-        let mut one = wide.clone();
-        one["path"] = path;
-        one
+    let has_header = |name| HeaderMatch {
+        kind: HeaderMatchType::Present,
+        name,
+        value: String::new(),
     };
-    widen_path(&matching["path"]).into_iter().map(with_path).collect()
+    let has_parameter = |name| QueryParamMatch {
+        kind: QueryParamMatchType::RegularExpression,
+        name,
+        value: ".*".into(),
+    };
+    let wide = model::Match {
+        path: None,
+        method: convert(&draft.method),
+        headers: widen_list(&draft.headers, has_header, |alone| &mut alone.headers),
+        query_params: widen_list(&draft.query_params, has_parameter, |alone| &mut alone.query_params),
+    };
+    let with_path = |path| model::Match {
+        path: Some(path),
+        ..wide.clone()
+    };
+    widen_path(&draft.path).into_iter().map(with_path).collect()
 }
 
-fn widen_path(path: &Value) -> Vec<Value> {
-    if is_valid(&json!({"path": path})) {
-        return vec![path.clone()];
+/// Returns a valid list for the `field` of a match. An invalid condition is replaced by `present`, or dropped if that is invalid too.
+fn widen_list<T: DeserializeOwned>(
+    given: &[Condition],
+    present: impl Fn(String) -> T,
+    field: fn(&mut model::Match) -> &mut Option<Vec<T>>,
+) -> Option<Vec<T>> {
+    let mut alone = model::Match::default();
+    for condition in given {
+        for candidate in convert(condition).into_iter().chain([present(condition.name.clone())]) {
+            field(&mut alone).get_or_insert_default().push(candidate);
+            if is_valid(&alone) {
+                break;
+            }
+            field(&mut alone).get_or_insert_default().pop();
+        }
     }
-    let pattern = path["value"].as_str().unwrap_or_default();
-    let start = literal_start(pattern);
+    field(&mut alone).take().filter(|kept| !kept.is_empty())
+}
+
+fn widen_path(path: &PathMatch) -> Vec<model::PathMatch> {
+    let alone = model::Match {
+        path: convert(path),
+        ..model::Match::default()
+    };
+    if let Some(valid) = alone.path.as_ref().filter(|_| is_valid(&alone)) {
+        return vec![valid.clone()];
+    }
+    let start = literal_start(&path.value);
     // Pad the new regular expression to the length of the invalid one, because the longer of two expressions takes precedence. The padding
     // is `?`, which a path never contains.
-    let padding = pattern.len().min(MAX_REGEX).saturating_sub(start.len() + "[^]*".len()).max(1);
-    let mut paths = vec![json!({"type": "RegularExpression", "value": format!("{start}[^{}]*", "?".repeat(padding))})];
+    let padding = path.value.len().min(MAX_REGEX).saturating_sub(start.len() + "[^]*".len()).max(1);
+    let mut paths = vec![model::PathMatch {
+        kind: PathMatchType::RegularExpression,
+        value: format!("{start}[^{}]*", "?".repeat(padding)),
+    }];
     // Also add a path prefix match. Every prefix match takes precedence over every regular expression, so another route with the prefix `/`
     // would otherwise receive these requests.
     let prefix = start.trim_end_matches('/');
     if !prefix.is_empty() {
-        paths.push(json!({"type": "PathPrefix", "value": prefix}));
+        paths.push(model::PathMatch {
+            kind: PathMatchType::PathPrefix,
+            value: prefix.into(),
+        });
     }
     paths
 }

@@ -2,8 +2,17 @@
 //! Invariant: an invalid rule keeps its matches and answers 500. If it were left out, another rule would serve its requests without its filters.
 //! Source: Gateway API, `HTTPRouteFilter.type` in `apis/v1/httproute_types.go`, and `RouteConditionPartiallyInvalid` in `shared_types.go`.
 
+use serde::Serialize;
 use serde_json::{Value, json};
-use ursa_model::{Kind, duration::GoDuration, kind::mesh_http_route::UNRESOLVED, labels};
+use ursa_model::{
+    Kind, Labels,
+    duration::GoDuration,
+    kind::{
+        common::{TargetKind, TargetRef},
+        mesh_http_route::{self as model, MeshHTTPRoute, UNRESOLVED},
+    },
+    labels,
+};
 
 use super::{ConditionFailure, KUMA, Referrer, filters, matches, services::Services};
 use crate::gateway_api::{
@@ -27,10 +36,43 @@ pub(crate) enum ParentKind {
     Gateway,
 }
 
+/// Why a rule is invalid. The text is for the route's status.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Invalid {
+    #[error("{0}")]
+    Unreadable(String),
+    #[error("a filter of type {0} is not supported")]
+    Filter(String),
+    #[error("filters of a backendRef are not supported: put them into the rule")]
+    BackendFilters,
+    /// The violations that a mesh route with this rule would have.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// A rule in the form of a mesh route, before validation.
+#[derive(Serialize)]
+struct Draft<'a> {
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    matches: &'a [matches::Draft],
+    default: DraftActions,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct DraftActions {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    filters: Vec<Value>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    backend_refs: Vec<model::BackendRef>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_timeout: Option<GoDuration>,
+}
+
 /// The translated rules of a route, and the data needed to write the route's status.
 pub(crate) struct Rules {
-    /// The translated rules. All of them are valid in a MeshHTTPRoute or MeshTCPRoute.
-    pub(crate) rules: Vec<Value>,
+    /// The translated rules. All of them are valid. Those of a TLSRoute have only backends.
+    pub(crate) rules: Vec<model::Rule>,
     /// The first reference that does not resolve.
     pub(crate) resolved: Result<(), ConditionFailure>,
     /// One sentence for each invalid rule.
@@ -49,7 +91,7 @@ impl Rules {
         kind: &str,
         spec: &RouteSpec,
         parent: ParentKind,
-        mut backend: impl FnMut(&Reference) -> Result<Value, ConditionFailure>,
+        mut backend: impl FnMut(&Reference) -> Result<model::BackendRef, ConditionFailure>,
     ) -> Self {
         let mut all = Self {
             rules: Vec::new(),
@@ -61,20 +103,24 @@ impl Rules {
         };
         let every_request = Rule::default();
         for (index, given) in spec.rules.0.iter().enumerate() {
-            let mut rule = json!({});
-            if !all.is_tls {
-                rule["matches"] = matches::translate_all(&given.read.as_ref().unwrap_or(&every_request).matches, kind == GRPC_ROUTE).into();
-            }
-            let checked = given.read.as_ref().map_err(Clone::clone).and_then(|given| {
-                rule["default"] = all.actions(given.actions.read.as_ref()?, &mut backend)?;
-                matches::unreadable(&given.matches).map_or(Ok(()), Err)?;
-                all.validate(&rule)
+            let drafts = match all.is_tls {
+                true => Vec::new(),
+                false => matches::translate_all(&given.read.as_ref().unwrap_or(&every_request).matches, kind == GRPC_ROUTE),
+            };
+            let unreadable = |why: &String| Invalid::Unreadable(why.clone());
+            let checked = given.read.as_ref().map_err(unreadable).and_then(|given| {
+                let default = all.actions(given.actions.read.as_ref().map_err(unreadable)?, &mut backend)?;
+                matches::unreadable(&given.matches).map_or(Ok(()), |why| Err(Invalid::Unreadable(why)))?;
+                all.validate(&Draft { matches: &drafts, default })
             });
-            if let Err(problem) = checked {
-                let problem: String = problem.chars().take(MAX_PROBLEM).collect();
+            let rule = checked.unwrap_or_else(|problem| {
+                let problem: String = problem.to_string().chars().take(MAX_PROBLEM).collect();
                 all.problems.push(format!("spec.rules[{index}]: {problem}"));
-                fail(&mut rule);
-            }
+                model::Rule {
+                    matches: drafts.iter().flat_map(matches::widen).collect(),
+                    default: failure(UNSUPPORTED, "500"),
+                }
+            });
             all.rules.push(rule);
         }
         if all.is_tls && all.rules.len() > 1 {
@@ -86,7 +132,7 @@ impl Rules {
 
     /// Makes every rule answer with an error, because the route as a whole is invalid.
     pub(crate) fn fail_all(&mut self, problem: String) {
-        self.rules.iter_mut().for_each(fail);
+        self.rules.iter_mut().for_each(|rule| rule.default = failure(UNSUPPORTED, "500"));
         self.problems = vec![problem; self.rules.len().max(1)];
     }
 
@@ -117,8 +163,8 @@ impl Rules {
     fn actions(
         &mut self,
         actions: &Actions,
-        backend: &mut impl FnMut(&Reference) -> Result<Value, ConditionFailure>,
-    ) -> Result<Value, String> {
+        backend: &mut impl FnMut(&Reference) -> Result<model::BackendRef, ConditionFailure>,
+    ) -> Result<DraftActions, Invalid> {
         let mut missing = actions.filters.iter().find_map(filters::unknown_extension);
         let mut refer = |named: &Reference, gets_calls: bool| {
             backend(named).unwrap_or_else(|why| {
@@ -135,55 +181,77 @@ impl Rules {
                 to
             })
         };
-        let filters: Result<Vec<Value>, String> = actions
+        let filters: Result<Vec<Value>, Invalid> = actions
             .filters
             .iter()
             .map(|filter| filters::translate(filter, &mut |named| refer(named, true)))
             .collect();
-        let weighted = |given: &BackendRef| {
-            let mut to = refer(&given.target, given.weight != Some(0));
-            to["weight"] = given.weight.unwrap_or(1).into();
-            to
+        let weighted = |given: &BackendRef| model::BackendRef {
+            weight: given.weight.unwrap_or(1),
+            ..refer(&given.target, given.weight != Some(0))
         };
-        let backends: Vec<Value> = actions.backend_refs.iter().map(weighted).collect();
+        let backend_refs = actions.backend_refs.iter().map(weighted).collect();
         if let Some(why) = missing.filter(|_| self.resolved.is_ok()) {
             self.resolved = Err(why);
         }
         if actions.backend_refs.iter().any(|to| !to.filters.is_empty()) {
-            return Err("filters of a backendRef are not supported: put them into the rule".into());
+            return Err(Invalid::BackendFilters);
         }
-        let mut conf = json!({});
-        for (field, list) in [("filters", filters?), ("backendRefs", backends)] {
-            if !list.is_empty() {
-                conf[field] = list.into();
-            }
-        }
-        if let Some(timeout) = actions.timeouts.as_ref().and_then(request_timeout) {
-            conf["requestTimeout"] = json!(timeout);
-        }
-        Ok(conf)
+        Ok(DraftActions {
+            filters: filters?,
+            backend_refs,
+            request_timeout: actions.timeouts.as_ref().and_then(request_timeout),
+        })
     }
 
     /// Validates a single translated rule. Rules are validated separately, so that an invalid rule does not break the other rules.
-    fn validate(&self, rule: &Value) -> Result<(), String> {
+    fn validate(&self, rule: &Draft<'_>) -> Result<model::Rule, Invalid> {
         let kind = if self.is_tls { Kind::MeshTCPRoute } else { Kind::MeshHTTPRoute };
-        let target = match self.parent {
-            ParentKind::Service => "MeshService",
-            ParentKind::Gateway => "MeshGateway",
-        };
-        let spec = json!({"to": [{"targetRef": {"kind": target, "labels": {"a": "b"}}, "rules": [rule]}]});
+        let target = any_target(match self.parent {
+            ParentKind::Service => TargetKind::MeshService,
+            ParentKind::Gateway => TargetKind::MeshGateway,
+        });
         // Shorten the field paths, so that the message names the fields as the user wrote them.
-        let within_rule = |text: String| text.replace("to[0].rules[0].default.", "").replace("to[0].rules[0].", "");
-        kind.written(&spec).map(drop).map_err(|found| within_rule(found.to_string()))
+        let refused = |text: String| Invalid::Refused(text.replace("to[0].rules[0].default.", "").replace("to[0].rules[0].", ""));
+        let written = kind.written(&json!({"to": [{"targetRef": target, "rules": [rule]}]}));
+        let spec = written.map_err(|found| refused(found.to_string()))?.spec;
+        let spec: MeshHTTPRoute = serde_json::from_value(spec).map_err(|error| refused(error.to_string()))?;
+        let rule = spec.to.into_iter().flat_map(|to| to.rules).next();
+        rule.ok_or_else(|| refused("the rule is empty".into()))
     }
 }
 
-/// Rewrites an invalid rule into a valid rule that fails every request that it matches.
-fn fail(rule: &mut Value) {
-    if let Some(Value::Array(all)) = rule.get_mut("matches") {
-        *all = all.iter().flat_map(matches::widen).collect();
+/// Builds a target that has these labels.
+pub(crate) fn target(kind: TargetKind, labels: &[(&str, &str)]) -> TargetRef {
+    TargetRef {
+        kind,
+        labels: Some(labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()),
+        ..TargetRef::default()
     }
-    rule["default"] = json!({"backendRefs": [nowhere(UNSUPPORTED, "500")]});
+}
+
+/// Builds a placeholder target, to validate a part of a policy by itself.
+pub(crate) fn any_target(kind: TargetKind) -> TargetRef {
+    target(kind, &[("a", "b")])
+}
+
+/// Builds a backend with the default weight, for any port.
+pub(crate) fn backend(kind: TargetKind, labels: Option<Labels>) -> model::BackendRef {
+    model::BackendRef {
+        kind,
+        labels,
+        section_name: None,
+        port: None,
+        weight: 1,
+    }
+}
+
+/// Builds the actions of a rule that fails every request that it matches.
+pub(super) fn failure(reason: &str, status: &str) -> model::RuleConf {
+    model::RuleConf {
+        backend_refs: Some(vec![nowhere(reason, status)]),
+        ..model::RuleConf::default()
+    }
 }
 
 /// Returns the shorter of a rule's `request` and `backendRequest` timeouts. The route has no retries, so both timeouts cover the same
@@ -201,7 +269,7 @@ pub(crate) struct Reader<'a> {
 
 impl Reader<'_> {
     /// Resolves a Service, MeshService or MeshMultiZoneService into a backend of a MeshHTTPRoute.
-    pub(crate) fn backend(&self, named: &Reference) -> Result<Value, ConditionFailure> {
+    pub(crate) fn backend(&self, named: &Reference) -> Result<model::BackendRef, ConditionFailure> {
         if named.is(KUMA, Kind::MeshMultiZoneService.name()) {
             return self.services.multi_zone(named, None);
         }
@@ -219,19 +287,20 @@ impl Reader<'_> {
         let service = self.services.find(namespace, named);
         let service =
             service.ok_or_else(|| not_found("is not in the mesh: it does not exist, or no Pod behind it has a sidecar".into()))?;
-        let mut to = json!({"kind": "MeshService", "labels": service.labels()});
+        let mut to = backend(TargetKind::MeshService, Some(service.labels()));
         if let Some(port) = named.port {
             let section = service.sections(Some(port), None).pop();
-            to["sectionName"] = section.ok_or_else(|| not_found(format!("has no port {port}")))?.into();
+            to.section_name = Some(section.ok_or_else(|| not_found(format!("has no port {port}")))?);
         }
         Ok(to)
     }
 }
 
 /// Builds a placeholder for a backend that does not resolve, with the reason.
-pub(crate) fn nowhere(reason: &str, name: &str) -> Value {
+fn nowhere(reason: &str, name: &str) -> model::BackendRef {
     let name = if labels::is_label_value(name) { name } else { "unknown" };
-    json!({"kind": "MeshService", "labels": {labels::DISPLAY_NAME: name, UNRESOLVED: reason}})
+    let labels = [(labels::DISPLAY_NAME.into(), name.into()), (UNRESOLVED.into(), reason.into())];
+    backend(TargetKind::MeshService, Some(labels.into()))
 }
 
 /// Returns a status message that lists the fields of a route's rules that are ignored, because a MeshHTTPRoute cannot express them.

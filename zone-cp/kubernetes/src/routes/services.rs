@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
-use ursa_model::{Kind, Labels, Resource, kind::mesh_service::MeshService, labels};
+use ursa_model::{
+    Kind, Labels, Resource,
+    kind::{common::TargetKind, mesh_http_route::BackendRef, mesh_multi_zone_service::MeshMultiZoneService, mesh_service::MeshService},
+    labels,
+};
 use ursa_state::View;
 
-use super::ConditionFailure;
+use super::{ConditionFailure, rules::backend};
 use crate::{
     gateway_api::Reference,
     generated::is_ours,
@@ -50,17 +53,23 @@ impl<'a> Services<'a> {
 
     /// Resolves a reference to a MeshMultiZoneService. If `mesh` is given, only that mesh is searched. The reference needs no
     /// ReferenceGrant, because such a service belongs to the whole mesh and every sidecar can call it.
-    pub(crate) fn multi_zone(&self, named: &Reference, mesh: Option<&str>) -> Result<Value, ConditionFailure> {
+    pub(crate) fn multi_zone(&self, named: &Reference, mesh: Option<&str>) -> Result<BackendRef, ConditionFailure> {
         let kind = Kind::MeshMultiZoneService;
         let all = self
             .view
             .list(kind)
             .filter(|service| mesh.is_none_or(|mesh| service.mesh() == mesh));
         let named_so = all.filter(|service| service.display_name() == named.name);
-        let mut ports = named_so.flat_map(|service| service.spec["ports"].as_array().into_iter().flatten());
-        let port = named.port.filter(|wanted| ports.any(|port| port["port"] == *wanted));
+        let mut ports = named_so
+            .filter_map(|service| service.spec::<MeshMultiZoneService>().ok())
+            .flat_map(|spec| spec.ports);
+        let port = named.port.filter(|wanted| ports.any(|port| port.port == *wanted));
         let why = || ConditionFailure("BackendNotFound", format!("the mesh has no {kind} {} with that port", named.name));
-        Ok(json!({"kind": kind.name(), "labels": {labels::DISPLAY_NAME: named.name}, "port": port.ok_or_else(why)?}))
+        let labels = [(labels::DISPLAY_NAME.into(), named.name.clone())];
+        Ok(BackendRef {
+            port: Some(port.ok_or_else(why)?),
+            ..backend(TargetKind::MeshMultiZoneService, Some(labels.into()))
+        })
     }
 
     /// The mesh of a service.

@@ -3,7 +3,7 @@ mod invalid;
 use ursa_model::Timestamp;
 use ursa_state::{Changeset, Command, HistoryId, Op, RequestId, State};
 
-use super::*;
+use super::{status::year, *};
 
 fn place() -> Installation {
     Installation {
@@ -75,7 +75,7 @@ fn read(route: &DynamicObject, grants: &[&DynamicObject]) -> TranslatedRoute {
 
 /// Returns the reasons of the conditions `Accepted` and `ResolvedRefs`.
 fn reasons(route: &DynamicObject, made: &TranslatedRoute) -> [String; 2] {
-    let status = made.status(route, "2026-01-01T00:00:00Z").unwrap();
+    let status = made.status(route, &year(2026)).unwrap();
     [0, 1].map(|at| status[0]["conditions"][at]["reason"].as_str().unwrap().to_owned())
 }
 
@@ -185,12 +185,12 @@ fn what_cannot_be_followed_is_said_and_others_words_stay() {
     }
     let gateway = json!({"group": GATEWAY_API, "kind": "Gateway", "name": "web"});
     let mut other = route("shop", gateway, json!({}));
-    assert!(read(&other, &[]).status(&other, "now").is_none(), "it is for a gateway");
+    assert!(read(&other, &[]).status(&other, &year(2026)).is_none(), "it is for a gateway");
 
     other = route("shop", web(), json!({"retry": {"attempts": 2}}));
     other.data["status"] = json!({"parents": [{"controllerName": "example.com/gateway"}]});
     let made = read(&other, &[]);
-    let status = made.status(&other, "2026-01-01T00:00:00Z").unwrap();
+    let status = made.status(&other, &year(2026)).unwrap();
     assert_eq!(
         (&status[0]["controllerName"], status.as_array().unwrap().len()),
         (&json!("example.com/gateway"), 2)
@@ -200,7 +200,7 @@ fn what_cannot_be_followed_is_said_and_others_words_stay() {
         "{status}"
     );
     other.data["status"]["parents"] = status;
-    assert_eq!(made.status(&other, "2027-01-01T00:00:00Z"), None, "it is said already");
+    assert_eq!(made.status(&other, &year(2027)), None, "it is said already");
 }
 
 /// Returns each path that the translated route matches, together with its backend.
@@ -269,7 +269,7 @@ fn of_equal_matches_that_of_the_oldest_route_counts_and_the_rest_is_not_found() 
     settle(&mut made);
     let (route, made) = &made[1];
     assert!(made.policies.is_empty(), "{made:?}");
-    let status = made.status(route, "2026-01-01T00:00:00Z").unwrap();
+    let status = made.status(route, &year(2026)).unwrap();
     assert!(
         status[0]["conditions"][0]["message"].as_str().unwrap().contains("older route"),
         "{status}"

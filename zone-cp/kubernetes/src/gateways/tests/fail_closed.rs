@@ -269,7 +269,7 @@ fn a_listener_says_that_the_cluster_has_no_tls_routes() {
     let mut inventory = cluster.inventory();
     inventory.lose(Type::TlsRoute);
     let translated = translate::all(&inventory, cluster.state.view(), &cluster.zone);
-    let statuses = status::changed(&translated, &inventory, "2030-01-01T00:00:00Z");
+    let statuses = status::changed(&translated, &inventory, &year(2030));
     assert!(
         statuses
             .iter()

@@ -15,7 +15,7 @@ fn rule(path: &str, more: Value) -> Value {
 }
 
 fn conditions(route: &DynamicObject, made: &TranslatedRoute) -> Vec<Value> {
-    let status = made.status(route, "2026-01-01T00:00:00Z").unwrap();
+    let status = made.status(route, &year(2026)).unwrap();
     status[0]["conditions"].as_array().unwrap().clone()
 }
 

@@ -1,0 +1,273 @@
+//! Tests the decisions of the webhooks, and which requests they are registered for.
+
+use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
+use kube::core::{Selector, SelectorExt};
+use ursa_state::{Changeset, Command, Expect, Op, Put, RequestId, State};
+
+use super::*;
+use crate::inject::{DISABLED, INJECTION};
+
+/// Builds a request from the fields that a test cares about.
+fn request(fields: Value) -> Request {
+    let mut request = json!({
+        "uid": "1", "operation": "UPDATE", "userInfo": {}, "kind": {"group": "kuma.io", "version": "v1alpha1"},
+        "resource": {"group": "kuma.io", "version": "v1alpha1", "resource": "any"},
+    });
+    json_patch::merge(&mut request, &fields);
+    // A merge drops the nulls inside the objects.
+    for field in ["object", "oldObject"] {
+        request[field] = fields[field].clone();
+    }
+    serde_json::from_value(request).unwrap()
+}
+
+fn review(operation: &str, object: &Value, old: &Value) -> Verdict {
+    review_by("kubernetes-admin", operation, object, old)
+}
+
+fn review_by(user: &str, operation: &str, object: &Value, old: &Value) -> Verdict {
+    let place = Installation {
+        namespace: "ursa-system".into(),
+        zone: "east".into(),
+    };
+    let request = request(json!({
+        "kind": {"group": "kuma.io", "version": "v1alpha1", "kind": "MeshTimeout"}, "operation": operation,
+        "userInfo": {"username": user}, "object": object, "oldObject": old,
+    }));
+    judge(&request, &place, true, State::default().view())
+}
+
+#[test]
+fn every_bad_document_is_refused_in_the_zone_and_as_a_global_object() {
+    let place = objects::tests::place();
+    for row in objects::tests::bad_documents() {
+        for scope in ["zone", "global"] {
+            let review = |new: &DynamicObject, old: Option<&DynamicObject>| {
+                let scoped = |object: &DynamicObject| {
+                    let mut object = json!(object);
+                    object["metadata"]["labels"]["ursa.io/scope"] = scope.into();
+                    object
+                };
+                let request = request(json!({"kind": {"kind": row.kind.name()}, "object": scoped(new), "oldObject": old.map(scoped)}));
+                judge_global(&request, &place, true).unwrap_or_else(|| judge(&request, &place, false, State::default().view()))
+            };
+            let (why, is_name) = (&row.why, row.field == "name");
+            assert_eq!(review(&row.good, None).is_ok(), !is_name, "{why}");
+            for old in [None, Some(&row.good).filter(|_| !is_name)] {
+                let Refusal { code, message } = review(&row.bad, old).expect_err(why);
+                let field = message.trim_start_matches("metadata.");
+                assert!(code == 422 && field.starts_with(&row.field), "{why}: {message}");
+            }
+            if scope == "zone" && matches!(row.class.as_str(), "defect" | "harmful") {
+                assert!(review(&row.bad, Some(&row.bad)).is_ok(), "{why}: an earlier release has stored it");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_object_cannot_move_to_a_mesh_that_does_not_exist() {
+    let put = Put {
+        key: ResourceKey::mesh_itself("default").unwrap(),
+        labels: ursa_model::Labels::new(),
+        spec: json!({}),
+        status: None,
+        owner: None,
+        expect: Expect::Any,
+    };
+    let mut state = State::default();
+    let set = Changeset::atomic(RequestId::default(), ursa_model::Timestamp(1), vec![Op::Put(put)]);
+    assert_eq!(state.apply(1, &Command::Change(set)).rejected, None);
+    let object = |mesh: &str| {
+        json!({"metadata": {"name": "slow", "namespace": "shop", "labels": {"kuma.io/mesh": mesh}},
+                "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}})
+    };
+    let review = |new: &str, old: Option<&str>| {
+        let request = request(json!({"kind": {"kind": "MeshTimeout"}, "object": object(new), "oldObject": old.map(object)}));
+        judge(&request, &objects::tests::place(), true, state.view())
+    };
+    assert_eq!(
+        review("defualt", Some("default")),
+        Err(Refusal::invalid(objects::missing_mesh("defualt")))
+    );
+    assert!(review("later", None).is_ok() && review("default", Some("defualt")).is_ok());
+}
+
+#[test]
+fn only_a_new_mesh_gets_the_label_that_closes_its_guards() {
+    let guards = |operation: &str, labels: Value| {
+        let object = json!({"metadata": {"name": "a", "labels": labels}});
+        let request = request(json!({"kind": {"kind": "Mesh"}, "operation": operation, "object": object}));
+        json!(missing_labels(&request, &objects::tests::place()))[0]["value"][GUARDS].clone()
+    };
+    assert_eq!(guards("CREATE", json!({})), "closed");
+    assert_eq!(guards("CREATE", json!({GUARDS: "open"})), "open");
+    assert_eq!(guards("UPDATE", json!({})), Value::Null);
+}
+
+#[test]
+fn a_typo_in_the_object_of_a_stored_resource_is_refused() {
+    let copy = |field: &str| {
+        let annotations = json!({"ursa.io/stored": r#"{"name": "slow", "mesh": "default"}"#});
+        json!({
+            "metadata": {"name": "slow", "namespace": "ursa-system", "annotations": annotations},
+            "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s", field: "5s"}}]},
+        })
+    };
+    let Refusal { code, message } = review("UPDATE", &copy("conectionTimeout"), &copy("connectionTimeout")).unwrap_err();
+    assert!(code == 422 && message.contains("conectionTimeout"), "{message}");
+}
+
+#[test]
+fn a_global_object_needs_a_token_and_keeps_its_scope() {
+    let place = Installation {
+        namespace: "ursa-system".into(),
+        zone: "east".into(),
+    };
+    let object = |scope: &str, annotations: Value| {
+        let metadata = json!({"name": "a", "namespace": "ursa-system", "labels": {"ursa.io/scope": scope}, "annotations": annotations});
+        json!({"metadata": metadata, "spec": {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "20s"}}]}})
+    };
+    let status = |new: &Value, old: &Value, has_token| {
+        let request = request(json!({"kind": {"kind": "MeshTimeout"}, "object": new, "oldObject": old}));
+        judge_global(&request, &place, has_token).map(|verdict| verdict.map_or_else(|refusal| refusal.code, |_| 200))
+    };
+    let (global, local, none) = (object("global", json!({})), object("zone", json!({})), Value::Null);
+    assert_eq!(
+        [
+            status(&global, &none, true),
+            status(&global, &none, false),
+            status(&local, &none, true)
+        ],
+        [Some(200), Some(403), None]
+    );
+    assert_eq!([status(&global, &local, true), status(&local, &global, true)], [Some(403); 2]);
+    assert_eq!(status(&object("zone", json!({ROLLOUT: "rest"})), &none, true), Some(403));
+    assert_eq!(review("CREATE", &object("Global", json!({})), &none).unwrap_err().code, 422);
+}
+
+#[test]
+fn nobody_asks_about_the_pods_that_this_control_plane_needs() {
+    let config = Config::default();
+    let [_, (_, mutating)] = registrations(&config, "PEM");
+    let webhooks = mutating["webhooks"].as_array().unwrap();
+    let of_pods: Vec<&Value> = webhooks
+        .iter()
+        .filter(|webhook| webhook["rules"][0]["resources"][0] == "pods")
+        .collect();
+    assert_eq!(of_pods.len(), 3);
+    let others = json!({"key": "kubernetes.io/metadata.name", "operator": "NotIn", "values": ["kube-system", config.namespace]});
+    for webhook in of_pods {
+        let selected = webhook["namespaceSelector"]["matchExpressions"].as_array().unwrap();
+        assert!(selected.contains(&others), "{webhook}");
+    }
+}
+
+/// A new MeshIdentity with an invalid SPIFFE ID template is rejected, because its proxies would get no ID. If such an object is already
+/// stored, its labels can still be changed.
+#[test]
+fn a_template_that_cannot_be_filled_in_is_refused_where_it_is_new() {
+    let identity = |field: &str| {
+        json!({
+            "apiVersion": "kuma.io/v1alpha1", "kind": "MeshIdentity", "metadata": {"name": "own", "namespace": "ursa-system"},
+            "spec": {"selector": {"dataplane": {"matchLabels": {}}}, "spiffeID": {"path": format!("/app/{{{{ .{field} }}}}")}},
+        })
+    };
+    let place = Installation {
+        namespace: "ursa-system".into(),
+        zone: "east".into(),
+    };
+    let review = |operation: &str, new: Value, old: Value| {
+        let request = request(json!({
+            "kind": {"group": "kuma.io", "version": "v1alpha1", "kind": "MeshIdentity"}, "operation": operation,
+            "userInfo": {"username": "kubernetes-admin"}, "object": new, "oldObject": old,
+        }));
+        judge(&request, &place, true, State::default().view())
+    };
+    assert!(review("CREATE", identity("Workload"), Value::Null).is_ok());
+    let Refusal { code, message } = review("CREATE", identity("Worklaod"), Value::Null).unwrap_err();
+    assert!(code == 422 && message.contains("spec.spiffeID.path"), "{message}");
+    assert!(review("UPDATE", identity("Worklaod"), identity("Worklaod")).is_ok());
+}
+
+#[test]
+fn a_person_is_told_what_is_wrong() {
+    let object = |origin: &str, field: &str| {
+        json!({
+            "apiVersion": "kuma.io/v1alpha1", "kind": "MeshTimeout",
+            "metadata": {"name": "slow", "namespace": "shop", "labels": {"kuma.io/origin": origin}},
+            "spec": {"to": [{"targetRef": {"kind": "Mesh"}, field: {"idleTimeout": "20s"}}]},
+        })
+    };
+    assert_eq!(review("CREATE", &object("zone", "default"), &Value::Null), Ok(Vec::new()));
+    let Refusal { code, message } = review("CREATE", &object("zone", "defualt"), &Value::Null).unwrap_err();
+    assert!(
+        code == 422 && message.contains("spec.to[0].defualt") && message.contains("default"),
+        "{message}"
+    );
+    let mut of_global = object("global", "default");
+    of_global["metadata"]["namespace"] = json!("ursa-system");
+    of_global["metadata"]["annotations"] = json!({"ursa.io/stored": r#"{"name": "slow", "mesh": "default"}"#});
+    for new in [of_global.clone(), Value::Null] {
+        let Refusal { code, message } = review("UPDATE", &new, &of_global).unwrap_err();
+        assert!(code == 403 && message.contains("global control plane"), "{message}");
+    }
+    for controller in ["system:serviceaccount:kube-system:namespace-controller", CONTROLLER_MANAGER] {
+        let deleted = review_by(controller, "DELETE", &Value::Null, &of_global);
+        assert_eq!(deleted, Ok(Vec::new()), "its namespace goes, and would wait for it for ever");
+    }
+    let mut made = object("zone", "default");
+    made["metadata"]["labels"]["kuma.io/managed-by"] = json!("k8s-controller");
+    let Refusal { code, message } = review("UPDATE", &made, &object("zone", "default")).unwrap_err();
+    assert!(code == 403 && message.contains("kuma.io/managed-by"), "{message}");
+    assert_eq!(review("UPDATE", &made, &made), Ok(Vec::new()), "it had it before");
+    let place = Installation {
+        namespace: "ursa-system".into(),
+        zone: "east".into(),
+    };
+    let mut new = object("zone", "default");
+    new["metadata"]["labels"] = json!({"team": "a"});
+    let request = request(json!({"kind": {"kind": "MeshTimeout"}, "object": new}));
+    let wanted = json!({"team": "a", "kuma.io/mesh": "default", "kuma.io/origin": "zone"});
+    assert_eq!(json!(missing_labels(&request, &place))[0]["value"], wanted);
+    let copy = object("global", "default");
+    assert_eq!(
+        review("DELETE", &Value::Null, &copy),
+        Ok(Vec::new()),
+        "a copy is theirs who made it"
+    );
+}
+
+#[test]
+fn the_api_server_does_not_ask_about_a_pod_that_opts_out() {
+    let [_, (_, mutating)] = registrations(&Config::default(), "PEM");
+    let mutating: MutatingWebhookConfiguration = serde_json::from_value(mutating).unwrap();
+    let blocks = |labels: &[(&str, &str)]| {
+        let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let mut blocking = mutating
+            .webhooks
+            .iter()
+            .flatten()
+            .filter(|webhook| webhook.failure_policy.as_deref() == Some("Fail"));
+        blocking.any(|webhook| {
+            Selector::try_from(webhook.object_selector.clone().unwrap())
+                .unwrap()
+                .matches(&labels)
+        })
+    };
+    assert!(blocks(&[]) && blocks(&[(INJECTION, "enabled")]) && blocks(&[(INJECTION, "disbled")]));
+    assert!(DISABLED.iter().all(|value| !blocks(&[(INJECTION, value)])));
+}
+
+#[test]
+fn an_answer_has_the_documented_form() {
+    let request = request(json!({"kind": {"kind": "Mesh"}}));
+    let refused = answer(&request, Err(Refusal::invalid("no"))).0;
+    assert_eq!(
+        refused["response"],
+        json!({"uid": "1", "allowed": false, "status": {"code": 422, "message": "no"}})
+    );
+    let patched = answer(&request, Ok((Some(Patch::default()), Vec::new()))).0;
+    let fields = ["allowed", "patchType", "patch"].map(|field| &patched["response"][field]);
+    assert_eq!(json!(fields), json!([true, "JSONPatch", STANDARD.encode("[]")]));
+}

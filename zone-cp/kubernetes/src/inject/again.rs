@@ -1,0 +1,81 @@
+//! Handles a Pod that already has a sidecar. The sidecar is not injected again, because other webhooks may have changed it, for example its
+//! image registry. There are two such Pods:
+//!
+//! - Another webhook changed the Pod after injection, so the API server calls this one again. New containers may have probes.
+//! - The Pod is a copy. `kubectl debug --copy-to` keeps the containers, and removes the labels and annotations.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use kube::ResourceExt;
+use serde_json::json;
+
+use super::{
+    Error, INIT, INJECTED, MESH, READINESS, REDIRECT, SIDECAR, Sidecar, annotation,
+    changes::{ANNOTATIONS, Changes, LABELS, all_containers},
+    containers::{self, CNI_FLAG, MESH_FLAG, PROBE_PORT_FLAG, TOKEN_FLAG},
+    flag, marked, probe_port, probes,
+};
+
+/// Returns the changes for a Pod that has a container with the sidecar's name.
+pub(super) fn changes(pod: &Pod, spec: &PodSpec, sidecar: &Sidecar) -> Result<Changes, Error> {
+    let mut changes = Changes::default();
+    let mut annotations = pod.annotations().clone();
+    let mut port = probe_port(pod)?;
+    let is_ours = |container: &&Container| container.name == SIDECAR && flag(container, TOKEN_FLAG).is_some();
+    if let Some(proxy) = spec.init_containers.iter().flatten().find(is_ours) {
+        if let Some(mesh) = flag(proxy, MESH_FLAG).filter(|_| !pod.labels().contains_key(MESH)) {
+            let mut labels = pod.labels().clone();
+            labels.insert(MESH.into(), mesh.into());
+            changes.add(LABELS, labels);
+        }
+        if annotation(pod, INJECTED).is_none() {
+            annotations = marked(pod, spec, sidecar);
+            // The copy has lost the annotation that chose the port. Without the flag, the sidecar forwards no probes.
+            port = flag(proxy, PROBE_PORT_FLAG).and_then(|port| port.parse().ok()).unwrap_or(0);
+            if flag(proxy, CNI_FLAG).is_some() {
+                let not_redirected = [READINESS, port].into_iter().filter(|port| *port != 0).collect();
+                let flags = containers::redirect_flags(pod, &not_redirected)?;
+                annotations.insert(REDIRECT.into(), json!(flags).to_string());
+            }
+        }
+    }
+    let is_injected = annotations.get(INJECTED).is_some_and(|value| value == "true");
+    if is_injected && port != 0 && route_new_probes(spec, port, &mut changes) {
+        let excluded = containers::excluded(port);
+        let cni_flags = annotations
+            .get(REDIRECT)
+            .and_then(|flags| serde_json::from_str::<Vec<String>>(flags).ok());
+        if let Some(mut flags) = cni_flags.filter(|flags| !flags.contains(&excluded)) {
+            flags.push(excluded);
+            annotations.insert(REDIRECT.into(), json!(flags).to_string());
+        }
+    }
+    if annotations != *pod.annotations() {
+        changes.add(ANNOTATIONS, annotations);
+    }
+    Ok(changes)
+}
+
+/// Routes the probes through the sidecar that do not go through it yet. Returns whether there were any.
+fn route_new_probes(spec: &PodSpec, port: u16, changes: &mut Changes) -> bool {
+    let (ours, others): (Vec<_>, Vec<_>) = all_containers(spec).partition(|(_, container)| [SIDECAR, INIT].contains(&&*container.name));
+    let mut paths = BTreeSet::new();
+    for (place, container) in others {
+        paths.extend(probes::through_sidecar(&place, container, port, changes));
+    }
+    if paths.is_empty() {
+        return false;
+    }
+    for (place, container) in ours {
+        let Some(known) = &container.args else { continue };
+        let more = match container.name == SIDECAR {
+            true => containers::probe_flags(port, &paths),
+            false => vec![containers::excluded(port)],
+        };
+        for arg in more.into_iter().filter(|arg| !known.contains(arg)) {
+            changes.add(&format!("{place}/args/-"), arg);
+        }
+    }
+    true
+}

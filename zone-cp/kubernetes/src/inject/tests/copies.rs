@@ -1,0 +1,42 @@
+//! Tests the copies of a Pod that `kubectl debug --copy-to` makes.
+
+use super::*;
+
+#[test]
+fn a_copy_without_labels_and_annotations_gets_those_of_the_mesh_back() {
+    let web = json!({"name": "web", "readinessProbe": {"tcpSocket": {"port": 80}}});
+    let pod = json!({"metadata": {"annotations": {PROBE_PORT: "9009"}}, "spec": {"containers": [web]}});
+    for cni in [false, true] {
+        let admit = |pod: &Value, mesh: &str| patch(pod, mesh, &Sidecar { cni, ..sidecar() }, &Patches::default()).unwrap();
+        let mut original = admit(&pod, "payments").unwrap();
+        original["metadata"]["annotations"].as_object_mut().unwrap().remove(PROBE_PORT);
+        let copy = json!({"metadata": {}, "spec": original["spec"]});
+        assert_eq!(
+            admit(&copy, "default"),
+            Some(original),
+            "the sidecar's mesh counts, not the namespace's"
+        );
+    }
+}
+
+#[test]
+fn a_copy_without_init_containers_gets_each_volume_once() {
+    let admit = |pod: &Value| patch(pod, "default", &sidecar(), &Patches::default()).unwrap().unwrap();
+    let original = admit(&json!({"spec": {"containers": [{"name": "web"}]}}));
+    let mut copy = json!({"spec": original["spec"]});
+    copy["spec"].as_object_mut().unwrap().remove("initContainers");
+    assert_eq!(admit(&copy), original);
+    copy["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "ursa-token", "mountPath": "/token"}]);
+    let volumes = admit(&copy)["spec"]["volumes"].as_array().unwrap().len();
+    assert_eq!(
+        volumes, 3,
+        "the application's own volume stays, and the API server refuses the duplicate"
+    );
+}
+
+#[test]
+fn a_sidecar_of_another_mesh_is_left_alone() {
+    let foreign = json!({"name": SIDECAR, "args": ["run", "--mesh=default"]});
+    let pod = json!({"spec": {"initContainers": [foreign], "containers": [{"name": "web"}]}});
+    assert_eq!(patch(&pod, "default", &sidecar(), &Patches::default()), Ok(None));
+}
