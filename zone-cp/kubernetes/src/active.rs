@@ -290,9 +290,10 @@ pub(super) async fn stand_by(candidate: Option<Candidate>, diagnostics_address: 
             status = tasks.clone().run(REQUEST_TIMEOUT) => return Ok(Err(status)),
             Ok(true) = turn => {}
         }
+        // The Lease has been running since its write, so do not count it from after the shutdown below.
+        until.send_replace(Deadline::after(DURATION));
         // Stop the temporary probe server, so that the control plane's diagnostics server can bind the same port.
         tasks.shutdown(REQUEST_TIMEOUT).await;
-        until.send_replace(Deadline::after(DURATION));
         info!("this Pod is active");
     }
     Ok(Ok(Active { candidate, until }))
