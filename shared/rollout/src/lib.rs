@@ -29,7 +29,7 @@ pub mod waves;
 
 pub use progress::{Calls, Progress};
 pub use sample::{Baseline, Sample};
-pub use scope::Scope;
+pub use scope::{Scope, service_name};
 pub use steps::{Active, Step};
 pub use supervisor::Supervisor;
 

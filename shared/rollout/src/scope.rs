@@ -209,6 +209,17 @@ pub(crate) fn callee(service: &Resource) -> Callee {
     }
 }
 
+/// Returns the name of a service for messages. The service of one Pod of a headless Service has a hash in its name, so it gets the Pod's
+/// DNS name instead, such as `db-0.db`. Its labels come from `zone-cp/kubernetes/src/services/headless.rs`.
+pub fn service_name(service: &Resource) -> String {
+    let is_of_pod = service.label("k8s.kuma.io/is-headless-service") == Some("true");
+    let pod = service.label("statefulset.kubernetes.io/pod-name").filter(|_| is_of_pod);
+    match pod.zip(service.label("k8s.kuma.io/service-name")) {
+        Some((pod, headless)) => format!("{pod}.{headless}"),
+        None => service.display_name().to_owned(),
+    }
+}
+
 impl Scope {
     pub fn of(rollout: &Active, catalog: &Catalog) -> Self {
         Self::in_wave(rollout, rollout.status.wave, catalog)

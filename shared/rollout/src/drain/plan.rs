@@ -17,7 +17,11 @@ use super::{
     services::{Services, Spanning, display_name},
     zones,
 };
-use crate::{Sample, float, scope::callee, waves::some_of};
+use crate::{
+    Sample, float,
+    scope::{callee, service_name},
+    waves::some_of,
+};
 
 /// The call rates in a plan are measured over this many seconds.
 const WINDOW: u64 = 60;
@@ -214,7 +218,13 @@ impl Plan {
         for service in &services.relayed {
             let key = (service.mesh(), service.zone().unwrap_or_default(), service.display_name());
             let (rate, why) = (rates.get(&key).copied(), "other zones call it through this zone's ingress");
-            self.stay(service.mesh(), callee(service).to_string(), rate.unwrap_or_default(), why);
+            let name = service_name(service);
+            self.stay(
+                service.mesh(),
+                Callee { name, ..callee(service) }.to_string(),
+                rate.unwrap_or_default(),
+                why,
+            );
         }
         let warning = services.relay_warning().map(|warning| format!("zone {zone} is a relay: {warning}"));
         self.warnings.extend(warning);

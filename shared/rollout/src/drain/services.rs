@@ -25,7 +25,7 @@ use ursa_traffic::{Callee, Caller, Edge, Query};
 use super::{Drain, Goal};
 use crate::{
     relays,
-    scope::{callee, insight},
+    scope::{callee, insight, service_name},
     waves::some_of,
 };
 
@@ -69,6 +69,7 @@ pub(super) fn display_name(service: &Resource) -> String {
         Some(group) => format!("{}.{}", group.name, group.namespace),
         None => Callee {
             zone: String::new(),
+            name: service_name(service),
             ..callee(service)
         }
         .to_string(),
@@ -244,5 +245,27 @@ impl Services {
     pub(super) fn index_of(&self, edge: &Edge) -> Option<usize> {
         let index = self.called_as.get(&(edge.mesh.clone(), edge.to.without_port())).copied();
         index.filter(|_| edge.to.zone.is_empty() || edge.to.zone == edge.from.zone)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_of_a_headless_service_is_listed_by_its_dns_name() {
+        let name = |is_headless: &str| {
+            let labels = [
+                (labels::DISPLAY_NAME, "db-0-fvzz"),
+                (labels::K8S_NAMESPACE, "shop"),
+                ("k8s.kuma.io/is-headless-service", is_headless),
+                ("k8s.kuma.io/service-name", "db"),
+                ("statefulset.kubernetes.io/pod-name", "db-0"),
+            ];
+            let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+            let key = ResourceKey::new(Kind::MeshService, "default", "db-0-fvzz.shop").unwrap();
+            display_name(&Resource::unstored(key, labels, serde_json::json!({})))
+        };
+        assert_eq!([name("true"), name("false")], ["db-0.db.shop", "db-0-fvzz.shop"]);
     }
 }
