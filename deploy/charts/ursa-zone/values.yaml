@@ -3,7 +3,7 @@
 controlPlane:
   zone: ""                      # name of this cluster in the mesh, such as east; no default
   replicas: 2                   # one Pod is active, the others stand by
-  kdsGlobalAddress: ""          # host:port of the global control plane, if not as in join.existingSecret
+  kdsGlobalAddress: ""          # host:port of the global control plane, or a list of them, if not as in join.existingSecret
   resources:
     requests: { cpu: 100m, memory: 128Mi }
     limits: { memory: 1Gi }
@@ -22,6 +22,7 @@ dataPlane:
   resources:
     requests: { cpu: 50m, memory: 64Mi }
     limits: { memory: 512Mi }
+  initResources: {}             # resources of the init container kuma-init; by default those of the sidecar
 
 # The CNI plugin redirects Pods instead of an init container, so that they need no NET_ADMIN: docs/guides/run-pods-without-net-admin.md.
 cni:

@@ -29,6 +29,9 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- with .Values.dataPlane.resources -}}
 {{- $_ := set $settings.kubernetes "sidecar_resources" . -}}
 {{- end -}}
+{{- with .Values.dataPlane.initResources -}}
+{{- $_ := set $settings.kubernetes "init_resources" . -}}
+{{- end -}}
 {{- if (.Values.spire).enabled -}}
 {{- $_ := set $settings.kubernetes "spire" true -}}
 {{- end -}}

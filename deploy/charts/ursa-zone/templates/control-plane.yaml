@@ -26,7 +26,7 @@ data:
   config.yaml: |
     {{- include "settings" . | nindent 4 }}
   # rbac.yaml grants these kinds, and older charts did not. The control plane waits for their lists: zone-cp/kubernetes/src/watch/access.rs.
-  granted-kinds: Node HTTPRoute GRPCRoute ReferenceGrant ServiceExport ServiceImport MutatingWebhookConfiguration ValidatingWebhookConfiguration
+  granted-kinds: Node EndpointSlice HTTPRoute GRPCRoute ReferenceGrant ServiceExport ServiceImport MutatingWebhookConfiguration ValidatingWebhookConfiguration
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -83,12 +83,11 @@ spec:
           env:
             - { name: URSA_KUBERNETES__POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             {{- with include "proxy" . }}{{ . | trim | nindent 12 }}{{ end }}
-            {{- if or .Values.join.existingSecret .Values.controlPlane.kdsGlobalAddress }}
-            {{- if .Values.controlPlane.kdsGlobalAddress }}
-            - { name: GLOBAL, value: {{ .Values.controlPlane.kdsGlobalAddress | quote }} }
-            {{- else }}
+            {{- $addresses := .Values.controlPlane.kdsGlobalAddress }}
+            {{- if $addresses }}
+            - { name: URSA_GLOBAL__ADDRESSES, value: {{ kindIs "string" $addresses | ternary (list $addresses) $addresses | toJson | quote }} }
+            {{- else if .Values.join.existingSecret }}
             - { name: GLOBAL, valueFrom: { secretKeyRef: { name: {{ .Values.join.existingSecret }}, key: address } } }
-            {{- end }}
             - { name: URSA_GLOBAL__ADDRESSES, value: '["$(GLOBAL)"]' }
             {{- end }}
             {{- with (.Values.globalObjects).existingSecret }}

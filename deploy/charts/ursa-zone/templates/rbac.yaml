@@ -9,8 +9,8 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 ---
-{{- /* In the whole cluster: the mesh's own kinds, which people write in any namespace; Pods, Services and nodes, to know what is in the mesh, and where; what went wrong with them; routes of the Gateway API;
-     exports and imports of Services; whether a CRD was created again; whose a sidecar's token is; and the webhooks. */}}
+{{- /* In the whole cluster: the mesh's own kinds, which people write in any namespace; Pods, Services, EndpointSlices and nodes, to know what is in the mesh, and where; what went wrong with them; routes of the Gateway API;
+     exports and imports of Services; whether a CRD was created again; whose a sidecar's token is; whether a sidecar needs a CPU limit; and the webhooks. */}}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -19,6 +19,8 @@ metadata:
 rules:
   - { apiGroups: [kuma.io], resources: ["*"], verbs: [get, list, watch, create, update, patch, delete] }
   - { apiGroups: [""], resources: [pods, services, namespaces, nodes], verbs: [get, list, watch] }
+  - { apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [list, watch] }
+  - { apiGroups: [""], resources: [resourcequotas, limitranges], verbs: [list] }
   - { apiGroups: [""], resources: [events], verbs: [create, patch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes, grpcroutes, referencegrants], verbs: [get, list, watch] }
   - { apiGroups: [gateway.networking.k8s.io], resources: [httproutes/status, grpcroutes/status], verbs: [patch] }
