@@ -21,6 +21,10 @@ envoy_bin = $(or $(ENVOY_BIN),$$(readlink -f $(ENVOY_DIR)/bin-envoy))
 # it dynamically.
 static_plugin = $(CARGO) rustc --locked $(1) -p ursa-cni --bin ursa-cni -- -C target-feature=+crt-static
 
+# The tests of chaos-tests/cluster as a program, cluster-tests, because they run on a node, and while another cargo holds the target folder.
+cluster_tests = built=$$($(CARGO) test --locked --no-run --test cluster --message-format json-render-diagnostics | \
+  sed -n 's/.*"executable":"\([^"]*\)".*/\1/p'); cp --remove-destination "$$built" $(TARGET)/debug/cluster-tests
+
 .PHONY: help basics prerequisites lint-tools build programs build-tests demo-programs envoy demo demo-check demo-names manual test test-long check nightly fuzz chaos chaos-list chaos-kills chaos-check together bench-store bench-scale bench-cost bench-traffic bench-rollouts bench-calls bench-clouds bench-start images kube-check kube-check-zones clusters clusters-down test-kubernetes test-gateway-api demo-kubernetes test-providers test-edge test-apps test-monitoring simulate simulate-quiet simulate-defects renewals lint lint-scripts lint-dependencies fix clean
 
 # A target is listed if its line ends in `## GROUP: description`, or in `## GROUP: description | options`.
@@ -46,6 +50,7 @@ build: basics ## first: build every program
 
 # Copies, because a later build replaces the programs in $(TARGET)/debug while a check may be running them.
 programs: build ## package: build every program and copy it to target/programs, for PROGRAMS=target/programs
+	@$(cluster_tests)
 	$(call static_plugin)
 	@rm -rf $(TARGET)/programs && mkdir $(TARGET)/programs
 	@find $(TARGET)/debug -maxdepth 1 -type f -executable -exec cp -t $(TARGET)/programs {} +
@@ -116,6 +121,8 @@ nightly: ## test: the long runs, five hours: chaos, together, simulation, fuzzin
 	@$(MAKE) --no-print-directory renewals
 	@$(MAKE) --no-print-directory test-install
 	@$(MAKE) --no-print-directory test-kubernetes CHECKS="global-objects canary multi-cluster-services"
+	@$(MAKE) --no-print-directory test-kubernetes CHECKS=nodes
+	@KUBERNETES=1.30 DUAL_STACK=1 $(MAKE) --no-print-directory test-kubernetes CHECKS=zone TEST=services::
 	@$(MAKE) --no-print-directory test-edge
 	@$(MAKE) --no-print-directory test-apps
 	@$(MAKE) --no-print-directory test-gateway-api
@@ -215,10 +222,11 @@ images: envoy ## package: build container images in target/images, without a con
 	@deploy/images/build.sh $(TARGET)/$(or $(PROFILE),release) $(TARGET)/images "$(envoy_bin)"
 
 # IMAGE=registry.example.com/ursa:0.1.0 VALUES="--set storage.class=fast" KEEP=1
-kube-check: prerequisites ## yours: install both charts in the cluster of KUBECONFIG, and test them under faults | IMAGE= VALUES=
+kube-check: prerequisites ## yours: install both charts in the cluster of KUBECONFIG, and test them under faults | IMAGE= SIDECAR= SHELL_IMAGE= VALUES=
 	@$(CARGO) build --locked -p ursa-chaos-tests --bin chaos
+	@$(cluster_tests)
 	@deploy/kubernetes/check.sh $(TARGET)/debug/chaos $(TARGET)/kube-check
-	@deploy/kubernetes/check-zone.sh $(TARGET)/kube-check
+	@chaos-tests/cluster/run.sh $(TARGET)/debug/cluster-tests
 
 kube-check-zones: ## yours: join two clusters in one mesh, and call from one to the other | KUBECONFIGS="one two" IMAGE= SIDECAR= VALUES=
 	@KUBECONFIGS="$(KUBECONFIGS)" deploy/kubernetes/check-zones.sh $(TARGET)/kube-check-zones
@@ -234,10 +242,12 @@ clusters: ## demo: start two Kubernetes clusters on this machine, without a cont
 clusters-down: ## demo: stop the clusters of make clusters
 	@$(BED)/down.sh 1 2
 
-test-kubernetes: envoy ## test: test both charts in clusters that it starts and stops | CHECKS="global docs cni zone zones"; only if named: global-objects canary multi-cluster-services
+test-kubernetes: envoy ## test: test both charts in clusters that it starts and stops | CHECKS="global docs cni zone zones"; only if named: nodes global-objects canary multi-cluster-services; CHECKS=zone TEST=name KEEP=1 runs one test, and keeps the cluster
 	@$(BED)/build.sh
+	@$(if $(KUBERNETES),$(BED)/older.sh)
 	@$(if $(filter multi-cluster-services,$(CHECKS)),.ci/prerequisites conformance)
-	$(unless_given)$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin chaos
+	$(unless_given)$(CARGO) build --locked --bin global-cp --bin zone-cp --bin dataplane --bin zone-ingress --bin chaos $(if $(filter nodes,$(CHECKS)),--bin echo-workload)
+	@$(if $(PROGRAMS),:,$(cluster_tests))
 	$(unless_given)$(call static_plugin)
 	@$(if $(CHECKS),CHECKS="$(CHECKS)") $(BED)/test.sh $(BIN) "$(envoy_bin)" $(TARGET)/test-kubernetes
 

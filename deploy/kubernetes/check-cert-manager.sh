@@ -3,7 +3,8 @@
 #
 #   check-cert-manager.sh [OUT]        `make test-kubernetes CHECKS=cert-manager` calls it
 #
-# In:    as for check-zone.sh. The cluster has cert-manager; or CERT_MANAGER is its controller program, and CERT_MANAGER_CRDS the folder of its kinds.
+# In:    as for check.sh, and the images SIDECAR and SHELL_IMAGE.
+#        The cluster has cert-manager; or CERT_MANAGER is its controller program, and CERT_MANAGER_CRDS the folder of its kinds.
 # Out:   one line for each check, and a count. Exit 0 if nothing failed.
 set -euo pipefail
 

@@ -4,7 +4,8 @@
 #
 #   check-cni.sh [OUT]        `make test-kubernetes CHECKS=cni` calls it
 #
-# In:    as for check-zone.sh, on the only node of a test cluster: it overwrites a file in the node's /etc/cni/net.d. PODS (20) start while the agent restarts.
+# In:    as for check.sh, and the images SIDECAR and SHELL_IMAGE. It runs on the only node of a test cluster, and overwrites a file in the node's
+#        /etc/cni/net.d. PODS (20) start while the agent restarts.
 #        KILL_AGENT and KILL_PODS, if given, are commands that end the agent, and every Pod of the node as a reboot does.
 # Out:   one line for each check, and a count. Exit 0 if nothing failed.
 set -euo pipefail

@@ -4,21 +4,33 @@
 #
 #   test.sh PROGRAMS ENVOY [OUT]        `make test-kubernetes` calls it
 #
-# In:    PROGRAMS, the folder with the programs of Ursa, chaos among them; what build.sh made. CHECKS="zone zones" leaves out the others.
-#        The checks cert-manager, global-objects, canary and multi-cluster-services run only if CHECKS names them.
+# In:    PROGRAMS, the folder with the programs of Ursa, chaos and cluster-tests among them; what build.sh made. CHECKS="zone zones" leaves out the others.
+#        The checks cert-manager, nodes, global-objects, canary and multi-cluster-services run only if CHECKS names them.
+#        The check zone is chaos-tests/cluster/run.sh, and TEST chooses among its tests. CLUSTER=N runs zone, cni, cert-manager and nodes in cluster N.
 # Out:   a line for each check; last line `N passed, N failed`. Exit 0 if nothing failed.
-# Note:  clusters that ran before go on, the others are taken down again. KEEP=1 leaves them, and what was installed.
+# Note:  it starts the clusters that the checks need. Those that ran before go on, the others are taken down again. KEEP=1 leaves them, and what was
+#        installed. A later run of the check zone installs anew only if the programs or the charts have changed.
 set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 [ $# -ge 2 ] || usage
 as_root "$@"
 programs=$1 envoy=$2 out=${3:-target/test-kubernetes}
 charts=$HERE/../../kubernetes
-: "${CHECKS:=global docs cni zone zones}"
+: "${CHECKS:=global docs cni zone zones}" "${CLUSTER:=1}"
 mkdir -p "$out"
 
-started=() imports=()
-for n in 1 2; do
+clusters=() started=() imports=()
+for check in $CHECKS; do
+  case $check in
+    zone | cni | cert-manager) clusters+=("$CLUSTER") ;;
+    nodes) clusters+=("$CLUSTER") && export NODES=2 ;;
+    global | docs) clusters+=(2) ;;
+    zones | global-objects | canary | multi-cluster-services) clusters+=(1 2) ;;
+    *) die "CHECKS names '$check', which is no check" ;;
+  esac
+done
+mapfile -t clusters < <(printf '%s\n' "${clusters[@]}" | sort -u)
+for n in "${clusters[@]}"; do
   cluster "$n"
   node_pid >/dev/null || started+=("$n")
 done
@@ -27,7 +39,7 @@ finish() {
   jobs=$(jobs -p)
   for job in $jobs; do kill -- "-$job" 2>/dev/null || true; done
   # Interrupted, checks remove what they have installed: that matters where clusters go on.
-  [ ${#started[@]} != 2 ] || patience=1
+  [ ${#started[@]} != ${#clusters[@]} ] || patience=1
   for job in $jobs; do
     while kill -0 -- "-$job" 2>/dev/null && [ $((patience--)) -gt 0 ]; do sleep 1; done
     kill -KILL -- "-$job" 2>/dev/null || true
@@ -38,11 +50,22 @@ trap finish EXIT
 trap 'exit 1' INT TERM
 
 set -m                                       # each job below is a process group, which can be ended as a whole
-"$HERE/up.sh" 1 2 &
-PREFIX=localhost/ TAG=test "$HERE/../../images/build.sh" "$programs" "$out/images" "$envoy"
+"$HERE/up.sh" "${clusters[@]}" &
+# Each node and OUT note which programs their images have, so that a later run with the same programs skips these steps.
+build=$(cat "$programs"/{global-cp,zone-cp,dataplane,zone-ingress,ursa-cni} "$envoy" "$HERE"/../../images/{build.sh,image.py} | cksum)
+if [ "$(cat "$out/images/build" 2>/dev/null)" != "$build" ]; then
+  rm -f "$out/images/build"
+  PREFIX=localhost/ TAG=test "$HERE/../../images/build.sh" "$programs" "$out/images" "$envoy"
+  echo "$build" >"$out/images/build"
+fi
 wait $!
-for n in 1 2; do
-  "$HERE/in.sh" "$n" sh -c 'for image in "$0"/*.tar; do ctr images import "$image" >/dev/null || exit; done' "$out/images" &
+for n in "${clusters[@]}" "${clusters[@]/%/b}"; do
+  cluster "$n"
+  [ ! "$SECOND" ] || node_pid >/dev/null || continue
+  "$HERE/in.sh" "$n" sh -c 'imported() { cat "$0/build"; ctr images ls | grep -o "^localhost/ursa.* sha256:[0-9a-f]*"; }
+    imported | cmp -s - /run/ursa-images && exit
+    for image in "$0"/*.tar; do ctr images import "$image" >/dev/null || exit; done
+    imported >/run/ursa-images' "$out/images" &
   imports+=($!)
 done
 for import in "${imports[@]}"; do wait "$import"; done
@@ -51,11 +74,17 @@ export IMAGE=localhost/ursa:test SIDECAR=localhost/ursa-proxy:test SHELL_IMAGE=l
 export VALUES="--set storage.initOwner=true"
 global() { "$HERE/in.sh" 2 "$charts/check.sh" "$programs/chaos" "$out/global"; }
 docs() { "$HERE/in.sh" 2 "$charts/check-docs.sh" "$out/docs"; }
-zone() { STOP_API="pkill -STOP -f kube-apiserver" START_API="pkill -CONT -f kube-apiserver" "$HERE/in.sh" 1 "$charts/check-zone.sh" "$out/zone"; }
-cni() { KILL_AGENT="pkill -KILL -f ^dataplane.cni-agent" KILL_PODS="pkill -KILL -x pause|dataplane|zone-cp" "$HERE/in.sh" 1 "$charts/check-cni.sh" "$out/cni"; }
-cert-manager() { "$HERE/in.sh" 1 "$charts/check-cert-manager.sh" "$out/cert-manager"; }
+zone() {
+  local api
+  api=$("$HERE/in.sh" "$CLUSTER" pgrep -x kube-apiserver) || return
+  BUILD_ID="$build $({ find "$HERE/../../charts" -type f | sort | xargs cat; echo "${ZONE_VALUES:-}"; } | cksum)" STOP_API="kill -STOP $api" START_API="kill -CONT $api" \
+    "$HERE/in.sh" "$CLUSTER" "$HERE/../../../chaos-tests/cluster/run.sh" "$programs/cluster-tests"
+}
+cni() { KILL_AGENT="pkill -KILL -f ^dataplane.cni-agent" KILL_PODS="pkill -KILL -x pause|dataplane|zone-cp" "$HERE/in.sh" "$CLUSTER" "$charts/check-cni.sh" "$out/cni"; }
+nodes() { "$HERE/two-nodes.sh" "$CLUSTER" "$programs" "$out"; }
+cert-manager() { "$HERE/in.sh" "$CLUSTER" "$charts/check-cert-manager.sh" "$out/cert-manager"; }
 # in_both SCRIPT OUT: a check of two clusters. It need not clean up in clusters that end with it; the next check does so first.
-in_both() { KEEP=${KEEP:-$([ ${#started[@]} != 2 ] || echo 1)} KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig" "$HERE/in.sh" lan "$@"; }
+in_both() { KEEP=${KEEP:-$([ ${#started[@]} != ${#clusters[@]} ] || echo 1)} KUBECONFIGS="$TOP/state/c1/conf/admin.kubeconfig $TOP/state/c2/conf/admin.kubeconfig" "$HERE/in.sh" lan "$@"; }
 zones() { in_both "$charts/check-zones.sh" "$out/zones"; }
 global-objects() { in_both "$charts/check-global-objects.sh" "$out/global-objects"; }
 canary() { in_both "$charts/check-canary.sh" "$out/canary"; }
@@ -76,7 +105,7 @@ chosen() {
   for check; do [[ " $CHECKS " != *" $check "* ]] || run "$check" </dev/null; done
 }
 chosen global docs &
-chosen zone cni cert-manager &
+chosen zone cni cert-manager nodes &
 wait
 chosen zones global-objects canary multi-cluster-services &
 wait

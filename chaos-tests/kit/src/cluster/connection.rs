@@ -66,7 +66,7 @@ impl Cluster {
             std::env::var_os("KUBECONFIG").is_some(),
             "KUBECONFIG names no cluster: run `make test-kubernetes CHECKS=zone`"
         );
-        let config = Config::infer().await.expect("KUBECONFIG names a cluster");
+        let config = config().await.expect("KUBECONFIG names a cluster");
         let server = config.cluster_url.authority().expect("the API server has an address");
         let path = std::env::temp_dir().join(format!("ursa-cluster-{server}.lock"));
         let file = File::open(&path).or_else(|_| File::create(&path));
@@ -114,7 +114,7 @@ impl Cluster {
         self.has_asserted.set(true);
         let (global, zone) = (&self.global_namespace, &self.zone_namespace);
         let check = async move || {
-            let client = Client::try_default().await?;
+            let client = Client::try_from(config().await?)?;
             let (global, zone) = (find_global(&client, global).await?, find_zone(&client, zone).await?);
             at_rest::check_for(QUIET, &[&global, &zone], &[]).await.map_err(Failure)?;
             more(client).await
@@ -144,6 +144,13 @@ impl Drop for ZoneReport<'_> {
             kubectl.args("logs -l app.kubernetes.io/name=ursa-zone --prefix --tail 30").report();
         }
     }
+}
+
+/// Reads `KUBECONFIG`. It ignores `HTTPS_PROXY`, because kube is built without support for proxies, and then ignores `NO_PROXY`.
+async fn config() -> Result<Config, Failure> {
+    let mut config = Config::infer().await?;
+    config.proxy_url = None;
+    Ok(config)
 }
 
 pub(super) fn dry_run() -> PostParams {

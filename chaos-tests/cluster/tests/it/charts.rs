@@ -1,0 +1,51 @@
+//! The objects that the charts render, without installing them.
+use ursa_test_kit::cluster::{Cluster, Command};
+
+use crate::installation::deploy;
+
+async fn template(chart: &str, arguments: &str) -> String {
+    Command::new("helm template ursa").arg(deploy(chart)).args(arguments).run().await
+}
+
+/// The cluster lacks the CRDs of the Prometheus operator, so these objects are only rendered.
+#[tokio::test]
+#[ignore = "needs helm: make test-kubernetes"]
+async fn the_charts_make_monitors_alerts_and_dashboards() {
+    let on = "--set monitoring.podMonitor.enabled=true";
+    let zone = format!("{on},controlPlane.zone=east,monitoring.podMonitor.sidecarPort=5670");
+    let all = template("charts/ursa-global", on).await + &template("charts/ursa-zone", &zone).await + &template("monitoring", "").await;
+    let alerts = std::fs::read_to_string(deploy("monitoring/alerts.yaml")).unwrap();
+    assert!(alerts.contains("alert: Ursa"));
+    assert_eq!(all.matches("\nkind: PodMonitor").count(), 3);
+    assert_eq!(all.matches("alert: Ursa").count(), alerts.matches("alert: Ursa").count());
+    assert_eq!(all.matches(r#"grafana_dashboard: "1""#).count(), 4);
+}
+
+#[tokio::test]
+#[ignore = "needs helm: make test-kubernetes"]
+async fn the_zone_takes_one_address_of_the_global_or_several() {
+    for (value, list) in [("a:1", r#""[\"a:1\"]""#), ("{a:1,b:2}", r#""[\"a:1\",\"b:2\"]""#)] {
+        let values = format!("--set controlPlane.zone=east,controlPlane.kdsGlobalAddress={value}");
+        let objects = template("charts/ursa-zone", &values).await;
+        assert!(objects.contains(&format!("name: URSA_GLOBAL__ADDRESSES, value: {list}")), "{value}");
+    }
+}
+
+/// `helm template | kubectl apply` would put an object without a namespace into kubectl's own.
+#[tokio::test]
+#[ignore = "needs a cluster: make test-kubernetes"]
+async fn the_charts_name_the_namespace_of_each_object() {
+    let _cluster = Cluster::shared().await;
+    for (chart, values) in [
+        ("charts/ursa-zone", "controlPlane.zone=east,cni.enabled=true,crds.install=false"),
+        ("charts/ursa-global", "backup.schedule="),
+    ] {
+        let objects = template(chart, &format!("-n chosen --set {values}")).await;
+        let apply = Command::new("kubectl apply --dry-run=client -f - -o jsonpath={.items[*].metadata.namespace}");
+        let namespaces = apply.stdin(objects).run().await;
+        let mut others = namespaces
+            .split(' ')
+            .filter(|namespace| !["chosen", "kube-system"].contains(namespace));
+        assert_eq!(others.next(), None, "{chart}: {namespaces}");
+    }
+}

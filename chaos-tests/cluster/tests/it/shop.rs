@@ -1,0 +1,77 @@
+//! The Pods that most tests need: a Service `web`, and a Pod `client` that calls it.
+use k8s_openapi::api::core::v1::Pod;
+use ursa_test_kit::cluster::{Cluster, Command, Mesh, Namespace};
+
+/// The Service `web` at port 80, and its Deployment, whose Pods answer `hello`. Replace `$REPLICAS`.
+pub const WEB: &str = r#"
+apiVersion: v1
+kind: Service
+metadata: { name: web }
+spec: { selector: { app: web }, ports: [{ port: 80, targetPort: http, appProtocol: http }] }
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: web }
+spec:
+  replicas: $REPLICAS
+  selector: { matchLabels: { app: web } }
+  template:
+    metadata: { labels: { app: web } }
+    spec:
+      # The program ignores SIGTERM, so it serves for this long.
+      terminationGracePeriodSeconds: 5
+      containers:
+        - name: app
+          image: $SHELL_IMAGE
+          command: [sh, -c, "echo hello > /tmp/index.html; exec busybox httpd -f -p 8080 -h /tmp"]
+          ports: [{ name: http, containerPort: 8080 }]
+          readinessProbe: { httpGet: { path: /, port: http }, periodSeconds: 1 }
+"#;
+
+/// The Pod `client`, which does nothing by itself.
+pub const CLIENT: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: { name: client, labels: { app: client } }
+spec:
+  terminationGracePeriodSeconds: 1
+  containers: [{ name: app, image: $SHELL_IMAGE, command: [sh, -c, "trap exit TERM; sleep 86400 & wait"] }]
+"#;
+
+/// Creates a mesh with mutual TLS, in which every proxy may call every other.
+pub async fn secure_mesh<'a>(cluster: &'a Cluster, name: &str) -> Mesh<'a> {
+    let mesh = cluster.mesh(name).await;
+    tokio::join!(mesh.enable_identities(), mesh.allow_all());
+    mesh
+}
+
+/// Starts `web` and `client`, and waits until all Pods of `web` answer. Returns those Pods.
+pub async fn start(shop: &Namespace<'_>, replicas: u32) -> Vec<Pod> {
+    let web = WEB.replace("$REPLICAS", &replicas.to_string());
+    shop.apply(&format!("{web}---{CLIENT}")).run().await;
+    let (pods, client) = (shop.rolled_out("web").await, shop.ready("client").await);
+    assert!(pods.iter().chain([&client]).all(has_sidecar), "a Pod has no sidecar");
+    all_answer(shop).await;
+    pods
+}
+
+/// Waits until 20 calls in a row succeed. They go to the Pods of `web` in turn.
+pub async fn all_answer(shop: &Namespace<'_>) {
+    let calls = "for i in $(busybox seq 20); do wget -q -O- http://web/ || exit; done";
+    shop.exec("client", calls).prints(&"hello\n".repeat(20)).await;
+}
+
+/// Returns the command that prints the status line, the headers and the body with which `url` answers the client.
+pub fn response(shop: &Namespace<'_>, url: &str) -> Command {
+    shop.exec("client", &format!("wget -S -O- {url} 2>&1 || true"))
+}
+
+pub fn has_sidecar(pod: &Pod) -> bool {
+    let spec = pod.spec.as_ref().unwrap();
+    let mut containers = spec.init_containers.iter().flatten().chain(&spec.containers);
+    containers.any(|container| container.name == "kuma-sidecar")
+}
+
+pub fn address(pod: &Pod) -> &str {
+    pod.status.as_ref().unwrap().pod_ip.as_ref().unwrap()
+}
