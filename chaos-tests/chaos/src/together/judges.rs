@@ -250,10 +250,8 @@ impl Tester {
                 self.tally.record(Judge::Connections, &subject, problem);
             }
             let expected = |model: &Model| {
-                // A TCP connection stays with its instance, even if new ones go elsewhere.
-                let kept = server.filter(|server| call.request.port == Port::Tcp && model.keeps_connection(call.caller, *server));
                 let mut outcomes = model.outcomes(call);
-                outcomes.extend(kept.map(|server| Outcome::Answer(server.name.to_owned(), String::new())));
+                outcomes.extend(server.into_iter().flat_map(|server| model.kept_outcomes(call, server)));
                 outcomes
             };
             let again = async || connection.call().await;

@@ -133,11 +133,29 @@ impl Model {
         self.reaches(caller, server) && outcomes.iter().all(Outcome::is_answer)
     }
 
+    /// Returns what may happen to a call on a connection that is open to `server`, if the connection stays there although new ones go
+    /// elsewhere. Only a connection whose requests the caller's proxy does not read stays with its instance.
+    pub fn kept_outcomes(&self, call: Call, server: Proxy) -> Outcomes {
+        let Request { port, method, path } = call.request;
+        match port {
+            Port::Tcp if self.keeps_connection(call.caller, server) => [Outcome::Answer(server.name.to_owned(), String::new())].into(),
+            Port::Tcp => Outcomes::new(),
+            _ if self.forwards_bytes(call) && self.reaches(call.caller, server) => {
+                self.serve(server, &call.caller.spiffe_id(), port, method, path)
+            }
+            _ => Outcomes::new(),
+        }
+    }
+
+    /// Returns whether a MeshTCPRoute keeps the caller's proxy from reading the requests of a call.
+    fn forwards_bytes(&self, call: Call) -> bool {
+        let has = |kind| !self.outbound(kind, call, call.service).is_empty();
+        call.caller != EDGE && has("MeshTCPRoute") && !has("MeshHTTPRoute")
+    }
+
     /// Returns whether the call has the request timeout [`SHORT_TIMEOUT`].
     pub fn has_short_timeout(&self, call: Call) -> bool {
-        // Under a MeshTCPRoute, the caller's proxy does not read requests.
-        let has = |kind| !self.outbound(kind, call, call.service).is_empty();
-        if call.caller != EDGE && has("MeshTCPRoute") && !has("MeshHTTPRoute") {
+        if self.forwards_bytes(call) {
             return false;
         }
         // A gateway takes the settings of the route's backend.
